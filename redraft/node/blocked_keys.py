@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.group_gateway import GroupGateway, Route
     from redraft.node.group_leaders import GroupLeaders
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.replica.replica import Replica
 
 INCARNATION_SHIFT: Final = 32

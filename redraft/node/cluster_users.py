@@ -35,7 +35,7 @@ from redraft.transport.node_messages import NO_GROUP, AclVersion
 
 if TYPE_CHECKING:
     from redraft.node.context import NodeContext
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.startup_state import StartupState
 
 Edit = Callable[[Users], Users]

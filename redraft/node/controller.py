@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from redraft.node.group_leaders import GroupLeaders
     from redraft.node.health import Health
     from redraft.node.heartbeat import Heartbeat
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.topology_follower import TopologyFollower
     from redraft.replica.replica import Replica
     from redraft.replica.request import Request

@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     from redraft.node.blocked_keys import BlockedKeys
     from redraft.node.group_gateway import GroupGateway
     from redraft.node.heartbeat import Heartbeat
-    from redraft.node.links import Links
-    from redraft.node.long_reads import LongReads
+    from redraft.node.long_read_scheduler import LongReads
+    from redraft.node.peer_links import Links
     from redraft.node.pending_work import PendingWork
     from redraft.node.read_rounds import ReadRounds
     from redraft.node.snapshot_scheduler import SnapshotScheduler
     from redraft.node.topology_follower import TopologyFollower
-    from redraft.node.transactions import Transactions
+    from redraft.node.transaction_driver import Transactions
     from redraft.raft.state import Output
     from redraft.replica.replica import Replica
 

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from redraft.node.health import Health
     from redraft.node.heartbeat import Heartbeat
     from redraft.node.leader_balance import LeaderBalance
-    from redraft.node.links import Links
-    from redraft.node.long_reads import LongReads
+    from redraft.node.long_read_scheduler import LongReads
+    from redraft.node.peer_links import Links
     from redraft.node.pending_work import PendingWork
     from redraft.node.read_rounds import ReadRounds
     from redraft.node.snapshot_scheduler import SnapshotScheduler

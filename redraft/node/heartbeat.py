@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.group_leaders import GroupLeaders
     from redraft.node.health import Health
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.pending_work import PendingWork
     from redraft.replica.replica import Replica
     from redraft.topology.cluster_map import Group

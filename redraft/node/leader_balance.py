@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.health import Health
     from redraft.node.heartbeat import Heartbeat
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.pending_work import PendingWork
     from redraft.raft.core import Raft
     from redraft.raft.liveness import Liveness

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from redraft.node.slot_migration import MigrationRequest, SlotMigration
+from redraft.node.migration_driver import MigrationRequest, SlotMigration
 
 if TYPE_CHECKING:
     from redraft.node.context import NodeContext

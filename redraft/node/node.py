@@ -26,11 +26,11 @@ from redraft.node.health import Health
 from redraft.node.heartbeat import Heartbeat
 from redraft.node.hosted_replicas import HostedReplicas
 from redraft.node.leader_balance import LeaderBalance
-from redraft.node.links import Links, PeerLink
-from redraft.node.long_reads import LongReads
+from redraft.node.long_read_scheduler import LongReads
 from redraft.node.message_dispatch import message_handlers
 from redraft.node.migration_scheduler import MigrationScheduler
 from redraft.node.node_api import NodeApi
+from redraft.node.peer_links import Links, PeerLink
 from redraft.node.pending_work import PendingWork
 from redraft.node.publisher import Publisher
 from redraft.node.read_rounds import ReadRounds
@@ -44,7 +44,7 @@ from redraft.node.startup_state import StartupState
 from redraft.node.steady_wall_clock import SteadyWallClock
 from redraft.node.topology_client import TopologyClient
 from redraft.node.topology_follower import TopologyFollower
-from redraft.node.transactions import Transactions
+from redraft.node.transaction_driver import Transactions
 from redraft.replica.replica import Replica
 from redraft.snapshot.store import SnapshotStore
 from redraft.topology.map_builder import topology_group

@@ -13,7 +13,7 @@ from redraft.transport.node_messages import NO_GROUP, Published
 
 if TYPE_CHECKING:
     from redraft.node.context import NodeContext
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
 
 
 class Publisher:

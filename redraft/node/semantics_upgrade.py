@@ -19,7 +19,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.heartbeat import Heartbeat
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.pending_work import PendingWork
     from redraft.node.topology_follower import TopologyFollower
     from redraft.replica.replica import Replica

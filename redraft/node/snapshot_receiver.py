@@ -18,7 +18,7 @@ from redraft.snapshot.format import Decoder, SnapshotCorruptionError
 if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.hosted_replicas import HostedReplicas
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.replica_loader import ReplicaLoader
     from redraft.replica.apply import Applier
     from redraft.replica.replica import Replica

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.engine.interface import is_durable
 from redraft.node.checkpoints import Checkpoints
-from redraft.node.digests import Digests
+from redraft.node.digest_scheduler import Digests
 from redraft.node.log_compactor import LogCompactor
 from redraft.node.snapshot_receiver import SnapshotReceiver
 from redraft.node.snapshot_sender import SnapshotSender
@@ -30,7 +30,7 @@ from redraft.replica.snapshot_conversion import SnapshotBuilder
 if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.hosted_replicas import HostedReplicas
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.pending_work import PendingWork
     from redraft.node.replica_loader import ReplicaLoader
     from redraft.replica.replica import Replica

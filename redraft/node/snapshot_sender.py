@@ -18,7 +18,7 @@ from redraft.raft.progress import ProgressState
 if TYPE_CHECKING:
     from redraft.base.errors import CorruptionError
     from redraft.node.context import NodeContext
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.pending_work import PendingWork
     from redraft.replica.replica import Replica
     from redraft.snapshot.store import Snapshot, SnapshotReader, SnapshotStore

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.group_gateway import GroupGateway
     from redraft.node.group_lifecycle import GroupLifecycle
-    from redraft.node.links import Links
+    from redraft.node.peer_links import Links
     from redraft.node.pending_work import PendingWork
     from redraft.node.startup_state import StartupState
     from redraft.replica.replica import Replica

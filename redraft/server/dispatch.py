@@ -37,7 +37,7 @@ from redraft.server.handler import run
 from redraft.server.logins import Hold
 from redraft.server.node_commands import ANYTIME, AT_ONCE, HANDLERS
 from redraft.server.pipeline import MixedPipeline
-from redraft.server.scripts import connections as scripts
+from redraft.server.scripts import client_calls as scripts
 from redraft.server.split_commands import SPLIT_BY_KEY, split_by_key
 
 if TYPE_CHECKING:

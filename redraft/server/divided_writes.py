@@ -24,7 +24,7 @@ from redraft.server.key_division import ClientCommand, GroupRequests, divide_all
 
 if TYPE_CHECKING:
     from redraft.node.lanes import Done
-    from redraft.node.transactions import Parts, Replies
+    from redraft.node.transaction_driver import Parts, Replies
     from redraft.server.node_interface import Groups
 
 Then = Callable[[list[bytes] | bytes], None]

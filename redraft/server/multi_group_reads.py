@@ -30,7 +30,7 @@ from redraft.commands.group_transactions import CHANGED
 from redraft.commands.reply import NULL_ARRAY
 from redraft.commands.semantics import GROUP_TRANSACTIONS
 from redraft.commands.table.all_commands import COMMAND_IDS
-from redraft.node.transactions import Parts
+from redraft.node.transaction_driver import Parts
 from redraft.replica.request import TRYAGAIN
 from redraft.server.key_division import (
     ClientCommand,

@@ -1,4 +1,4 @@
-"""Commands and transactions that write, or watch, keys in several groups (`redraft.node.transactions`).
+"""Commands and transactions that write, or watch, keys in several groups (`redraft.node.transaction_driver`).
 
 If each command can be divided, or has keys of one group only, the groups execute the parts
 (`redraft.server.divided_writes`).  Otherwise the commands are carried out in two steps
@@ -26,7 +26,7 @@ from redraft.commands.group_transactions import CHANGED
 from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.commands.transaction import encode_exec
-from redraft.node.transactions import Parts
+from redraft.node.transaction_driver import Parts
 from redraft.server.combined_keys import Plan, Writes, copies_plan, plan_of
 from redraft.server.divided_writes import DividedWrite, Then, WatchedKey, parts_of
 from redraft.server.key_division import (

@@ -15,7 +15,7 @@ from redraft.node.cluster_users import Edit
 from redraft.node.context import Clients
 from redraft.node.heartbeat import Contact
 from redraft.node.lanes import Lanes
-from redraft.node.transactions import Choose, Decided, Parts, Then
+from redraft.node.transaction_driver import Choose, Decided, Parts, Then
 from redraft.replica.request import Request
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import MigrationRecord
@@ -82,7 +82,7 @@ class Transactions(Protocol):
         decided: Decided | None = None,
         in_order: bool = False,
     ) -> None:
-        """Carry one out (`redraft.node.transactions`)."""
+        """Carry one out (`redraft.node.transaction_driver`)."""
         ...
 
     def lane_of(self, groups: Iterable[int]) -> frozenset[int] | None:

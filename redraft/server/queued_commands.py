@@ -50,7 +50,7 @@ from redraft.server.multi_group_reads import MultiGroupRead
 from redraft.server.node_commands import HANDLERS
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import hello, login_name, parse_hello
-from redraft.server.scripts import connections as scripts
+from redraft.server.scripts import client_calls as scripts
 from redraft.server.scripts.calls import Call
 from redraft.topology.users import DEFAULT_USER
 

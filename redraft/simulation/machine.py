@@ -291,7 +291,10 @@ class Process:
         )
         self.node.semantics_upgrade.newest = self.semantics
         timeout_ms = cluster.config.request_timeout_ms  # shorter than in production, so these are too
-        self.node.transactions.left_ms, self.node.transactions.kept_ms = timeout_ms / 5, timeout_ms * 2
+        self.node.transactions.left_ms, self.node.transactions.kept_ms = (
+            timeout_ms / 5,
+            timeout_ms * 2,
+        )
         self.clients = self.node.api.clients = _Clients(self.node.api)
         self.node.heartbeat.on_claims = self.main_thread.tick
         self.node.topology.changed = lambda: self._events.after(0, partial(cluster.members_changed, self))

@@ -14,7 +14,7 @@ from redraft.commands.keyspace import Keyspace
 from redraft.commands.migration import migration_commands
 from redraft.commands.migration.slot_ownership import SlotOwnership
 from redraft.commands.slot_guard import execute_guarded
-from redraft.node.slot_migration import Phase, SlotMigration
+from redraft.node.migration_driver import Phase, SlotMigration
 from redraft.simulation.mutation_registry import mutation, replaced
 from redraft.topology import state as topology_state
 from redraft.topology.records import Topology

@@ -35,7 +35,7 @@ from redraft.simulation.mutation_registry import replaced
 from redraft.simulation.queues import Queues
 from redraft.simulation.slot_migrations import SlotMigrations
 from redraft.simulation.transaction_faults import TransactionFaults
-from redraft.simulation.transactions import Transactions
+from redraft.simulation.transaction_workload import Transactions
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -73,7 +73,7 @@ class RunOptions:
     only_busy: bool | None = None
     """Whether nodes are busy, but nothing else is wrong (`redraft.simulation.availability`)."""
     transactions: bool | None = None
-    """Whether there are transactions over several groups (`redraft.simulation.transactions`)."""
+    """Whether there are transactions over several groups (`redraft.simulation.transaction_workload`)."""
     scripts: bool = False
     """Whether most of them are scripts (`redraft.simulation.scripts`)."""
 

@@ -1,4 +1,4 @@
-"""Scripts in a run: transactions (`redraft.simulation.transactions`) whose commands Lua executes.
+"""Scripts in a run: transactions (`redraft.simulation.transaction_workload`) whose commands Lua executes.
 
 The code is that of a real node (`redraft.server.scripts`), and the history is checked like any other.  A
 script declares only some of its keys.  Once an EVAL was answered, all nodes must know it by its SHA-1.

@@ -15,7 +15,7 @@ from redraft.commands.group_votes import GroupVotes, Part, Phase, TransactionId,
 from redraft.commands.keyspace import Keyspace
 from redraft.commands.reply import OK, bulk
 from redraft.commands.transaction import Execute
-from redraft.node import transactions
+from redraft.node import transaction_driver as transactions
 from redraft.replica import snapshot_conversion
 from redraft.server.key_division import GroupRequests
 from redraft.server.keyspace_reads import KeyspaceRead

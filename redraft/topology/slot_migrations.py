@@ -1,6 +1,6 @@
 """Migrations of slots between groups: their part of the topology's state machine.
 
-    MoveSlots          begins a migration; the groups' own logs carry it out (`redraft.node.slot_migration`)
+    MoveSlots          begins a migration; the groups' own logs carry it out (`redraft.node.migration_driver`)
     MigrationAccepted  the target's log has accepted the slots: the target owns them from this epoch on
     CancelMove         asks for the migration to be cancelled; the target's log decides whether it is
     EndMigration       the source's log has released the slots, or unfrozen them after a refusal

@@ -16,7 +16,7 @@ from redraft.engine import registry
 from redraft.engine.disk_engine import DiskEngine
 from redraft.engine.disk_store import DiskStore, Write
 from redraft.engine.value_record import collection_id
-from redraft.node.digests import BUSY
+from redraft.node.digest_scheduler import BUSY
 from redraft.node.engine_conversion import SUFFIX_DAMAGED, convert_engines
 from redraft.node.node import Node
 from redraft.node.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage

@@ -14,7 +14,7 @@ from redraft.commands.reply import whole
 from redraft.commands.strings import long_string, string_value, uploads
 from redraft.commands.transaction import encode_exec
 from redraft.node import large_writes, request_router
-from redraft.node.slot_migration import SlotMigration
+from redraft.node.migration_driver import SlotMigration
 from redraft.replica.request import TRYAGAIN
 from redraft.server.redirects import Redirects
 from redraft.topology.slot_migrations import MoveSlots

@@ -7,7 +7,7 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.node import migration_scheduler
 from redraft.node.health import Health
-from redraft.node.slot_migration import FULL_MS, SlotMigration
+from redraft.node.migration_driver import FULL_MS, SlotMigration
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import CancelMove, MoveSlots
 from tests.node.cluster_in_memory import Cluster, RecordedRequest

@@ -12,7 +12,7 @@ from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LAR
 from redraft.commands.group_transactions import CHANGED, NO, YES
 from redraft.commands.group_votes import Part, Phase
 from redraft.commands.reply import OK, REFUSED, bulk
-from redraft.node.transactions import (
+from redraft.node.transaction_driver import (
     FORGET_MS,
     LEFT_MS,
     PATIENT_MS,

@@ -23,7 +23,7 @@ from redraft.node.blocked_keys import BlockedRequest
 from redraft.node.cluster_users import Edit
 from redraft.node.context import Clients, NoClients, NodeContext
 from redraft.node.heartbeat import Contact
-from redraft.node.transactions import Transactions
+from redraft.node.transaction_driver import Transactions
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
 from redraft.replica.request import Request, deliver, postpone_rest

@@ -9,7 +9,7 @@ import pytest
 
 from redraft.commands.table.all_commands import COMMANDS, CommandKind
 from redraft.server.node_commands import HANDLERS
-from redraft.server.scripts.connections import CALLS
+from redraft.server.scripts.client_calls import CALLS
 from tests.commands.oracle import Oracle, read_reply
 from tests.redis_server import only_7_0
 from tests.server.harness import Site, request

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from redraft.accel.scan import key_slot
 from redraft.server.scripts.batch import Batch, Job
 from redraft.server.scripts.catalog import Catalog
-from redraft.server.scripts.interpreters import Interpreters
+from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.server.scripts.running import LongScripts
 
 if TYPE_CHECKING:
