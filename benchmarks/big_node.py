@@ -25,7 +25,7 @@ from redraft.snapshot.store import SnapshotStore
 from redraft.snapshot.worker import Worker
 from redraft.topology.cluster_map import initial_map
 from redraft.topology.records import Topology
-from redraft.topology.slot_migrations import MoveSlots
+from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Place, apply, initial_topology
 from tests.node.cluster_in_memory import Disk, Link, MetadataInMemory, member_of
 from tests.wal.faulty_file_system import FaultyFileSystem
@@ -117,7 +117,7 @@ def done(nodes: int, groups: int) -> dict[str, float]:
     slot = node.topology.cluster.groups[0].slots[0][0]
     target = node.topology.cluster.groups[-1].group_id
     for name, command in (
-        ("slots begin to move", MoveSlots(((slot, slot),), 1, target)),
+        ("slots begin to move", BeginMigration(((slot, slot),), 1, target)),
         ("a group is placed", Place(1, (3, 2, 1))),
     ):
         found[f"follow an entry: {name}, ms"] = follow(node, command)

@@ -33,7 +33,7 @@ from redraft.topology.records import (
     decode_topology,
     encode_topology,
 )
-from redraft.topology.slot_migrations import MigrationAccepted, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, MigrationAccepted
 from redraft.topology.slots import contiguous_ranges
 from redraft.topology.state import Place, Remove, apply
 from tests.server.fake_node import FakeNode
@@ -85,7 +85,9 @@ def measured(nodes: int, groups: int, parent: Path) -> dict[str, float]:
     timed("decode it, ms", lambda: decode_topology(encoded))
     cluster = timed("make the map of it, ms", lambda: build_map(topology, "c", {}))
     first = topology.groups[0].slots[0][0]
-    moving, _ = timed("apply MoveSlots, ms", lambda: apply(topology, MoveSlots(((first, first),), 1, 2), 9))
+    moving, _ = timed(
+        "apply BeginMigration, ms", lambda: apply(topology, BeginMigration(((first, first),), 1, 2), 9)
+    )
     timed("apply Moved, ms", lambda: apply(moving, MigrationAccepted(9), 10))
     timed("apply Place, ms", lambda: apply(topology, Place(1, (1, 2, 3)), 9))
     timed("apply Remove, ms", lambda: apply(topology, Remove(1), 9))

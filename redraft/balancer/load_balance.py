@@ -18,7 +18,7 @@ from redraft.balancer.group_weights import Weights, format_amount, is_steady, we
 from redraft.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.balancer.slot_choice import NO_CAPS, Choice, Weight, choose_for_migration, smallest_slot
 from redraft.topology.records import GroupRecord
-from redraft.topology.slot_migrations import MoveSlots
+from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.slots import slot_count
 
 TARGETS_TRIED: Final = 8
@@ -159,4 +159,4 @@ def _decision(weights: Weights, transfer: Transfer, choice: Choice) -> Decision:
         f"move {moved} to group {target}, which has "
         f"{format_amount(weights.by_group[target][measure], measure)}"
     )
-    return Decision(DecisionKind.SLOTS, MoveSlots(choice.slots, source, target), reason)
+    return Decision(DecisionKind.SLOTS, BeginMigration(choice.slots, source, target), reason)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from redraft.base.settings import CONTROLLER_KINDS
 from redraft.topology.group_changes import SplitGroup
-from redraft.topology.slot_migrations import CancelMove, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.state import Place
 
 
@@ -32,7 +32,7 @@ class DecisionKind(StrEnum):
 assert tuple(DecisionKind) == CONTROLLER_KINDS, "the setting that switches kinds off knows all of them"
 
 
-Action = Place | MoveSlots | CancelMove | SplitGroup
+Action = Place | BeginMigration | CancelMigration | SplitGroup
 """Commands on the topology."""
 
 

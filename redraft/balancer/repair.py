@@ -15,7 +15,7 @@ from typing import NamedTuple
 from redraft.balancer.cluster_state import ClusterState
 from redraft.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.topology.records import GroupRecord, MigrationRecord
-from redraft.topology.slot_migrations import CancelMove
+from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.state import Place
 
 
@@ -111,4 +111,4 @@ def _can_cancel(migration: MigrationRecord) -> bool:
 def _cancel(record: GroupRecord, dead: int, migration: MigrationRecord) -> Decision:
     lacks = f"the replica of node {dead}" if dead else "a replica"
     reason = f"group {record.group_id} lacks {lacks}: cancel migration {migration.migration_id} of its slots"
-    return Decision(DecisionKind.RESTORE, CancelMove(migration.migration_id), reason)
+    return Decision(DecisionKind.RESTORE, CancelMigration(migration.migration_id), reason)

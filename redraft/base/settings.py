@@ -175,7 +175,7 @@ class Settings:
         COUNT,
         CLUSTER,
         """The number of Raft groups that a new cluster starts with. Each owns a part of the slots. With one
-        group, commands can use any keys together; with several, leaders and load are spread over the nodes.
+        group, commands on several keys are fastest; with more, leaders and load are spread over the nodes.
         Later, groups are split, merged and created with `redraft group`, and by the controller as
         `controller_groups_max` says.""",
         low=1,
@@ -461,7 +461,7 @@ class Settings:
         5000,
         MILLISECONDS,
         CLIENTS,
-        """When a script has run for so long, its node answers other clients with -BUSY until it ends or is
+        """When a script has run for so many ms, its node answers other clients with -BUSY until it ends or is
         killed. 0: it goes on serving them. CONFIG also knows it as lua-time-limit.""",
         low=0,
         live=True,
@@ -480,7 +480,7 @@ class Settings:
         0,
         SECONDS,
         CLIENTS,
-        "Close the connection of a client that is idle for this long. 0: never.",
+        "Close the connection of a client that is idle for so many seconds. 0: never.",
         low=0,
         high=2**31 - 1,
         live=True,
@@ -492,7 +492,7 @@ class Settings:
         300,
         SECONDS,
         CLIENTS,
-        "Send TCP keepalive probes on connections that are silent for this long. 0: never.",
+        "Send TCP keepalive probes on connections that are silent for so many seconds. 0: never.",
         low=0,
         high=2**31 - 1,
         live=True,
@@ -627,7 +627,7 @@ class Settings:
         3600,
         SECONDS,
         LOG,
-        "Take a snapshot of a group that has changed when its last one is older than this.",
+        "Take a snapshot of a group that has changed when its last one is so many seconds old.",
         low=1,
     )
     snapshot_bytes_per_s: int = setting(

@@ -127,7 +127,7 @@ async def _reload_on_signal(
             try:  # in a thread, for the secret may have come from a pipe that nobody writes to any more
                 security.reload(await trio.to_thread.run_sync(load, abandon_on_cancel=True))
             except (ConfigError, RuntimeError) as error:  # RuntimeError: no thread can be started
-                log.warning("SIGHUP: nothing has changed: %s", error)
+                log.warning("SIGHUP: reload failed: %s", error)
             else:
                 log.info("SIGHUP: reloaded certificates, TLS settings and cluster secrets")
 

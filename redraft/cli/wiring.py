@@ -117,7 +117,7 @@ def _users(config: Config, directory: DataDirectory) -> Users | None:
 
 def _log_access(front: FrontEnd, node: Node) -> None:
     if node.users.lacks_first_users:
-        log.info("nobody gets in until a node has stored the users of its requirepass or aclfile")
+        log.info("logins are refused until a node has stored the users of its requirepass or aclfile")
     elif front.logins.needs_password:
         log.info("clients need a password")
     elif front.logins.is_protected:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from redraft.accel.scan import scan_args
-from redraft.commands.errors import NOT_INTEGER, CommandError
+from redraft.commands.errors import NOT_BETWEEN, NOT_INTEGER, NOT_POSITIVE, NUMKEYS_NOT_POSITIVE, CommandError
 from redraft.commands.strings import long_double
 
 INT64_MAX: Final = 2**63 - 1
@@ -53,13 +53,11 @@ def int32(text: bytes) -> int:
     """Return a 32-bit integer."""
     number = integer(text)
     if not INT32_MIN <= number <= INT32_MAX:
-        raise CommandError(
-            b"ERR value is out of range, value must between %d and %d" % (INT32_MIN, INT32_MAX)
-        )
+        raise CommandError(NOT_BETWEEN % (INT32_MIN, INT32_MAX))
     return number
 
 
-def non_negative(text: bytes, complaint: bytes = b"ERR value is out of range, must be positive") -> int:
+def non_negative(text: bytes, complaint: bytes = NOT_POSITIVE) -> int:
     """Return a 64-bit integer that is not negative; `complaint` is the command's own error text."""
     number = parse_integer(text)
     if number is None or number < 0:
@@ -71,7 +69,7 @@ def key_count(words: list[bytes], at: int) -> int:
     """Return the number of keys given at a position; as many arguments must follow."""
     number = parse_integer(words[at])
     if number is None or number <= 0:
-        raise CommandError(b"ERR numkeys should be greater than 0")
+        raise CommandError(NUMKEYS_NOT_POSITIVE)
     if number > len(words) - at - 1:
         raise CommandError(b"ERR Number of keys can't be greater than number of args")
     return number

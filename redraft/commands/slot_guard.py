@@ -34,7 +34,7 @@ _REDRAFT = COMMAND_IDS[b"redraft"]
 _CRLF_BYTES: Final = 2
 
 
-class Request:
+class ScannedRequest:
     """One request of a batch; `end` is the offset after its last byte."""
 
     __slots__ = ("end", "number", "slot", "words")
@@ -46,7 +46,7 @@ class Request:
         self.words = words
 
 
-def requests_of(data: bytes) -> Iterator[Request]:
+def requests_of(data: bytes) -> Iterator[ScannedRequest]:
     """Yield the requests of a batch."""
     commands, spans = scan_args(data)
     at = 0
@@ -54,7 +54,7 @@ def requests_of(data: bytes) -> Iterator[Request]:
         following = at + 2 * argc
         words = [data[spans[i] : spans[i + 1]] for i in range(at, following, 2)]
         at = following
-        yield Request(number, slot, spans[at - 1] + _CRLF_BYTES, words)
+        yield ScannedRequest(number, slot, spans[at - 1] + _CRLF_BYTES, words)
 
 
 def execute_guarded(
@@ -87,7 +87,7 @@ def execute_guarded(
                 pending.append((1, proto))
                 continue
             words = [data[spans[i] : spans[i + 1]] for i in range(first, at, 2)]
-            request = Request(number, slot, spans[at - 1] + _CRLF_BYTES, words)
+            request = ScannedRequest(number, slot, spans[at - 1] + _CRLF_BYTES, words)
             if ctx.write and request.number == _REDRAFT and request.words[1] == group_transactions.NAME:
                 if not execute_pending():  # earlier requests see the locks as before the step
                     return replies
@@ -113,7 +113,7 @@ def execute_guarded(
     return replies
 
 
-def _is_refused(ctx: Context, request: Request) -> bool:
+def _is_refused(ctx: Context, request: ScannedRequest) -> bool:
     keyspace = ctx.keyspace
     slots = slots_of_request(request.number, request.slot, request.words)
     if not keyspace.foreign.isdisjoint(slots):
@@ -124,6 +124,6 @@ def _is_refused(ctx: Context, request: Request) -> bool:
     return transactions.locks(slots, keys_of_request(request.number, request.words))
 
 
-def changes_ownership(request: Request) -> bool:
+def changes_ownership(request: ScannedRequest) -> bool:
     """Whether a request may change which slots are served."""
     return request.number == _REDRAFT and request.words[1] == b"MOVE"

@@ -45,7 +45,7 @@ CACHE_BYTES: Final = 64 << 20
 _CACHE: Final = Cache(CACHE_BYTES)
 FILES_PART: Final = 64
 """A store keeps one of so many parts of the process's open files; RocksDB itself needs 20 at least."""
-FILES_MAX: Final = 4096
+OPEN_TABLES_MAX: Final = 4096
 BATCH: Final = "batch.new"
 """The file of a batch that is being written."""
 
@@ -53,7 +53,7 @@ BATCH: Final = "batch.new"
 def _files_max() -> int:
     """Return how many files one store may keep open: each group has one, and another while it is loaded."""
     limit, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return FILES_MAX if limit == resource.RLIM_INFINITY else min(limit // FILES_PART, FILES_MAX)
+    return OPEN_TABLES_MAX if limit == resource.RLIM_INFINITY else min(limit // FILES_PART, OPEN_TABLES_MAX)
 
 
 def _options() -> Options:

@@ -54,7 +54,7 @@ class BlockedRequest:
 
 
 class BlockedKeys:
-    """One node's."""
+    """Registers this node's blocked clients, and wakes those of the groups that it leads."""
 
     __slots__ = (
         "_by_group", "_by_ticket", "_context", "_due", "_gateways", "_last_ticket", "_leaders", "_links",

@@ -435,7 +435,8 @@ class Bootstrap:
         founding = (identity.groups, identity.replication_factor)
         if founding != (self._groups, self._replication_factor):
             log.warning(
-                "the cluster was formed with %d groups and replication factor %d, and keeps them", *founding
+                "groups and replication_factor are ignored: the cluster began with %d and %d",
+                *founding,
             )
             self._groups, self._replication_factor = founding
 

@@ -61,7 +61,7 @@ class _VersionRead(Request):
 
 
 class ClusterUsers:
-    """One node's."""
+    """Changes the cluster's users, and keeps this node's copy of them current."""
 
     def __init__(
         self, context: NodeContext, startup: StartupState, links: Links, submit: Callable[[Request], None]

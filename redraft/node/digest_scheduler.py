@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from redraft.node.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.replica import Replica
 
-SLICE_KEYS: Final = 2000
+STEP_KEYS: Final = 2000
 """Keys hashed in one tick: a few milliseconds."""
 BUSY: Final = "busy"
 
 
 class Digests:
-    """One node's."""
+    """Makes the digests of a node's replicas."""
 
     __slots__ = ("_builders", "_latest", "_snapshots")
 
@@ -65,7 +65,7 @@ class Digests:
         """Hash the next slice of each."""
         for group, builder in list(self._builders.items()):
             if builder.is_open:
-                builder.step(SLICE_KEYS)
+                builder.step(STEP_KEYS)
             if builder.finished:
                 del self._builders[group]
                 if self._latest[group][0] == builder.index:  # none was requested since

@@ -22,8 +22,8 @@ from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_head
 from redraft.snapshot.format import Header
 from redraft.snapshot.store import SnapshotStore
 
-SLICE_KEYS: Final = 5000
-SLICE_BYTES: Final = 4 << 20
+STEP_KEYS: Final = 5000
+STEP_BYTES: Final = 4 << 20
 PROGRESS_BYTES: Final = 256 << 20
 """Amount of written data after which progress is logged."""
 SUFFIX_DAMAGED: Final = ".damaged"
@@ -128,7 +128,7 @@ def _write_snapshot(
     logged = 0
     try:
         while not builder.finished and not is_stopped() and writing.error is None:
-            for block in builder.step(SLICE_KEYS, SLICE_BYTES):
+            for block in builder.step(STEP_KEYS, STEP_BYTES):
                 writing.write(block)
             _do_work(store)
             if writing.size - logged >= PROGRESS_BYTES:

@@ -68,7 +68,7 @@ class GroupLifecycle:
         """Before a topology is saved: remove the replicas of groups that it has no more."""
         known = {group.group_id for group in topology.groups} | {TOPOLOGY_GROUP}
         for group in sorted(self._gateways.keys() - known):
-            log.info("group %d is gone", group)
+            log.info("group %d was dropped", group)
             self._hosted.group_removed(group)
 
     def follow(self, cluster: ClusterMap) -> None:
@@ -80,7 +80,7 @@ class GroupLifecycle:
                 self._remove(number)
         for number, group in groups.items():
             if number not in self._gateways:
-                log.info("group %d is new, on nodes %s", number, ", ".join(map(str, group.voters)))
+                log.info("group %d was created on nodes %s", number, ", ".join(map(str, group.voters)))
                 gateway = self._gateways[number] = GroupGateway(group, None, self._services)
                 self._services.work.touch(gateway)
                 self._open(group)

@@ -48,7 +48,7 @@ class Contact(NamedTuple):
 
 
 class Heartbeat:
-    """One node's."""
+    """Exchanges liveness messages with all peers, for all groups at once."""
 
     __slots__ = (
         "_answered_ms",

@@ -39,7 +39,7 @@ class _Lane:
 
 
 class Lanes:
-    """Those of one node."""
+    """The lanes of a node."""
 
     __slots__ = ("_lanes", "_now_ms", "waiting")
 

@@ -81,7 +81,7 @@ class _LongCommand(NamedTuple):
 
 
 class LargeWrites:
-    """Those of one node."""
+    """Uploads the long arguments of a node's writes."""
 
     __slots__ = ("_context", "_numbers", "_submit", "bytes")
 

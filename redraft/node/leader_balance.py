@@ -95,7 +95,7 @@ class LeaderBalance:
             if choice is None:
                 return
             group, target = choice
-            log.info("group %d: handing leadership to node %d, where it belongs", group.group_id, target)
+            log.info("group %d: handing leadership to node %d, the preferred leader", group.group_id, target)
             led.remove(group)
             self._offer(group, target)
 

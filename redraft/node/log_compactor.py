@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class LogCompactor:
-    """One node's."""
+    """Cuts the logs of a node's replicas."""
 
     __slots__ = ("_context", "_delayed", "_replicas", "_sender", "_store")
 

@@ -89,7 +89,7 @@ class LongReads:
         except (MemoryError, CorruptionError, OSError):
             raise  # as from any command (`redraft.commands.execute`)
         except Exception:  # a bug must not end the node
-            log.exception("a long read failed by a bug:")
+            log.exception("a long read had an internal error:")
             self._current = None
             path.answer_long(batch, error(INTERNAL_ERROR))
 

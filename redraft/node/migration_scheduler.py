@@ -33,7 +33,7 @@ FINISHED_MAX: Final = 1000
 
 
 class MigrationScheduler:
-    """One node's."""
+    """Starts and ends the slot migrations that this node drives."""
 
     __slots__ = (
         "_budget", "_checked_ms", "_client", "_context", "_forgetting", "_forgot_ms", "_known_members",

@@ -48,7 +48,7 @@ log = logging.getLogger("redraft.node")
 
 
 class Reconciler:
-    """One node's."""
+    """Moves each group that this node leads towards its placement."""
 
     __slots__ = (
         "_announced", "_checked", "_checked_ms", "_client", "_context", "_heartbeat", "_hosted", "_lifecycle",

@@ -22,7 +22,7 @@ LARGE_WRITES_BYTES_MAX: Final = 2 * GIB
 
 
 class RequestRouter:
-    """One node's."""
+    """Passes each request to the gateway of its group."""
 
     __slots__ = ("_context", "_gateways", "_large_writes", "_work")
 

@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from redraft.replica.replica import Replica
     from redraft.snapshot.store import SnapshotStore, SnapshotWriter
 
-SLICE_KEYS: Final = 3000
+STEP_KEYS: Final = 3000
 """Keys written in one tick: some milliseconds."""
-SLICE_BYTES: Final = 2 << 20
+STEP_BYTES: Final = 2 << 20
 """Bytes, when the keys have many: a millisecond or two of copying and checksums (a record is never split)."""
 STAGGER: Final = 0.75
 """Over how much of the limit a group's replicas are spread: of three, the second is due at 1.25 times its
@@ -208,7 +208,7 @@ class SnapshotScheduler:
         assert writer is not None
         if self._budget <= 0 or writer.unwritten_bytes > UNWRITTEN_BYTES_MAX:
             return
-        blocks = b"".join(builder.step(SLICE_KEYS, SLICE_BYTES))  # one job for the worker, not one per slot
+        blocks = b"".join(builder.step(STEP_KEYS, STEP_BYTES))  # one job for the worker, not one per slot
         if blocks:
             writer.write(blocks)
             self._budget -= len(blocks)

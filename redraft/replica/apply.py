@@ -211,5 +211,5 @@ class Applier:
     def _log_bugs(self, where: str) -> None:
         """Log failures that are bugs: the commands were undone, and got an error on every replica."""
         bugs = self._context.bugs
-        log.error("%d commands of %s failed by a bug, the first with:", len(bugs), where, exc_info=bugs[0])
+        log.error("%d commands of %s had an internal error, first:", len(bugs), where, exc_info=bugs[0])
         bugs.clear()

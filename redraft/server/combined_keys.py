@@ -43,7 +43,7 @@ class Writes(NamedTuple):
     """Returns the reply to each of the client's commands, given those to `commands`."""
 
 
-class Plan(NamedTuple):
+class TransactionPlan(NamedTuple):
     """How to execute commands."""
 
     reads: Sequence[bytes]
@@ -51,7 +51,7 @@ class Plan(NamedTuple):
     """Takes the replies to `reads`."""
 
 
-def copies_plan(node: Groups, commands: Sequence[ClientCommand], keys: Sequence[bytes]) -> Plan:
+def copies_plan(node: Groups, commands: Sequence[ClientCommand], keys: Sequence[bytes]) -> TransactionPlan:
     """Return the plan for any commands, of which `keys` are needed.
 
     Commands on the whole keyspace are executed by the groups, after the changes of the commands before them.
@@ -77,10 +77,10 @@ def copies_plan(node: Groups, commands: Sequence[ClientCommand], keys: Sequence[
             writes, lambda found: [found[each] if isinstance(each, int) else each for each in replies]
         )
 
-    return Plan([request for key in keys for request in copy_requests(key)], decide)
+    return TransactionPlan([request for key in keys for request in copy_requests(key)], decide)
 
 
-def plan_of(command: ClientCommand) -> Plan | None:
+def plan_of(command: ClientCommand) -> TransactionPlan | None:
     """Return the plan for a command that needs only a part of its keys.
 
     None: it is another command, or invalid.
@@ -102,7 +102,7 @@ def _answer(reply: bytes) -> Writes:
     return Writes((), lambda _: [reply])
 
 
-def _lmove(words: list[bytes], proto: int) -> Plan:
+def _lmove(words: list[bytes], proto: int) -> TransactionPlan:
     if words[0][:1] in b"bB":
         timeout_in_seconds(words[-1], 0)  # raises an error if it is invalid
     source, destination, *ends = words[1:5]
@@ -124,10 +124,10 @@ def _lmove(words: list[bytes], proto: int) -> Plan:
         push = encode_request([b"LPUSH" if to_left else b"RPUSH", destination, value])
         return Writes(_commands(proto, pop, push), lambda _: [element])
 
-    return Plan(reads, decide)
+    return TransactionPlan(reads, decide)
 
 
-def _smove(words: list[bytes], proto: int) -> Plan:
+def _smove(words: list[bytes], proto: int) -> TransactionPlan:
     _, source, destination, member = words
     reads = [
         encode_request([b"EXISTS", source]),
@@ -146,10 +146,10 @@ def _smove(words: list[bytes], proto: int) -> Plan:
         requests = [b"SREM", source, member], [b"SADD", destination, member]
         return Writes(_commands(proto, *map(encode_request, requests)), lambda _: [ONE])
 
-    return Plan(reads, decide)
+    return TransactionPlan(reads, decide)
 
 
-def _pop(words: list[bytes], keys: Sequence[bytes], count: bytes, proto: int) -> Plan:
+def _pop(words: list[bytes], keys: Sequence[bytes], count: bytes, proto: int) -> TransactionPlan:
     """Pop from the first key that is not empty; `count` is the command that counts elements."""
 
     def decide(replies: list[bytes]) -> Writes:
@@ -161,18 +161,18 @@ def _pop(words: list[bytes], keys: Sequence[bytes], count: bytes, proto: int) ->
                 return Writes(_commands(proto, request), lambda found: found)
         return _answer(NULL_ARRAY[proto])
 
-    return Plan([encode_request([count, key]) for key in keys], decide)
+    return TransactionPlan([encode_request([count, key]) for key in keys], decide)
 
 
-def _lmpop(words: list[bytes], proto: int) -> Plan:
+def _lmpop(words: list[bytes], proto: int) -> TransactionPlan:
     return _pop(words, parse_lmpop(words[1:])[0], b"LLEN", proto)
 
 
-def _zmpop(words: list[bytes], proto: int) -> Plan:
+def _zmpop(words: list[bytes], proto: int) -> TransactionPlan:
     return _pop(words, parse_zmpop(words)[0], b"ZCARD", proto)
 
 
-def _xreadgroup(words: list[bytes], proto: int) -> Plan:
+def _xreadgroup(words: list[bytes], proto: int) -> TransactionPlan:
     request = parse_read(words, 0)
     group = request.group
     assert group is not None
@@ -184,10 +184,10 @@ def _xreadgroup(words: list[bytes], proto: int) -> Plan:
                 return Writes(_commands(proto, part), lambda found: found)
         return Writes(_commands(proto, *parts), lambda found: [join_streams(proto, found)])
 
-    return Plan([encode_request([b"XPENDING", key, group]) for key, _ in request.streams], decide)
+    return TransactionPlan([encode_request([b"XPENDING", key, group]) for key, _ in request.streams], decide)
 
 
-_PLANS: Final[dict[bytes, Callable[[list[bytes], int], Plan]]] = {
+_PLANS: Final[dict[bytes, Callable[[list[bytes], int], TransactionPlan]]] = {
     b"blmove": _lmove,
     b"brpoplpush": _lmove,
     b"lmove": _lmove,

@@ -34,7 +34,6 @@ from redraft.base.limits import (
     CLIENT_READ_BYTES,
     CLIENT_READS_PER_TURN,
     FAST_PATH_REPLY_BYTES_MAX,
-    LONG_REQUEST_BYTES,
     PIPELINES_PER_TURN,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
 )
@@ -46,6 +45,7 @@ from redraft.server import command_checks, inline_commands, multi, subscriptions
 from redraft.server.dispatch import COMMAND_FIELDS, CommandDispatcher
 from redraft.server.node_commands.client import REPLIES_OFF, REPLIES_ON
 from redraft.server.output_buffer import OutputBuffer, join_small
+from redraft.server.partial_command import PartialCommand
 from redraft.server.pipeline import FanOut, SingleGroupPipeline, SplitPipeline
 from redraft.topology.users import DEFAULT_USER
 from redraft.transport.tls_socket import AnySocket, TlsSocket
@@ -781,52 +781,6 @@ class Connection:
     def fd(self) -> int:
         """The socket's descriptor."""
         return self._fd
-
-
-class PartialCommand:
-    """A command that is still arriving: its bytes so far, and how many are needed for the next scan.
-
-    However a long command is cut into packets, each byte is scanned once: a scan goes on where the last
-    one stopped (`Scanner.probe`), and not before the bytes it needs are there.  `needed`, `cursor` and
-    `left` are those of the scan that found the command incomplete.
-    """
-
-    __slots__ = ("_cursor", "_data", "_left", "_needed")
-
-    def __init__(self, data: bytes, needed: int, cursor: int, left: int) -> None:
-        self._data = bytearray(data)
-        self._needed = needed
-        self._cursor = cursor
-        self._left = left
-
-    def __len__(self) -> int:
-        return len(self._data)
-
-    @property
-    def data(self) -> bytearray:
-        """The bytes so far."""
-        return self._data
-
-    @property
-    def missing(self) -> int:
-        """How many bytes must arrive at least."""
-        return self._needed - len(self._data)
-
-    def add(self, data: bytes, scanner: Scanner) -> bytes | bytearray | None:
-        """Add bytes; return all of them once a scan will find the command complete (or malformed).
-
-        Many bytes are returned as a buffer, which costs no copy.
-        """
-        self._data += data
-        if len(self._data) < self._needed:
-            return None
-        if self._left > 0:
-            status, self._needed, self._cursor, self._left = scanner.probe(
-                self._data, self._cursor, self._left
-            )
-            if status == scan.OK and self._left > 0:
-                return None
-        return self._data if len(self._data) >= LONG_REQUEST_BYTES else bytes(self._data)
 
 
 def _last_subcommand(scanner: Scanner, data: bytes, start: int) -> bytes:

@@ -38,7 +38,7 @@ GATHER_NAPS_MAX: Final = 10
 
 
 class FastPath:
-    """One front end's."""
+    """Attaches connections to the multiplexer (`Connection.on_fast_path`), and submits their bundles."""
 
     __slots__ = ("_continued", "_expected", "_front", "_multiplexer")
 

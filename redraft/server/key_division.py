@@ -1,4 +1,4 @@
-"""Commands that are divided: their parts for several groups, and how the replies become one.
+"""The parts of a transaction, or of an atomic read, for each of its groups, and how the replies become one.
 
 MGET, MSET, DEL and the like are divided by key.  DBSIZE, FLUSHALL and the like concern all slots of every
 group.  Other commands combine their keys: no group can execute them unless it has all.

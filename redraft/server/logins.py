@@ -46,7 +46,7 @@ class Hold(NamedTuple):
 
 
 class Logins:
-    """One front end's."""
+    """Gives each connection its user."""
 
     def __init__(self, front: FrontEnd) -> None:
         self._front = front

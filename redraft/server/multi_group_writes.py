@@ -27,7 +27,7 @@ from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.commands.transaction import encode_exec
 from redraft.node.transaction_driver import Parts
-from redraft.server.combined_keys import Plan, Writes, copies_plan, plan_of
+from redraft.server.combined_keys import TransactionPlan, Writes, copies_plan, plan_of
 from redraft.server.divided_writes import DividedWrite, Then, WatchedKey, parts_of
 from redraft.server.key_division import (
     ClientCommand,
@@ -172,7 +172,7 @@ class _InTwoSteps:
         else:
             MultiGroupRead(self._node, reads, partial(self._decide, plan), may_lock=False).begin()
 
-    def _decide(self, plan: Plan, found: Replies | bytes) -> None:
+    def _decide(self, plan: TransactionPlan, found: Replies | bytes) -> None:
         """Nothing is locked: store what follows from the reads if it still holds then."""
         if isinstance(found, bytes):
             if found == error(KEYS_KEPT_CHANGING):
@@ -206,7 +206,7 @@ class _InTwoSteps:
 
         DividedWrite(self._node, writes.commands, watched, ended).begin()
 
-    def _lock(self, plan: Plan, reads: Sequence[ClientCommand]) -> None:
+    def _lock(self, plan: TransactionPlan, reads: Sequence[ClientCommand]) -> None:
         """Lock the keys, read them, then write."""
         node = self._node
         requests = written = GroupRequests((), ())

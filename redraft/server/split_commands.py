@@ -1,4 +1,4 @@
-"""Commands that are split over groups: how they are split, and how the groups' replies become one.
+"""Commands that are split over groups without a transaction, and how the groups' replies become one.
 
     DEL key [key ...] and the like           by key, each key for the group that owns its slot
     REDRAFT SLOTS ranges DBSIZE (and so on)  by slot: commands on the whole keyspace name the slots they mean

@@ -18,7 +18,7 @@ from redraft.simulation.fault_context import FaultContext
 from redraft.simulation.machine import Process
 from redraft.simulation.machine_faults import MachineFaults
 from redraft.topology.records import GroupRecord, MigrationRecord
-from redraft.topology.slot_migrations import CancelMove, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import ranges_of, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -73,7 +73,9 @@ class SlotMigrations:
         if topology is not None:
             if topology.migrations and self._rng.random() < 0.2:
                 self._count("cancel_move")
-                self._administration.submit(CancelMove(self._rng.choice(topology.migrations).migration_id))
+                self._administration.submit(
+                    CancelMigration(self._rng.choice(topology.migrations).migration_id)
+                )
             else:
                 self._begin(topology.groups)
         self._next()
@@ -95,7 +97,7 @@ class SlotMigrations:
             chosen = owned[first : first + rng.randint(1, len(owned))]
         self._count("move_slots")
         slots = tuple(ranges_of(chosen))
-        self._administration.submit(MoveSlots(slots, source.group_id, target.group_id))
+        self._administration.submit(BeginMigration(slots, source.group_id, target.group_id))
 
     def _count(self, name: str) -> None:
         self.counts[name] = self.counts.get(name, 0) + 1
@@ -204,7 +206,7 @@ class SlotMigrations:
         return 0
 
     def _cancel(self, _process: Process, migration: MigrationRecord) -> None:
-        self._administration.submit(CancelMove(migration.migration_id))
+        self._administration.submit(CancelMigration(migration.migration_id))
 
     def _delay_last_messages(self, process: Process, migration: MigrationRecord) -> None:
         """Hold back messages from the source's leader to the target until the next leader copies."""

@@ -295,7 +295,7 @@ def lookup_torn() -> Iterator[None]:
 def keyspace_read_ignores_locks() -> Iterator[None]:
     is_refused = slot_guard._is_refused
 
-    def refused(ctx: Context, request: slot_guard.Request) -> bool:
+    def refused(ctx: Context, request: slot_guard.ScannedRequest) -> bool:
         return request.words[:2] != [b"REDRAFT", b"SLOTS"] and is_refused(ctx, request)
 
     with replaced(slot_guard, _is_refused=refused):

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from redraft.base.limits import GROUP_ID_MAX, GROUPS_MAX
 from redraft.topology.records import GroupRecord, MigrationRecord
-from redraft.topology.slot_migrations import MoveSlots, apply_migration, no_such_group
+from redraft.topology.slot_migrations import BeginMigration, apply_migration, no_such_group
 from redraft.topology.slots import SlotRanges, ranges_of, slots_in
 
 
@@ -150,7 +150,7 @@ def _split(
     if isinstance(created, str):
         return created
     grown, number = created
-    begun = _begin_migration(grown, MoveSlots(slots, source.group_id, number), index)
+    begun = _begin_migration(grown, BeginMigration(slots, source.group_id, number), index)
     return begun if isinstance(begun, str) else (begun[0], number)
 
 
@@ -170,7 +170,7 @@ def _merge(known: Groups, command: MergeGroups, index: int) -> tuple[Groups, int
     migrations = _migrations_of(source.group_id, known.migrations)
     if migrations:
         return _in_migration(source.group_id, migrations[0])
-    begun = _begin_migration(known, MoveSlots(source.slots, source.group_id, command.target), index)
+    begun = _begin_migration(known, BeginMigration(source.slots, source.group_id, command.target), index)
     if isinstance(begun, str):
         return begun
     after, number = begun
@@ -203,7 +203,7 @@ def _forget(known: Groups, group_id: int, index: int) -> tuple[Groups, int] | st
     return known._replace(groups=tuple(each for each in known.groups if each is not group)), index
 
 
-def _begin_migration(known: Groups, command: MoveSlots, index: int) -> tuple[Groups, int] | str:
+def _begin_migration(known: Groups, command: BeginMigration, index: int) -> tuple[Groups, int] | str:
     number = max(index, known.next_migration_id)
     groups, migrations, refused = apply_migration(known.groups, known.migrations, command, number)
     return refused or (Groups(groups, migrations, known.next_id, number + 1), number)

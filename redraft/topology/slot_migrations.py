@@ -1,8 +1,8 @@
 """Migrations of slots between groups: their part of the topology's state machine.
 
-    MoveSlots          begins a migration; the groups' own logs carry it out (`redraft.node.migration_driver`)
+    BeginMigration     begins a migration; the groups' own logs carry it out (`redraft.node.migration_driver`)
     MigrationAccepted  the target's log has accepted the slots: the target owns them from this epoch on
-    CancelMove         asks for the migration to be cancelled; the target's log decides whether it is
+    CancelMigration    asks for the migration to be cancelled; the target's log decides whether it is
     EndMigration       the source's log has released the slots, or unfrozen them after a refusal
 
 Invariants: each slot is owned by one group and is in one migration at most.  The slots of a migration are
@@ -25,7 +25,7 @@ from redraft.topology.records import GroupRecord, MigrationRecord
 from redraft.topology.slots import SLOTS, SlotRanges, format_ranges, merge_ranges, slot_count, subtract_ranges
 
 
-class MoveSlots(msgspec.Struct, frozen=True, tag="move_slots"):
+class BeginMigration(msgspec.Struct, frozen=True, tag="move_slots"):
     """Begin a migration of slots from one group to another.  Answer: its id."""
 
     slots: SlotRanges
@@ -33,7 +33,7 @@ class MoveSlots(msgspec.Struct, frozen=True, tag="move_slots"):
     target: int
 
 
-class CancelMove(msgspec.Struct, frozen=True, tag="cancel_move"):
+class CancelMigration(msgspec.Struct, frozen=True, tag="cancel_move"):
     """Cancel a migration unless the target has accepted the slots."""
 
     migration_id: int = field(name="move_id")
@@ -51,7 +51,7 @@ class EndMigration(msgspec.Struct, frozen=True, tag="end_move"):
     migration_id: int = field(name="move_id")
 
 
-MigrationCommand = MoveSlots | CancelMove | MigrationAccepted | EndMigration
+MigrationCommand = BeginMigration | CancelMigration | MigrationAccepted | EndMigration
 
 
 class MigrationChange(NamedTuple):
@@ -69,14 +69,14 @@ def apply_migration(
     next_id: int,
 ) -> MigrationChange:
     """Return the groups and migrations after a command; `next_id` is for the migration that it begins."""
-    if isinstance(command, MoveSlots):
+    if isinstance(command, BeginMigration):
         why = _why_not(groups, migrations, command)
         if why:
             return MigrationChange(groups, migrations, why)
         begun = MigrationRecord(next_id, command.slots, command.source, command.target)
         return MigrationChange(groups, (*migrations, begun))
     migration = next((each for each in migrations if each.migration_id == command.migration_id), None)
-    if isinstance(command, CancelMove):
+    if isinstance(command, CancelMigration):
         if migration is None:
             why = f"There is no migration {command.migration_id}: it has ended, or never existed."
             return MigrationChange(groups, migrations, why)
@@ -98,7 +98,9 @@ def apply_migration(
     return MigrationChange(_change_owner(groups, migration), _with_migration(migrations, accepted))
 
 
-def _why_not(groups: Sequence[GroupRecord], migrations: Sequence[MigrationRecord], command: MoveSlots) -> str:
+def _why_not(
+    groups: Sequence[GroupRecord], migrations: Sequence[MigrationRecord], command: BeginMigration
+) -> str:
     """Return why slots can't be moved now, "" if they can."""
     owners = {group.group_id: group for group in groups}
     if not command.slots or any(not 0 <= low <= high < SLOTS for low, high in command.slots):

@@ -47,11 +47,11 @@ from redraft.topology.records import (
 )
 from redraft.topology.scripts import ScriptCommand
 from redraft.topology.slot_migrations import (
-    CancelMove,
+    BeginMigration,
+    CancelMigration,
     EndMigration,
     MigrationAccepted,
     MigrationCommand,
-    MoveSlots,
     apply_migration,
     no_such_group,
 )
@@ -151,8 +151,8 @@ Command = (
     | Place
     | Settled
     | Recover
-    | MoveSlots
-    | CancelMove
+    | BeginMigration
+    | CancelMigration
     | MigrationAccepted
     | EndMigration
     | CreateGroup
@@ -240,7 +240,7 @@ def apply(topology: Topology, command: Command, index: int) -> tuple[Topology, A
             return _settle(topology, command, index)
         case Recover():
             return _recover(topology, command, index)
-        case MoveSlots() | CancelMove() | MigrationAccepted() | EndMigration():
+        case BeginMigration() | CancelMigration() | MigrationAccepted() | EndMigration():
             return _change_migrations(topology, command, index)
         case CreateGroup() | SplitGroup() | MergeGroups() | DropGroup() | ForgetGroup():
             return _change_groups(topology, command, index)
@@ -451,7 +451,7 @@ def _change_migrations(topology: Topology, command: MigrationCommand, index: int
     if groups is topology.groups and migrations is topology.migrations:
         return topology, topology.epoch
     after = replace(topology, epoch=index, groups=groups, migrations=migrations)
-    if isinstance(command, MoveSlots):
+    if isinstance(command, BeginMigration):
         return replace(after, next_migration_id=next_id + 1), next_id
     return after, index
 

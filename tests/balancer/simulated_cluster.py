@@ -19,7 +19,7 @@ from redraft.balancer.thresholds import Thresholds
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.placement import place_replicas
 from redraft.topology.records import FORMAT, GroupRecord, MigrationRecord, NodeRecord, Topology
-from redraft.topology.slot_migrations import CancelMove, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, contiguous_ranges, ranges_of
 from redraft.topology.state import Place, Refused, Settled, apply
 
@@ -238,12 +238,12 @@ class SimulatedCluster:
         match action:
             case Place():
                 self._place(kind, action)
-            case MoveSlots():
+            case BeginMigration():
                 self._begin_change({action.source, action.target}, set())
                 self._move(action.slots, action.source, action.target)
             case SplitGroup():
                 self._split(action)
-            case CancelMove():
+            case CancelMigration():
                 del self.migrations[action.migration_id]
 
     def _begin_change(self, groups: set[int], nodes: set[int]) -> None:

@@ -11,7 +11,7 @@ from redraft.balancer.policy import make_plan
 from redraft.balancer.thresholds import Thresholds
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.records import MigrationRecord, Topology
-from redraft.topology.slot_migrations import CancelMove, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.state import Place
 from tests.balancer.simulated_cluster import SimulatedCluster, rotated, topology_of
 
@@ -186,7 +186,7 @@ def test_migration_is_cancelled_to_restore_its_group() -> None:
     topology = topology_of(5, [(1, 2, 3), (3, 4, 5)])
     move = MigrationRecord(9, ((0, 9),), 1, 2)
     plan = plan_of(topology, dead={1: DEAD_MS}, moves=(move,))
-    assert [each.action for each in plan.decisions] == [CancelMove(9)]
+    assert [each.action for each in plan.decisions] == [CancelMigration(9)]
     given_up = replace(move, cancelled=True)
     assert not plan_of(topology, dead={1: DEAD_MS}, moves=(given_up,)).decisions
     accepted = replace(move, accepted=True)
@@ -219,7 +219,7 @@ def test_large_group_gives_slots_to_a_small_one() -> None:
     topology = topology_of(4, rotated(4, 4))
     sizes = {1: 3000 * MIB, 2: 200 * MIB, 3: 200 * MIB, 4: 200 * MIB}
     (decision,) = plan_of(topology, sizes=sizes).decisions
-    assert isinstance(decision.action, MoveSlots)
+    assert isinstance(decision.action, BeginMigration)
     assert (decision.action.source, decision.kind) == (1, DecisionKind.SLOTS)
     assert sum(last - first + 1 for first, last in decision.action.slots) <= LIMITS.slots_per_move_max
     assert "times the mean" in decision.reason

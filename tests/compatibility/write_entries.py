@@ -21,7 +21,7 @@ from redraft.raft.entry import EntryKind
 from redraft.replica.topology_applier import topology_request
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, MergeGroups, SplitGroup
 from redraft.topology.records import encode_topology
-from redraft.topology.slot_migrations import CancelMove, EndMigration, MigrationAccepted, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
 from redraft.topology.state import Announce, Drain, Forget, Place, Recover, Remove, Settled
 from tests.commands import (
     test_oracle_bitmaps,
@@ -72,8 +72,8 @@ TOPOLOGY_COMMANDS: Final = (
     *(join(4), join(4), join(5), join(9, port=7001)),
     *(Announce(4, 1, 2, 3), Drain(2, draining=True), Drain(2, draining=False)),
     *(Place(1, (4, 5, 1)), Settled(1, 8, 20, 2)),
-    *(MoveSlots(((0, 99),), 1, 2), MigrationAccepted(10), EndMigration(10)),
-    *(MoveSlots(((200, 300),), 1, 3), CancelMove(13), EndMigration(13)),
+    *(BeginMigration(((0, 99),), 1, 2), MigrationAccepted(10), EndMigration(10)),
+    *(BeginMigration(((200, 300),), 1, 3), CancelMigration(13), EndMigration(13)),
     *(CreateGroup((1, 2, 3)), SplitGroup(2), MigrationAccepted(17), EndMigration(17)),
     *(MergeGroups(3, 1), MigrationAccepted(20), EndMigration(20), ForgetGroup(3)),
     *(DropGroup(4), ForgetGroup(4), DropGroup(1)),

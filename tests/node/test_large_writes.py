@@ -17,7 +17,7 @@ from redraft.node import large_writes, request_router
 from redraft.node.migration_driver import SlotMigration
 from redraft.replica.request import TRYAGAIN
 from redraft.server.redirects import Redirects
-from redraft.topology.slot_migrations import MoveSlots
+from redraft.topology.slot_migrations import BeginMigration
 from redraft.transport.node_messages import Published
 from tests.campaign import seeds
 from tests.commands.executors import check_counts
@@ -219,7 +219,7 @@ def test_upload_is_deleted_where_its_slot_has_migrated(monkeypatch: pytest.Monke
         original(migration, group, what, *arguments, **more)  # type: ignore[arg-type]
 
     monkeypatch.setattr(SlotMigration, "_put", put)
-    cluster.change(1, MoveSlots(((slot, slot),), source, 3 - source))
+    cluster.change(1, BeginMigration(((slot, slot),), source, 3 - source))
 
     def answered() -> bool:
         clients.retry()

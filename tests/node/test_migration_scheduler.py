@@ -9,7 +9,7 @@ from redraft.node import migration_scheduler
 from redraft.node.health import Health
 from redraft.node.migration_driver import FULL_MS, SlotMigration
 from redraft.topology.group_changes import CreateGroup
-from redraft.topology.slot_migrations import CancelMove, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 
 SLOTS = ((0, 8191),)
@@ -41,7 +41,7 @@ def test_migration_loses_no_write_when_its_leader_changes_during_the_freeze(
         original(migration, group, what, *arguments, **more)  # type: ignore[arg-type]
 
     monkeypatch.setattr(SlotMigration, "_put", put)
-    cluster.change(1, MoveSlots(SLOTS, 1, 2))
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
     assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations), "the move does not end"
     assert cluster.leader(1) == heir, "nobody was deposed"
     assert asked[0].replies == [b"+OK\r\n"]
@@ -75,7 +75,7 @@ def test_migration_to_a_full_target_leaves_no_slots_frozen(
 
     monkeypatch.setattr(Health, "measure", measure)
     monkeypatch.setattr(SlotMigration, "_put", put)
-    cluster.change(1, MoveSlots(SLOTS, 1, 2))
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
     assert cluster.run(5_000, until=lambda: over[0])
     cluster.run(2_000)
     assert cluster.nodes[1].api.migrations, "it can't have ended"
@@ -103,7 +103,7 @@ def test_group_clock_continues_after_slots_from_a_clock_ahead() -> None:
     cluster.run(3000)
     cluster.change(1, CreateGroup())
     assert cluster.run(20_000, until=lambda: all(2 in n.gateways and n.ready for n in cluster.nodes.values()))
-    cluster.change(1, MoveSlots(SLOTS, 1, 2))
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
     assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations)
     cluster.call(1, [b"SET", b"{" + KEY + b"}-", b"v", b"PX", b"1000"], write=True, group=2)
     cluster.run(3_000)
@@ -127,7 +127,7 @@ def test_keys_keep_their_time_in_a_group_whose_clock_has_another_offset() -> Non
     assert cluster.run(20_000, until=lambda: all(2 in n.gateways and n.ready for n in cluster.nodes.values()))
     (expires,) = cluster.call(1, [b"PEXPIRETIME", KEY], write=False)
     assert int(expires[1:]) < 1.7e12 + 1e6, "by the right clock"
-    cluster.change(1, MoveSlots(SLOTS, 1, 2))
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
     assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations)
     offsets = [cluster.nodes[1].replicas[group].applier.clock_offset_ms for group in (1, 2)]
     assert offsets == [pytest.approx(4e10, abs=10_000), 0]
@@ -142,11 +142,11 @@ def test_waiting_migration_is_cancelled_at_once() -> None:
     (first, _last), *_more = next(group.slots for group in cluster.nodes[1].api.groups if group.group_id == 1)
     at = home[1]
     cluster.crash(home[2])
-    cluster.change(at, MoveSlots(((first, first + 10),), 1, 2))
-    number = int(cluster.change(at, MoveSlots(((first + 20, first + 30),), 1, 3))[1:])
+    cluster.change(at, BeginMigration(((first, first + 10),), 1, 2))
+    number = int(cluster.change(at, BeginMigration(((first + 20, first + 30),), 1, 3))[1:])
     cluster.run(3000)
     assert [move.migration_id for move in cluster.nodes[at].api.migrations] == [number - 1, number]
-    assert cluster.change(at, CancelMove(number)).startswith(b":")
+    assert cluster.change(at, CancelMigration(number)).startswith(b":")
     assert cluster.run(
         5_000, until=lambda: [m.migration_id for m in cluster.nodes[at].api.migrations] == [number - 1]
     )
@@ -164,10 +164,10 @@ def test_groups_forget_finished_migrations_below_the_oldest_open_one(
     (third, _last), *_more = next(group.slots for group in cluster.nodes[1].api.groups if group.group_id == 3)
     cluster.crash(home[1])
     at = home[2]
-    assert cluster.change(at, MoveSlots(((first, first),), 1, 2)).startswith(b":")
+    assert cluster.change(at, BeginMigration(((first, first),), 1, 2)).startswith(b":")
     for number in range(12):
         source, target = ((3, 2), (2, 3))[number % 2]
-        cluster.change(at, MoveSlots(((third, third),), source, target))
+        cluster.change(at, BeginMigration(((third, third),), source, target))
         assert cluster.run(20_000, until=lambda: len(cluster.nodes[at].api.migrations) == 1)
 
     def closed(group: int) -> tuple[int, int]:

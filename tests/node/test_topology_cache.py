@@ -12,7 +12,7 @@ from redraft.node.topology_cache import SAVE_MS, TopologyCache
 from redraft.topology.cluster_map import initial_map
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.records import Topology
-from redraft.topology.slot_migrations import EndMigration, MigrationAccepted, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, EndMigration, MigrationAccepted
 from redraft.topology.state import Command, Drain, Place, Refused, apply, initial_topology
 from tests.node.cluster_in_memory import Cluster, MetadataInMemory, member_of
 
@@ -20,7 +20,7 @@ FIRST = initial_topology(
     initial_map("c" * 40, [member_of(number) for number in (1, 2, 3)], groups=2, replication_factor=2), 2
 )
 KEYS = [b"k%d" % number for number in range(100)]
-MOVE = MoveSlots(((0, 99),), 1, 2)
+MOVE = BeginMigration(((0, 99),), 1, 2)
 
 
 def owner(cluster: Cluster, key: bytes, at: int = 1) -> int:
@@ -128,7 +128,7 @@ def test_nodes_with_outdated_slots_find_their_owners() -> None:
         cluster.call(
             1, *[[b"SET", key, b"v"] for key in KEYS if owner(cluster, key) == group], write=True, group=group
         )
-    cluster.change(1, MoveSlots(((0, 4095),), 1, 2))
+    cluster.change(1, BeginMigration(((0, 4095),), 1, 2))
     moved = [key for key in KEYS if key_slot(key) < 4096]
     assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations)
     for number in (1, 2, 3):

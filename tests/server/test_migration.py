@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from redraft.base.limits import ENDED_MIGRATIONS_MAX
 from redraft.topology.records import MigrationRecord
-from redraft.topology.slot_migrations import CancelMove, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.state import Refused
 from tests.commands.oracle import read_reply
 from tests.server.harness import Client, Site, request
@@ -55,7 +55,7 @@ def test_migration_import_targets_a_group_that_is_led_here(second: Site) -> None
     """The reply is the migration's id as a string; ranges are sorted and joined."""
     client = second.client()
     assert client.ask("CLUSTER", "MIGRATION", "IMPORT", "200", "200", "50", "99", "0", "49") == b"$1\r\n7\r\n"
-    assert second.node.topology_commands == [MoveSlots(((0, 99), (200, 200)), 1, 2)]
+    assert second.node.topology_commands == [BeginMigration(((0, 99), (200, 200)), 1, 2)]
 
 
 def test_migration_import_prefers_the_group_that_should_be_led_here(second: Site) -> None:
@@ -66,7 +66,9 @@ def test_migration_import_prefers_the_group_that_should_be_led_here(second: Site
     second.node.led_by = {1: 2, 2: 3, 3: 3}
     second.tick()
     second.client().ask("CLUSTER", "MIGRATION", "IMPORT", "16000", "16000")
-    targets = [command.target for command in second.node.topology_commands if isinstance(command, MoveSlots)]
+    targets = [
+        command.target for command in second.node.topology_commands if isinstance(command, BeginMigration)
+    ]
     assert targets == [2, 1]
 
 
@@ -211,7 +213,7 @@ def test_migration_cancel_replies_with_the_number_cancelled(second: Site) -> Non
     show(second, UNDER_WAY, MigrationRecord(8, ((300, 300),), 1, 2), epoch=8)
     assert client.ask("CLUSTER", "MIGRATION", "CANCEL", "ID", "8") == b":1\r\n"
     assert client.ask("cluster", "migration", "cancel", "all") == b":2\r\n"
-    assert second.node.topology_commands == [CancelMove(8), CancelMove(8), CancelMove(7)]
+    assert second.node.topology_commands == [CancelMigration(8), CancelMigration(8), CancelMigration(7)]
     assert client.ask("CLUSTER", "MIGRATION", "CANCEL", "ID", "9") == b":0\r\n"
     show(second, epoch=12)
     assert client.ask("CLUSTER", "MIGRATION", "CANCEL", "ALL") == b":0\r\n"

@@ -13,7 +13,7 @@ from redraft.topology.change_checks import objection
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, MergeGroups, SplitGroup
 from redraft.topology.map_builder import build_map
 from redraft.topology.records import GroupRecord, Topology, decode_topology, encode_topology
-from redraft.topology.slot_migrations import CancelMove, EndMigration, MigrationAccepted, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
 from redraft.topology.slots import SLOTS, slots_in
 from redraft.topology.state import (
     Command,
@@ -64,7 +64,7 @@ def test_group_is_created_on_the_given_nodes() -> None:
     assert group.voters == group.initial_voters == (4, 2)
     assert not group.reconfiguring
     assert build_map(topology, "c", {}).groups[-1].initial_slots == []
-    topology, move = do(topology, MoveSlots(((0, 9),), 1, 3))
+    topology, move = do(topology, BeginMigration(((0, 9),), 1, 3))
     topology = complete_migration(topology, move)
     assert record(topology, 3).slots == ((0, 9),)
     assert build_map(topology, "c", {}).groups[-1].initial_slots == []
@@ -115,7 +115,7 @@ def test_split_refuses_all_slots_and_slots_of_other_groups() -> None:
     assert "no slots left" in refusal(topology, SplitGroup(1, record(topology, 1).slots))
     assert "does not own slots 16383" in refusal(topology, SplitGroup(1, ((16383, 16383),)))
     assert "no group 7" in refusal(topology, SplitGroup(7))
-    moving, _ = do(topology, MoveSlots(((8000, 8191),), 1, 2))
+    moving, _ = do(topology, BeginMigration(((8000, 8191),), 1, 2))
     assert "being migrated" in refusal(moving, SplitGroup(1))
 
 
@@ -123,7 +123,7 @@ def test_merged_group_is_forgotten_after_its_slots_have_moved() -> None:
     topology, number = do(new_topology(groups=3), MergeGroups(3, 1))
     assert record(topology, 3).dropping
     assert do(topology, ForgetGroup(3))[0] is topology, "it still has slots"
-    assert "being dropped" in refusal(topology, MoveSlots(((0, 0),), 1, 3))
+    assert "being dropped" in refusal(topology, BeginMigration(((0, 0),), 1, 3))
     topology, _ = do(topology, MigrationAccepted(number))
     assert do(topology, ForgetGroup(3))[0] is topology, "the source still has to release them"
     topology, _ = do(topology, EndMigration(number))
@@ -136,7 +136,7 @@ def test_merged_group_is_forgotten_after_its_slots_have_moved() -> None:
 
 def test_merge_that_is_cancelled_keeps_the_group() -> None:
     topology, number = do(new_topology(groups=2), MergeGroups(2, 1))
-    topology, _ = do(topology, CancelMove(number))
+    topology, _ = do(topology, CancelMigration(number))
     assert not record(topology, 2).dropping
     topology, _ = do(topology, EndMigration(number))
     assert do(topology, ForgetGroup(2))[0] is topology
@@ -148,7 +148,7 @@ def test_group_with_slots_or_migrations_is_not_dropped() -> None:
     topology, number = do(new_topology(groups=2), CreateGroup())
     assert "group merge 1" in refusal(topology, DropGroup(1))
     assert "drop it" in refusal(topology, MergeGroups(number, 1))
-    moving, move = do(topology, MoveSlots(((0, 9),), 1, number))
+    moving, move = do(topology, BeginMigration(((0, 9),), 1, number))
     assert f"migration {move}" in refusal(moving, DropGroup(number))
     assert f"migration {move}" in refusal(moving, MergeGroups(1, 2))
     assert "no group 9" in refusal(topology, DropGroup(9))
@@ -211,8 +211,8 @@ def test_groups_keep_their_invariants_for_random_commands(seed: int) -> None:
                 SplitGroup(group, rng.choice(((), some))),
                 MergeGroups(group, other),
                 DropGroup(group),
-                MoveSlots(some, group, other),
-                CancelMove(move),
+                BeginMigration(some, group, other),
+                CancelMigration(move),
                 MigrationAccepted(move),
                 EndMigration(move) if move in accepted else MigrationAccepted(move),
                 Place(group, (2, 3)),
@@ -238,7 +238,7 @@ def test_groups_keep_their_invariants_for_random_commands(seed: int) -> None:
 
 def test_lost_groups_are_replaced_by_empty_ones() -> None:
     """These own the same slots; migrations of the lost ones are cancelled; ids are never reused."""
-    topology, move = do(new_topology(groups=3), MoveSlots(((0, 9),), 1, 2))
+    topology, move = do(new_topology(groups=3), BeginMigration(((0, 9),), 1, 2))
     topology = complete_migration(topology, move)
     topology, _ = do(topology, MergeGroups(2, 3))
     owned = record(topology, 2).slots

@@ -10,7 +10,7 @@ from redraft.topology.cluster_map import ClusterMap
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, MergeGroups, SplitGroup
 from redraft.topology.map_builder import MappedTopology, build_map, changed_groups
 from redraft.topology.records import Topology, decode_topology, encode_topology
-from redraft.topology.slot_migrations import CancelMove, EndMigration, MigrationAccepted, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
 from redraft.topology.slots import ranges_of
 from redraft.topology.state import Announce, Command, Place, Refused, Remove, Settled, apply
 from tests.campaign import seeds
@@ -30,9 +30,9 @@ def command_on(topology: Topology, chance: random.Random) -> Command:
         Place(group.group_id, tuple(chance.sample(nodes, min(3, len(nodes)))), replacing=True),
         Settled(group.group_id, group.placed),
         Remove(chance.choice(nodes)),
-        MoveSlots(tuple(ranges_of(taken)), group.group_id, chance.choice(topology.groups).group_id),
+        BeginMigration(tuple(ranges_of(taken)), group.group_id, chance.choice(topology.groups).group_id),
         MigrationAccepted(move),
-        CancelMove(move),
+        CancelMigration(move),
         EndMigration(move),
         CreateGroup(tuple(nodes[:3])),
         SplitGroup(group.group_id),

@@ -15,7 +15,7 @@ from redraft.accel.glob import compile_pattern
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, CommandError
+from redraft.commands.errors import INVALID_CURSOR, SYNTAX, CommandError
 from redraft.commands.reply import array, bulk
 
 SCAN_COUNT_MAX: Final = 10_000
@@ -83,7 +83,7 @@ def parse_cursor(text: bytes) -> int:
     """Return a cursor's number; raises CommandError."""
     digits = text[1:] if text[:1] == b"+" else text
     if text and not (digits.isdigit() and int(digits) <= _CURSOR_MAX):
-        raise CommandError(b"ERR invalid cursor")
+        raise CommandError(INVALID_CURSOR)
     return int(digits or b"0")
 
 

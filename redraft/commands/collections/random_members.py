@@ -13,7 +13,7 @@ from redraft.commands import arguments, semantics
 from redraft.commands.arguments import INT64_MAX, INT64_MIN
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.context import Context
-from redraft.commands.errors import CommandError
+from redraft.commands.errors import NOT_BETWEEN, OUT_OF_RANGE, CommandError
 
 WINDOW: Final = 64
 SMALL_MAX: Final = 512
@@ -55,9 +55,7 @@ def random_count(text: bytes) -> int:
     """Return the count argument of a request for random members; raises CommandError."""
     count = arguments.integer(text)
     if count == INT64_MIN:
-        raise CommandError(
-            b"ERR value is out of range, value must between %d and %d" % (-INT64_MAX, INT64_MAX)
-        )
+        raise CommandError(NOT_BETWEEN % (-INT64_MAX, INT64_MAX))
     return count
 
 
@@ -67,7 +65,7 @@ def pick_many(ctx: Context, collection: Collection, count: int) -> list[Member]:
     if count >= 0:
         return pick_distinct(ctx, collection, count)
     if count < -REPEATED_MAX:
-        raise CommandError(b"ERR value is out of range")
+        raise CommandError(OUT_OF_RANGE)
     chosen: list[Member] = []
     size = 0
     for _ in range(-count):

@@ -20,7 +20,7 @@ from redraft.commands import arguments, semantics
 from redraft.commands.collections.member_scan import scan_count
 from redraft.commands.collections.random_members import SMALL_MAX, WINDOW
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, CommandError
+from redraft.commands.errors import INVALID_CURSOR, SYNTAX, CommandError
 from redraft.commands.reply import NIL, OK, REFUSED, array, bulk, bulk_array, integer
 from redraft.commands.strings.uploads import is_upload
 from redraft.engine.interface import POSITION_END
@@ -39,7 +39,7 @@ def parse_cursor(text: bytes) -> tuple[int, int]:
     """Return (slot, position) of a cursor; slot 16384 is the end.  Raises CommandError."""
     digits = text[1:] if text[:1] == b"+" else text
     if text and not (digits.isdigit() and int(digits) <= _CURSOR_MAX):
-        raise CommandError(b"ERR invalid cursor")
+        raise CommandError(INVALID_CURSOR)
     cursor = int(digits or b"0")
     return min(cursor >> CURSOR_POSITION_BITS, SLOTS), cursor & ((1 << CURSOR_POSITION_BITS) - 1)
 

@@ -22,7 +22,7 @@ from redraft.accel.geohash import (
 )
 from redraft.commands import arguments, semantics
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, CommandError
+from redraft.commands.errors import COUNT_NOT_ABOVE_ZERO, SYNTAX, CommandError
 from redraft.commands.reply import NIL, array, bulk, bulk_array, integer
 from redraft.commands.sorted_sets.scores import score_argument as parsed_number
 from redraft.commands.sorted_sets.scores import sortable
@@ -301,7 +301,7 @@ def _take_option(search: GeoSearch, option: bytes, words: _Words) -> bool:
     elif option == b"count":
         search.count = arguments.integer(words.take())
         if search.count <= 0:
-            raise CommandError(b"ERR COUNT must be > 0")
+            raise CommandError(COUNT_NOT_ABOVE_ZERO)
     else:
         return False
     return True

@@ -19,7 +19,15 @@ from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.collections.member_scan import scan_members
 from redraft.commands.collections.random_members import pick, pick_many, random_count
 from redraft.commands.context import Context
-from redraft.commands.errors import NOT_FLOAT, SYNTAX, CommandError, wrong_arity
+from redraft.commands.errors import (
+    NOT_FINITE,
+    NOT_FLOAT,
+    OUT_OF_RANGE,
+    OVERFLOW,
+    SYNTAX,
+    CommandError,
+    wrong_arity,
+)
 from redraft.commands.hashes.fields import Fields, find_hash, open_hash
 from redraft.commands.reply import (
     NIL,
@@ -89,7 +97,7 @@ def hincrby(ctx: Context, args: list[bytes]) -> bytes:
         raise CommandError(b"ERR hash value is not an integer")
     value += increment
     if not INT64_MIN <= value <= INT64_MAX:
-        raise CommandError(b"ERR increment or decrement would overflow")
+        raise CommandError(OVERFLOW)
     collection.set(args[2], b"%d" % value)
     collection.save()
     return integer(value)
@@ -109,7 +117,7 @@ def hincrbyfloat(ctx: Context, args: list[bytes]) -> bytes:
         raise CommandError(b"ERR hash value is not a float")
     total = long_double.add(number, increment)
     if total is None:
-        raise CommandError(b"ERR increment would produce NaN or Infinity")
+        raise CommandError(NOT_FINITE)
     spelled = long_double.format_decimal(total)
     collection.set(args[2], spelled)
     collection.save()
@@ -213,7 +221,7 @@ def hrandfield(ctx: Context, args: list[bytes]) -> bytes:
     if len(args) > 4 or (len(args) == 4 and not with_values):
         raise CommandError(SYNTAX)
     if with_values and not -(INT64_MAX // 2) <= count <= INT64_MAX // 2:
-        raise CommandError(b"ERR value is out of range")
+        raise CommandError(OUT_OF_RANGE)
     collection = find_hash(ctx, args[1])
     chosen = pick_many(ctx, collection, count) if collection is not None else []
     if not with_values:

@@ -11,7 +11,16 @@ from redraft.commands.arguments import INT64_MAX, INT64_MIN
 from redraft.commands.collections.long_read import long_read, read_slices, value_pieces
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
-from redraft.commands.errors import NO_SUCH_KEY, SYNTAX, CommandError, wrong_arity
+from redraft.commands.errors import (
+    COUNT_NOT_POSITIVE,
+    NO_SUCH_KEY,
+    NOT_BETWEEN,
+    NOT_POSITIVE,
+    NUMKEYS_NOT_POSITIVE,
+    SYNTAX,
+    CommandError,
+    wrong_arity,
+)
 from redraft.commands.lists.elements import Elements, find_list, open_list
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ZERO, array, array_head, bulk, bulk_array, integer
 
@@ -84,7 +93,7 @@ def _pop_counted(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
         raise CommandError(wrong_arity(args[0].lower()))
     count = arguments.parse_integer(args[2])
     if count is None or count < 0:
-        raise CommandError(b"ERR value is out of range, must be positive")
+        raise CommandError(NOT_POSITIVE)
     elements = find_list(ctx, args[1])
     if elements is None:
         return NULL_ARRAY[ctx.proto]
@@ -124,7 +133,7 @@ def parse_lmpop(words: list[bytes]) -> tuple[list[bytes], int, bool]:
     """Return the keys, the count and whether LEFT is given, from numkeys on; raises CommandError."""
     number = arguments.parse_integer(words[0])
     if number is None or number < 1:
-        raise CommandError(b"ERR numkeys should be greater than 0")
+        raise CommandError(NUMKEYS_NOT_POSITIVE)
     if number > len(words) - 2:
         raise CommandError(SYNTAX)
     keys, options = words[1 : number + 1], words[number + 1 :]
@@ -135,7 +144,7 @@ def parse_lmpop(words: list[bytes]) -> tuple[list[bytes], int, bool]:
         raise CommandError(SYNTAX)
     count = arguments.parse_integer(options[2])
     if count is None or count < 1:
-        raise CommandError(b"ERR count should be greater than 0")
+        raise CommandError(COUNT_NOT_POSITIVE)
     if len(options) > 3:
         raise CommandError(SYNTAX)
     return keys, count, left
@@ -265,9 +274,7 @@ def _rank(text: bytes) -> int:
             b"negative to start from the end of the list"
         )
     if rank == INT64_MIN:
-        raise CommandError(
-            b"ERR value is out of range, value must between %d and %d" % (-INT64_MAX, INT64_MAX)
-        )
+        raise CommandError(NOT_BETWEEN % (-INT64_MAX, INT64_MAX))
     return rank
 
 

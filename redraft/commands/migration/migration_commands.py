@@ -52,7 +52,7 @@ from redraft.commands.migration.imported_keys import (
     shift_deadlines,
 )
 from redraft.commands.migration.slot_ownership import (
-    Decision,
+    ImportDecision,
     IncomingMigration,
     OutgoingMigration,
     SlotOwnership,
@@ -215,7 +215,7 @@ def _accept(ctx: Context, number: int, args: list[bytes]) -> bytes:
     if known is None or (known.attempt, known.number) != (attempt, count) or known.index == keyspace.index:
         raise CommandError(GAP)
     del ownership.incoming[number]
-    ownership.decided[number] = Decision(True, *adopt_keys(keyspace, known))
+    ownership.decided[number] = ImportDecision(True, *adopt_keys(keyspace, known))
     ownership.owned = sorted((*ownership.owned, *known.slots))
     source_ms = ctx.from_unix(source.clock_ms)
     ownership.clock_ms = max(ownership.clock_ms, source_ms)
@@ -233,7 +233,7 @@ def _refuse(ctx: Context, number: int, _args: list[bytes]) -> bytes:
     if decision is None:
         if ownership.is_closed(number):
             raise CommandError(DECIDED)
-        decision = ownership.decided[number] = Decision(False)
+        decision = ownership.decided[number] = ImportDecision(False)
         known = ownership.incoming.pop(number, None)
         if known is not None:
             drop_imported(keyspace, known)

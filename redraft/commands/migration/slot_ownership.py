@@ -53,7 +53,7 @@ class IncomingMigration(msgspec.Struct):
     """[keys with a deadline, bytes] of the imported keys, for each slot that has or had some."""
 
 
-class Decision(msgspec.Struct, frozen=True, array_like=True):
+class ImportDecision(msgspec.Struct, frozen=True, array_like=True):
     """The target's decision about a migration; for an accepted one also the counts of imported keys."""
 
     accepted: bool
@@ -68,7 +68,7 @@ class _Stored(msgspec.Struct, array_like=True, frozen=True):
     owned: Ranges
     outgoing: list[tuple[int, Ranges, int, int, int, bool]]
     incoming: list[tuple[int, Ranges, int, int, int, list[tuple[int, int, int]]]]
-    decided: list[tuple[int, Decision]]
+    decided: list[tuple[int, ImportDecision]]
     closed: list[int]
     closed_below: int
     clock_ms: int
@@ -83,7 +83,7 @@ class SlotOwnership:
         self.owned = sorted(owned)
         self.outgoing: dict[int, OutgoingMigration] = {}
         self.incoming: dict[int, IncomingMigration] = {}
-        self.decided: dict[int, Decision] = {}
+        self.decided: dict[int, ImportDecision] = {}
         self.closed: set[int] = set()
         self.closed_below = 0
         """All migrations with lower ids are over."""

@@ -18,7 +18,7 @@ from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection,
 from redraft.commands.collections.long_read import Slices, long_read, name_pieces, reply_of
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, CommandError
+from redraft.commands.errors import NEGATIVE_LIMIT, SYNTAX, CommandError
 from redraft.commands.reply import bulk_members, integer, set_head
 from redraft.commands.sets.members import as_added, find_set, store_set
 
@@ -289,5 +289,5 @@ def cardinality_limit(words: list[bytes]) -> int:
         argument = next(rest, None)
         if word.lower() != b"limit" or argument is None:
             raise CommandError(SYNTAX)
-        limit = arguments.non_negative(argument, b"ERR LIMIT can't be negative")
+        limit = arguments.non_negative(argument, NEGATIVE_LIMIT)
     return limit

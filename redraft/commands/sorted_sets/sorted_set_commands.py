@@ -18,7 +18,14 @@ from redraft.commands.collections.collection import TOGETHER_MIN, Collection, ha
 from redraft.commands.collections.member_scan import scan_members
 from redraft.commands.collections.random_members import pick, pick_many, random_count
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, CommandError, wrong_arity
+from redraft.commands.errors import (
+    COUNT_NOT_POSITIVE,
+    NUMKEYS_NOT_POSITIVE,
+    OUT_OF_RANGE,
+    SYNTAX,
+    CommandError,
+    wrong_arity,
+)
 from redraft.commands.reply import NIL, NULL_ARRAY, ZERO, array, bulk, bulk_array, double, integer
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import score_argument as parsed_score
@@ -266,7 +273,7 @@ def _key_count(args: list[bytes]) -> int:
     """Return the number of keys, which another word must follow; raises CommandError."""
     number = arguments.parse_integer(args[1])
     if number is None or number <= 0:
-        raise CommandError(b"ERR numkeys should be greater than 0")
+        raise CommandError(NUMKEYS_NOT_POSITIVE)
     if number > len(args) - 3:
         raise CommandError(SYNTAX)
     return number
@@ -279,7 +286,7 @@ def _pop_count(words: list[bytes]) -> int:
         raise CommandError(SYNTAX)
     count = arguments.parse_integer(words[1])
     if count is None or count <= 0:
-        raise CommandError(b"ERR count should be greater than 0")
+        raise CommandError(COUNT_NOT_POSITIVE)
     if len(words) > 2:
         raise CommandError(SYNTAX)
     return count
@@ -345,7 +352,7 @@ def zrandmember(ctx: Context, args: list[bytes]) -> bytes:
     if len(args) > 4 or (len(args) == 4 and not with_scores):
         raise CommandError(SYNTAX)
     if with_scores and not -(INT64_MAX // 2) <= count <= INT64_MAX // 2:
-        raise CommandError(b"ERR value is out of range")
+        raise CommandError(OUT_OF_RANGE)
     zset = find(ctx, args[1])
     chosen = pick_many(ctx, zset, count) if zset is not None else []
     if zset is not None and zset.packed and count >= zset.member_count:

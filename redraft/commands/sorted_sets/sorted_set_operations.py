@@ -15,7 +15,7 @@ from redraft.accel.sorted_sets import score_names
 from redraft.commands import arguments
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, CommandError
+from redraft.commands.errors import NEGATIVE_LIMIT, SYNTAX, CommandError
 from redraft.commands.reply import bulk_array, integer
 from redraft.commands.sets import set_operations
 from redraft.commands.sets.members import find_set
@@ -188,7 +188,7 @@ def _take_option(request: CombineRequest, option: bytes, words: list[bytes]) -> 
         request.aggregate = _AGGREGATES[words[0].lower()]
         return 1
     if option == b"limit" and words:
-        request.limit = arguments.non_negative(words[0], b"ERR LIMIT can't be negative")
+        request.limit = arguments.non_negative(words[0], NEGATIVE_LIMIT)
         return 1
     raise CommandError(SYNTAX)
 

@@ -11,7 +11,7 @@ from typing import Final
 from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, CommandError
+from redraft.commands.errors import COUNT_NOT_ABOVE_ZERO, SYNTAX, CommandError
 from redraft.commands.reply import NIL, NULL_ARRAY, array, bulk, integer
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.consumer_group import Consumer, ConsumerGroup, PendingEntry, find_group
@@ -244,7 +244,7 @@ def _autoclaim_options(words: list[bytes]) -> tuple[int, bool]:
         elif option == b"count" and (argument := next(rest, None)) is not None:
             number = arguments.parse_integer(argument)
             if number is None or not 1 <= number <= _CLAIMED_MAX:
-                raise CommandError(b"ERR COUNT must be > 0")
+                raise CommandError(COUNT_NOT_ABOVE_ZERO)
             count = number
         else:
             raise CommandError(SYNTAX)

@@ -9,7 +9,9 @@ from redraft.commands import arguments, semantics
 from redraft.commands.arguments import INT64_MAX, INT64_MIN
 from redraft.commands.context import Context
 from redraft.commands.errors import (
+    NOT_FINITE,
     NOT_FLOAT,
+    OVERFLOW,
     SYNTAX,
     TOO_LONG,
     CommandError,
@@ -31,8 +33,6 @@ from redraft.engine.value_record import (
     with_body_of,
     with_deadline,
 )
-
-_OVERFLOW: Final = b"ERR increment or decrement would overflow"
 
 
 def find_string(ctx: Context, key: bytes, bytes_max: int = VALUE_BYTES_MAX) -> tuple[bytes, bytes] | None:
@@ -242,7 +242,7 @@ def _add(ctx: Context, key: bytes, increment: int) -> bytes:
     record, number = (found[0], arguments.integer(found[1])) if found is not None else (b":", 0)
     number += increment
     if not INT64_MIN <= number <= INT64_MAX:
-        raise CommandError(_OVERFLOW)
+        raise CommandError(OVERFLOW)
     body = integer_body(number)
     ctx.keyspace.put(slot, key, with_body_of(record, body))
     return body
@@ -280,7 +280,7 @@ def incrbyfloat(ctx: Context, args: list[bytes]) -> bytes:
         raise CommandError(NOT_FLOAT)
     total = long_double.add(number, increment)
     if total is None:
-        raise CommandError(b"ERR increment would produce NaN or Infinity")
+        raise CommandError(NOT_FINITE)
     text = long_double.format_decimal(total)
     body = computed_body(text) if b"." not in text else string_body(text)
     ctx.keyspace.put(ctx.slot_of(args[1]), args[1], with_body_of(record, body))

@@ -15,7 +15,7 @@ from redraft.replica.topology_applier import topology_request
 from redraft.server.handler import Handler, Reply
 from redraft.server.resp_encoder import Value
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
-from redraft.topology.slot_migrations import CancelMove, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, SlotRanges, parse_ranges
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Drain, Place, Remove
 
@@ -50,12 +50,12 @@ def _move_slots(connection: Connection, args: list[bytes]) -> Value | Reply:
     if len(owners) > 1:
         named = ", ".join(map(str, sorted(owners)))
         raise CommandError(f"ERR These slots belong to several groups ({named}): move one group's at a time")
-    return _submit(connection, MoveSlots(slots, owners.pop(), target))
+    return _submit(connection, BeginMigration(slots, owners.pop(), target))
 
 
 def _cancel_move(connection: Connection, args: list[bytes]) -> Value | Reply:
     (migration,) = _parse_ids(args[2:])
-    return _submit(connection, CancelMove(migration))
+    return _submit(connection, CancelMigration(migration))
 
 
 def _create_group(connection: Connection, args: list[bytes]) -> Value | Reply:

@@ -15,7 +15,7 @@ from redraft.server.handler import Reply
 from redraft.server.migration_history import Migration
 from redraft.server.resp_encoder import Value, encode
 from redraft.topology.records import MigrationRecord
-from redraft.topology.slot_migrations import CancelMove, MoveSlots
+from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, SlotRanges, ranges_of, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP, Refused
 
@@ -45,7 +45,7 @@ def _import(connection: Connection, args: Sequence[bytes]) -> Reply:
     """Start a migration; reply with its id."""
     slots = _parse_slots(args)
     target, source = _target(connection), _source(connection, slots)
-    command = MoveSlots(slots, source, target)
+    command = BeginMigration(slots, source, target)
     refusal = connection.front.node.objection(command)
     if isinstance(refusal, Refused):
         raise CommandError(f"ERR {refusal.reason}")
@@ -151,7 +151,7 @@ def _status(connection: Connection, each: Migration) -> Value:
 
 def _cancel(connection: Connection, selected: Sequence[Migration]) -> Value | Reply:
     """Reply with how many were cancelled: none that has ended, or whose target has accepted the slots."""
-    commands = [CancelMove(each.record.migration_id) for each in selected if not each.ended_ms]
+    commands = [CancelMigration(each.record.migration_id) for each in selected if not each.ended_ms]
     requests = [
         (TOPOLOGY_GROUP, topology_request(command))
         for command in commands

@@ -1,7 +1,7 @@
 """INFO with Redis's fields, and REDRAFT STATUS.
 
-The front end knows about clients and traffic.  Fields on keys, memory and Raft come from `Node.info`; they
-follow the fields computed here, or replace them.
+The front end knows about clients and traffic.  Values on keys, memory and Raft come from
+`redraft.node.status.info_of`.  The sections `memory` and `keyspace` show only those that are named here.
 """
 
 from __future__ import annotations

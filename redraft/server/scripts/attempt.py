@@ -3,7 +3,7 @@
     only reads, one group       nothing to do: they were of one index
     only reads, several groups  each confirms that its keys have not changed
     writes, one group           one entry, which checks the keys (`redraft.commands.write_sets`)
-    anything else               a transaction (`redraft.node.transaction_driver`) that watches the unlocked keys
+    anything else               a transaction (`node.transaction_driver`) that watches the unlocked keys
 
 ConflictError means that nothing was written.  AbortError has the reply for the clients, which may say that
 the outcome is not known.

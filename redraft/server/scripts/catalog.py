@@ -51,7 +51,7 @@ class Libraries(NamedTuple):
 
 
 class Catalog:
-    """One node's."""
+    """Finds and stores the cluster's scripts and libraries."""
 
     def __init__(self, node: Groups, interpreters: Interpreters) -> None:
         self._node = node

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class ScriptRunner:
-    """One node's."""
+    """Runs the scripts of a node's clients."""
 
     def __init__(
         self, node: Groups, new_seed: Callable[[], int], busy_changed: Callable[[], None] = lambda: None
