@@ -29,17 +29,14 @@ SECRET_BYTES_MAX: Final = 4 * KIB
 COMMAND_ARGUMENTS_MAX: Final = 8 * MIB  # in one command; each needs some 120 bytes while it is executed
 CLIENT_READ_BYTES: Final = 64 * KIB  # one recv; malloc would map and unmap a larger buffer each time
 CLIENT_BULK_READ_BYTES: Final = 256 * KIB  # one recv while a long argument arrives
-CLIENT_READS_PER_TURN: Final = 64  # reads of a long argument before other connections get their turn
+CLIENT_READS_PER_TURN: Final = 16  # reads of a long argument before other connections get their turn
 LONG_REQUEST_BYTES: Final = 4 * MIB  # from this size on, long arguments of a write are sent in parts
 CLIENT_SEND_REPLIES: Final = 64  # queued replies in one sendmsg
-CLIENT_SEND_BYTES: Final = 8 * MIB  # of buffered replies, before other connections get their turn
+CLIENT_SEND_BYTES: Final = 4 * MIB  # of buffered replies, before other connections get their turn
 PIPELINE_COMMANDS_MAX: Final = 4096  # commands a connection may have in flight at once
-BUNDLE_BYTES: Final = (
-    128 * KIB
-)  # of commands on the fast path, after which further clients begin a new bundle
-FAST_PATH_REPLY_BYTES_MAX: Final = (
-    128 * KIB
-)  # of one pipeline; with more, its connection leaves the fast path
+BUNDLE_BYTES: Final = 128 * KIB  # of commands on the fast path; further clients begin a new bundle
+FAST_PATH_REPLY_BYTES_MAX: Final = 128 * KIB  # of one pipeline; with more it leaves the fast path
+CLIENT_RESERVE_SHARE: Final = 8  # beyond `maxmemory_clients`, small requests may use one part in so many more
 PIPELINES_PER_TURN: Final = 16  # answered at once, before other connections get their turn
 ACCEPTS_PER_TURN: Final = 256  # connections accepted from one listener before others get their turn
 CLIENT_READS_WITHIN_SECONDS: Final = 60  # what is buffered for it, or it is slow when memory is short
@@ -81,8 +78,8 @@ TRANSACTION_COMMANDS_MAX: Final = 128 * KIB  # applied at once, while the node d
 SMALL_REPLY_BYTES: Final = 256  # up to this size, a reply does not count
 LARGE_REPLY_BYTES: Final = 64 * KIB  # above this size, a reply is not copied to be sent with others
 REPLIES_BYTES_MAX: Final = 4 * MIB  # made for one connection before it must read
-BATCH_REPLIES_BYTES_MAX: Final = 16 * MIB  # made for the connections of one batch of reads together
-REPLIES_BYTES_PER_TURN: Final = 16 * MIB  # made by the reads of one group before others get their turn
+BATCH_REPLIES_BYTES_MAX: Final = 8 * MIB  # made for the connections of one batch of reads together
+REPLIES_BYTES_PER_TURN: Final = 2 * MIB  # made by the reads of one group before others get their turn
 PEER_REPLIES_BYTES_MAX: Final = 64 * MIB  # queued for a node: beyond it, reads that it forwards are postponed
 ENTRY_REPLIES_BYTES_MAX: Final = 16 * MIB  # to a request batch in an entry; part of the semantics
 REPEATED_BYTES_MAX: Final = 512 * MIB  # in one reply that can have a value more than once; as above

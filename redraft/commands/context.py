@@ -8,11 +8,13 @@ reset for each batch.
 from __future__ import annotations
 
 from binascii import crc_hqx
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import REPEATED_BYTES_MAX, VISITED_MEMBERS_MAX
+from redraft.base.limits import LARGE_REPLY_BYTES, REPEATED_BYTES_MAX, VISITED_MEMBERS_MAX
+from redraft.base.long_reply import LongReply, pieces_of
 from redraft.commands import semantics
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import REPLY_TOO_LARGE, CommandError, NeededKeysError
@@ -34,6 +36,7 @@ class Context:
     __slots__ = (
         "_entry_random",
         "_read_random",
+        "allows_long_reads",
         "bugs",
         "clock_offset_ms",
         "copied_keys",
@@ -93,6 +96,8 @@ class Context:
         self.clock_offset_ms = clock_offset_ms
         self.long_replies = -1
         """The number of replies that are a `LongReply` or a `LongRead` so far; negative: none may be."""
+        self.allows_long_reads = False
+        """Whether a reply may be a `redraft.commands.collections.long_read.LongRead`."""
         self.reply_bytes_left = reply_bytes_max
         self._entry_random = None
         self.keyspace.visits_left = VISITED_MEMBERS_MAX if version >= semantics.LIMITED_WORK else INT64_MAX
@@ -107,10 +112,24 @@ class Context:
         """Return the Unix time at a time of the group, for a reply."""
         return time_ms - self.clock_offset_ms
 
-    @property
-    def allows_long_reads(self) -> bool:
-        """Whether a reply may be a `redraft.commands.collections.long_read.LongRead`."""
-        return self.long_replies >= 0
+    def join_reply(self, parts: Iterable[bytes]) -> bytes:
+        """Return the reply that consists of these parts; long ones are not copied where that is allowed."""
+        first, *rest = pieces_of(parts)
+        reply = LongReply.of(first, rest)
+        if self.long_replies < 0 or len(reply) <= LARGE_REPLY_BYTES:
+            return reply.whole()
+        self.long_replies += 1
+        return reply
+
+    @contextmanager
+    def whole_replies(self) -> Iterator[None]:
+        """Within it, every reply is plain bytes."""
+        before = self.long_replies, self.allows_long_reads
+        self.long_replies, self.allows_long_reads = -1, False
+        try:
+            yield
+        finally:
+            self.long_replies, self.allows_long_reads = before
 
     def check_reply_size(self, size: int) -> None:
         """Raise CommandError if values that a command may repeat, as MGET does, have too many bytes together.

@@ -184,11 +184,11 @@ def _find_any_command(number: int, words: list[bytes]) -> Command:
 def _transaction(ctx: Context, words: list[bytes]) -> bytes:
     if ctx.deny_oom and any(_may_grow(requests) for _, _, requests in transaction.segments_of(words)):
         raise CommandError(exec_aborted(OVER_MEMORY))
-    long_replies, ctx.long_replies = ctx.long_replies, -1  # the replies are parts of one reply
+    allows_long_reads, ctx.allows_long_reads = ctx.allows_long_reads, False  # all see the same state
     try:
         return transaction.execute_transaction(ctx, words, _execute_segment)
     finally:
-        ctx.long_replies = long_replies
+        ctx.allows_long_reads = allows_long_reads
 
 
 def _uploaded(ctx: Context, words: list[bytes]) -> bytes:
@@ -209,7 +209,8 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
 
 
 def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
-    return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow)
+    with ctx.whole_replies():
+        return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow)
 
 
 def _lookup(ctx: Context, words: list[bytes]) -> bytes:

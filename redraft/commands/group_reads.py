@@ -82,12 +82,10 @@ def _unsettled(ctx: Context, keys: list[bytes], index: int) -> list[int]:
 def _execute_for_each(ctx: Context, command: bytes, keys: list[bytes], execute: Execute) -> list[bytes]:
     request = b"*2\r\n$%d\r\n%b\r\n$%%d\r\n%%b\r\n" % (len(command), command)
     requests = b"".join([request % (len(key), key) for key in keys])
-    long_replies, left = ctx.long_replies, ctx.reply_bytes_left
-    ctx.long_replies = -1  # the replies are parts of one reply, which the caller counts
-    try:
+    left = ctx.reply_bytes_left
+    with ctx.whole_replies():
         replies = execute(ctx, requests, [(len(keys), ctx.proto)])
-    finally:
-        ctx.long_replies, ctx.reply_bytes_left = long_replies, left
+    ctx.reply_bytes_left = left  # the replies are parts of one reply, which the caller counts
     return [reply if reply[0] != _ERROR else _instead_of_error(ctx, reply) for reply in replies]
 
 

@@ -6,7 +6,7 @@ Functions that take `proto` (2 or 3) differ between the two.  Errors are in `red
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final, Self
+from typing import Final
 
 from redraft.accel.replies import encode_bulks
 
@@ -96,38 +96,6 @@ def mapping(proto: int, pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
     if proto == 2:
         return array(parts)
     return b"%%%d\r\n%b" % (len(parts) // 2, b"".join(parts))
-
-
-class LongReply(bytes):
-    """A long reply in pieces, which are sent one by one instead of being copied together.
-
-    Its own bytes are the first piece, and `len` is the length of all.  Only `redraft.server.output_buffer`
-    can send it; everyone else needs `whole`.
-    """
-
-    rest: Sequence[bytes]
-    """The other pieces."""
-    length: int
-
-    @classmethod
-    def of(cls, first: bytes, rest: Sequence[bytes]) -> Self:
-        """Return a reply with these pieces."""
-        reply = cls(first)
-        reply.rest = rest
-        reply.length = len(first) + sum(map(len, rest))
-        return reply
-
-    def __len__(self) -> int:
-        return self.length
-
-    def whole(self) -> bytes:
-        """Return all bytes of the reply."""
-        return b"".join((self, *self.rest))
-
-
-def whole(reply: bytes) -> bytes:
-    """Return a reply in one piece."""
-    return reply.whole() if type(reply) is LongReply else reply
 
 
 def help_text(command: bytes, lines: Iterable[bytes]) -> bytes:

@@ -20,10 +20,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.limits import LARGE_REPLY_BYTES, TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.long_reply import whole
 from redraft.commands import semantics
 from redraft.commands.context import REPLY_BYTES_UNLIMITED, Context
-from redraft.commands.reply import NULL_ARRAY, array, bulk, integer
+from redraft.commands.reply import NULL_ARRAY, array, array_head, bulk, integer
 
 Execute = Callable[[Context, bytes, Sequence[tuple[int, int]]], list[bytes]]
 """`redraft.commands.execute.execute_served`."""
@@ -74,9 +75,12 @@ def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> b
         for count, segment_proto, requests in segments_of(words)
     ]
     ctx.proto, ctx.reply_bytes_left = proto, left
-    if len(answers) == 1:
-        return array(answers[0])
-    return array([bulk(b"".join(replies)) for replies in answers])
+    if len(answers) != 1:
+        return array([bulk(b"".join(map(whole, replies))) for replies in answers])
+    (replies,) = answers
+    if sum(map(len, replies)) > LARGE_REPLY_BYTES:
+        return ctx.join_reply([array_head(len(replies)), *replies])
+    return array(replies)
 
 
 def watched_of(words: Sequence[bytes]) -> list[tuple[bytes, int]]:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.accel.scan import scan_buffer_args
 from redraft.base.limits import KIB, MIB
+from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.errors import UPLOAD_LOST, error
@@ -44,6 +45,7 @@ class _Part(Request):
 
     __slots__ = ("_then",)
     reroutes = False
+    takes_long_replies = True
 
     def __init__(
         self, group: int, data: bytes, count: int, proto: int, then: Callable[[list[bytes]], None]
@@ -130,6 +132,8 @@ class LargeWrites:
         if replies[-1] == REFUSED:  # and so are the others; they have as long as new ones to find their group
             request.submitted_ms = self._context.request_clock.now_ms()
             replies += [REFUSED] * (request.count - len(replies))
+        if not request.takes_long_replies:
+            replies[-1] = whole(replies[-1])
         if len(replies) < request.count:
             request.complete_part(replies)
         else:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.limits import (
     BATCH_REPLIES_BYTES_MAX,
     FORWARDED_REPLY_BYTES_MAX,
+    LARGE_REPLY_BYTES,
     LONG_READ_TRIES,
     PEER_REPLIES_BYTES_MAX,
     REPLIES_BYTES_MAX,
@@ -29,12 +30,19 @@ from redraft.base.limits import (
 from redraft.commands import semantics
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.keyspace import ExpiredKeyError
-from redraft.commands.reply import POSTPONED, whole
+from redraft.commands.reply import POSTPONED
 from redraft.node.thrifty import Thrifty
 from redraft.node.write_path import REPLY_TOO_LARGE, sendable
 from redraft.replica.batch_delay import BatchDelay
 from redraft.replica.read_index import FollowerRead, ReadBatch, ReadIndexQueue
-from redraft.replica.request import Request, count_connections, deliver, split_all
+from redraft.replica.request import (
+    Request,
+    count_connections,
+    deliver,
+    deliver_any,
+    join_long_replies,
+    split_all,
+)
 from redraft.transport.node_messages import (
     ExpireRequest,
     ForwardRead,
@@ -51,6 +59,8 @@ if TYPE_CHECKING:
 
 INCARNATION_SHIFT: Final = 32
 """The upper half of a request's id is this node's incarnation: no answer to an earlier process fits."""
+SORTING_TURNS_MAX: Final = 32
+"""While small reads are sought among the postponed ones, large ones get one turn in so many."""
 
 
 class ReadPath:
@@ -70,6 +80,7 @@ class ReadPath:
         "_long_reads",
         "_request_id",
         "_rounds",
+        "_sorting_turns",
         "_thrifty",
         "_was_refused",
         "_work",
@@ -97,6 +108,7 @@ class ReadPath:
         self._liveness = services.liveness
         self._thrifty = Thrifty(context)
         self._confirmed_round = 0
+        self._sorting_turns = 0
 
     @property
     def idle(self) -> bool:
@@ -114,7 +126,7 @@ class ReadPath:
     @property
     def has_executable(self) -> bool:
         """Whether reads wait for apply or for a turn, but for no leader."""
-        return bool(self.queue.ready or self.queue.postponed)
+        return bool(self.queue.ready or self.queue.postponed or self.queue.large)
 
     # ---- at the leader ----
 
@@ -265,7 +277,7 @@ class ReadPath:
         """The leader answers reads that this node forwarded."""
         batch = self._forwarded.pop(message.request_id, None)
         if batch is not None:
-            untouched = deliver(batch.requests, message.replies, self._context.refused)
+            untouched = deliver_any(batch.requests, message.replies, self._context.refused)
             _restart_wait(untouched, self._context.request_clock.now_ms())
             self.queue.pending[:0] = untouched
             self._work.touch(self._gateway)
@@ -277,18 +289,64 @@ class ReadPath:
         queue, applier = self.queue, replica.applier
         expired = len(queue.expired)
         while (batch := queue.take_ready(applier.applied_index)) is not None:
-            self._execute_batch(replica, batch)
+            if queue.large or self._context.clients.over_memory:
+                queue.postpone(batch, batch.requests)
+            else:
+                self._execute_batch(replica, batch)
             self._delay.answered(
                 count_connections(batch.requests), count_connections(queue.pending), self._context.now_ms()
             )
-        made = 0
-        while queue.postponed and (batch := queue.take_postponed(self.has_memory_for)) is not None:
-            made += self._execute_batch(replica, batch)
-            if made > REPLIES_BYTES_PER_TURN:
-                self._work.to_apply.add(self._gateway)
-                break
+        if queue.postponed or queue.large:
+            self._execute_postponed(replica)
         if len(queue.expired) > expired:
             self._request_expiry(replica)
+
+    def _execute_postponed(self, replica: Replica) -> None:
+        """Do one turn's share of the reads whose replies may be large, and one of those whose replies are."""
+        queue = self.queue
+        made = 0
+        while queue.postponed and made < BATCH_REPLIES_BYTES_MAX:
+            made += self._execute_if_small(replica, queue.postponed.popleft())
+        if queue.postponed:
+            self._work.to_apply.add(self._gateway)
+            self._sorting_turns += 1
+            if self._sorting_turns % SORTING_TURNS_MAX:
+                return
+        made = 0
+        while made < REPLIES_BYTES_PER_TURN and (batch := queue.take_large(self.has_memory_for)) is not None:
+            made += self._execute_batch(replica, batch)
+        if made:
+            self._work.to_apply.add(self._gateway)
+
+    def _execute_if_small(self, replica: Replica, batch: ReadBatch) -> int:
+        """Answer a request if its replies are small, else drop them; return their bytes."""
+        queue, applier, (request,) = self.queue, replica.applier, batch.requests
+        marks = [(request.count, request.proto)]
+        try:
+            replies = applier.read(
+                request.data, marks, batch.clock_ms, reply_bytes_max=LARGE_REPLY_BYTES, in_pieces=True
+            )
+        except ExpiredKeyError:
+            self._met_expired_key(batch, batch.requests)
+            return 0
+        made = LARGE_REPLY_BYTES - applier.reply_bytes_left
+        if made <= LARGE_REPLY_BYTES:
+            queue.postpone(batch, deliver_any(batch.requests, replies, self._context.refused))
+            return made
+        if applier.has_long_replies and (long_read := _long_read_in(replies)) is not None:
+            long_read.slices.close()
+        if request.is_bundle:
+            queue.postpone(batch, request.split())
+        else:
+            queue.large.append(batch)
+        return made
+
+    def _met_expired_key(self, batch: ReadBatch, requests: list[Request]) -> None:
+        requests = split_all(requests)
+        if len(requests) > 1:
+            self.queue.postpone(batch, requests)  # to find out which of them it is
+        else:
+            self.queue.expired.append((requests[0], batch.clock_ms))
 
     def has_memory_for(self, request: Request) -> bool:
         """Whether a large reply may be made now; what peers get does not count as memory of clients."""
@@ -307,17 +365,12 @@ class ReadPath:
         try:
             replies = applier.read(data, marks, batch.clock_ms, reply_bytes_max=limit, in_pieces=True)
         except ExpiredKeyError:
-            requests = split_all(requests)
-            if len(requests) > 1:
-                queue.postpone(batch, requests)  # to find out which of them it is
-            else:
-                queue.expired.append((requests[0], batch.clock_ms))
+            self._met_expired_key(batch, requests)
             return 0
         if applier.has_long_replies:
             requests = split_all(requests)
-            _join_long_replies(requests, replies)
-            long_read = next((reply for reply in replies if type(reply) is LongRead), None)
-            if long_read is not None:
+            join_long_replies(requests, replies)
+            if (long_read := _long_read_in(replies)) is not None:
                 return self._take_long_read(applier, batch, requests, replies, long_read)
         made = limit - applier.reply_bytes_left
         queue.postpone(batch, deliver(requests, replies, self._context.refused))
@@ -371,8 +424,7 @@ class ReadPath:
         """Deliver the reply of a long read; the commands behind it are submitted again."""
         requests = batch.requests
         replies = [reply] + [POSTPONED] * (requests[0].count - 1)
-        _join_long_replies(requests, replies)
-        deliver(requests, replies, self._context.refused)
+        deliver_any(requests, replies, self._context.refused)
         self._work.touch(self._gateway)
 
     def retry_expired(self, replica: Replica) -> None:
@@ -413,7 +465,7 @@ class ReadPath:
         queue.pending += [request for batch in queue.ready for request in batch.requests]
         postponed = [
             request
-            for batch in (*queue.postponed, *self._long_reads.take(self))
+            for batch in (*queue.postponed, *queue.large, *self._long_reads.take(self))
             for request in batch.requests
         ]
         _restart_wait(postponed, self._context.request_clock.now_ms())
@@ -421,6 +473,7 @@ class ReadPath:
         queue.pending += [request for request, _clock in queue.expired]
         queue.ready.clear()
         queue.postponed.clear()
+        queue.large.clear()
         queue.expired = []
 
     def take_all(self) -> list[Request]:
@@ -458,19 +511,8 @@ def _restart_wait(requests: Iterable[Request], now_ms: float) -> None:
         request.submitted_ms = now_ms
 
 
-def _join_long_replies(requests: Iterable[Request], replies: list[bytes]) -> None:
-    """Join the replies that are in pieces, except the last one to a client."""
-    begin = 0
-    for request in requests:
-        end = begin + request.count
-        joined = end
-        if request.takes_long_replies:
-            while joined > begin and replies[joined - 1] == POSTPONED:
-                joined -= 1
-            joined -= 1
-        for at in range(begin, joined):
-            replies[at] = whole(replies[at])
-        begin = end
+def _long_read_in(replies: list[bytes]) -> LongRead | None:
+    return next((reply for reply in replies if type(reply) is LongRead), None)
 
 
 class ForwardedRead(Request):
@@ -478,6 +520,7 @@ class ForwardedRead(Request):
 
     __slots__ = ("_reads", "_replies", "peer", "request_id")
     reroutes = False
+    takes_long_replies = True
 
     def __init__(self, reads: ReadPath, peer: int, group: int, message: ForwardRead) -> None:
         ((count, proto),) = message.marks

@@ -34,7 +34,7 @@ log = logging.getLogger("redraft.replica")
 
 
 class BatchResult(NamedTuple):
-    """The replies to one request batch."""
+    """The replies to one request batch; some may be a `LongReply`."""
 
     origin: int
     incarnation: int
@@ -120,7 +120,7 @@ class Applier:
             reply_bytes_max=reply_bytes_max,
         )
         if in_pieces:
-            context.long_replies = 0
+            context.long_replies, context.allows_long_reads = 0, True
         try:
             replies = execute_batch(context, data, marks)
             self.reads += len(replies)
@@ -183,7 +183,7 @@ class Applier:
         context = self._context
         if context.semantics < semantics.REPLY_LIMITS:
             return execute_batch(context, batch.commands, batch.marks)
-        context.reply_bytes_left = ENTRY_REPLIES_BYTES_MAX
+        context.reply_bytes_left, context.long_replies = ENTRY_REPLIES_BYTES_MAX, 0
         replies = execute_batch(context, batch.commands, batch.marks)
         return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, batch.marks)
 

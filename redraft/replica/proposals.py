@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from redraft.commands.errors import DISK_FULL, NO_LEADER, NO_QUORUM, error
-from redraft.replica.request import Refuse, Request, count_connections, deliver, not_executed
+from redraft.replica.request import Refuse, Request, count_connections, deliver_any, not_executed
 from redraft.replica.request_batch import encode_batch, mark
 
 CLUSTERDOWN: Final = error(NO_LEADER)
@@ -133,7 +133,7 @@ class Proposals:
         if batch is None:
             return 0
         self._is_registered = True
-        self.postponed += deliver(batch.requests, replies, self._refuse)
+        self.postponed += deliver_any(batch.requests, replies, self._refuse)
         if not (self.inflight or self.pending or self.postponed):
             several = self._next_sequence - self._acknowledged_below > 1
             self.owes_acknowledgement = several or sum(map(len, replies)) > KEPT_BYTES_MAX

@@ -8,8 +8,8 @@ A batch goes through three states:
   index of when the round was opened; a follower has asked the leader for its read index;
 - *ready*: the read index is known, and the batch waits until it is applied here.
 
-Once replies are large, the other reads of a batch are *postponed*, each by itself: they wait for a turn and
-for memory, but for no leader.
+Once replies are large, the other reads of a batch are *postponed*, each by itself: they wait for a turn, but
+for no leader.  Those with small replies go first; the *large* ones also wait for memory.
 
 Always true: every unconfirmed batch has an id of its own, and what was asked of a leadership that ended is
 asked again from the start.
@@ -56,7 +56,7 @@ class ReadIndexQueue:
     """The reads of one group on this node."""
 
     __slots__ = (
-        "_unconfirmed_max", "expired", "followers", "pending", "postponed", "ready", "unconfirmed",
+        "_unconfirmed_max", "expired", "followers", "large", "pending", "postponed", "ready", "unconfirmed",
     )  # fmt: skip
 
     def __init__(self, *, unconfirmed_max: int) -> None:
@@ -68,6 +68,8 @@ class ReadIndexQueue:
         self.ready: deque[ReadBatch] = deque()
         self.postponed: deque[ReadBatch] = deque()
         """Batches of one request whose read index is applied, but whose replies may be large."""
+        self.large: deque[ReadBatch] = deque()
+        """Those of them whose replies have turned out to be large."""
         self.expired: list[tuple[Request, int]] = []
         """Reads that met an expired key, each with the clock at which it did."""
 
@@ -124,11 +126,11 @@ class ReadIndexQueue:
         """Let requests of a batch that was ready wait for their turn."""
         self.postponed.extend(replace(batch, requests=[request], followers=[]) for request in requests)
 
-    def take_postponed(self, may_take: Callable[[Request], bool]) -> ReadBatch | None:
-        """Return the first batch that waits for its turn and may be taken."""
-        for at, batch in enumerate(self.postponed):
+    def take_large(self, may_take: Callable[[Request], bool]) -> ReadBatch | None:
+        """Return the first batch with large replies that may be taken."""
+        for at, batch in enumerate(self.large):
             if may_take(batch.requests[0]):
-                del self.postponed[at]
+                del self.large[at]
                 return batch
         return None
 

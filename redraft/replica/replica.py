@@ -170,12 +170,12 @@ class Replica:
         self.raft.propose(EntryKind.END_SESSIONS, encode_ended_sessions(clock_ms, origins, self._semantics()))
 
     def is_next_slice_slow(self, bytes_max: int) -> bool:
-        """Whether an entry of the next slice to apply may keep this node busy.
+        """Whether an entry of the next slice to apply may keep this leader and its followers busy.
 
         A new leader may commit several at once, which its predecessor has left.
         """
         first, commit_index = self.applier.applied_index + 1, self.raft.commit_index
-        if first > commit_index:
+        if first > commit_index or not self.raft.progress:
             return False
         return any(_is_slow(entry.data) for entry in self.raft.log.slice(first, commit_index + 1, bytes_max))
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 
 from redraft.accel.scan import LOOSE, scan_buffer_args
+from redraft.base.long_reply import LongReply, whole
 from redraft.commands.errors import SLOT_MIGRATING, error
 from redraft.commands.reply import PLACEHOLDER, POSTPONED, REFUSED
 from redraft.commands.table.all_commands import COMMANDS
@@ -38,7 +39,7 @@ class Request:
     """Whether refused commands go to another group; if not, `complete` gets REFUSED as their replies."""
 
     takes_long_replies = False
-    """Whether `complete` may get a `redraft.commands.reply.LongReply`."""
+    """Whether `complete` may get a `redraft.base.long_reply.LongReply`."""
 
     is_bundle = False
 
@@ -122,6 +123,29 @@ def deliver(requests: Iterable[Request], replies: list[bytes], refuse: Refuse) -
         request.complete(own)
     assert at == len(replies), "as many replies as commands"
     return untouched
+
+
+def deliver_any(requests: list[Request], replies: list[bytes], refuse: Refuse) -> list[Request]:
+    """Do what `deliver` does, with replies that may be in pieces."""
+    if LongReply in map(type, replies):
+        requests, replies = split_all(requests), replies.copy()  # a session may have the same list
+        join_long_replies(requests, replies)
+    return deliver(requests, replies, refuse)
+
+
+def join_long_replies(requests: Iterable[Request], replies: list[bytes]) -> None:
+    """Join the replies that are in pieces, except the last one to a client."""
+    begin = 0
+    for request in requests:
+        end = begin + request.count
+        joined = end
+        if request.takes_long_replies:
+            while joined > begin and replies[joined - 1] == POSTPONED:
+                joined -= 1
+            joined -= 1
+        for at in range(begin, joined):
+            replies[at] = whole(replies[at])
+        begin = end
 
 
 def _deliver_split(requests: list[Request], replies: list[bytes], refuse: Refuse) -> list[Request]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from redraft.base.long_reply import whole
 from redraft.replica.request_batch import RequestBatch
 from redraft.snapshot.format import SessionState
 
@@ -26,6 +27,10 @@ class Session:
     incarnation: int
     acknowledged_below: int = 1
     replies: dict[int, list[bytes]] = field(default_factory=dict)
+
+    def whole_replies(self) -> dict[int, list[bytes]]:
+        """Return a copy of the replies, none of them in pieces."""
+        return {sequence: list(map(whole, replies)) for sequence, replies in self.replies.items()}
 
     def acknowledge(self, below: int) -> None:
         """Forget the replies of all sequences under `below`."""
@@ -82,7 +87,7 @@ class Sessions:
     def copy_states(self) -> list[SessionState]:
         """Return all sessions as of now, for a snapshot."""
         return [
-            SessionState(origin, session.incarnation, session.acknowledged_below, dict(session.replies))
+            SessionState(origin, session.incarnation, session.acknowledged_below, session.whole_replies())
             for origin, session in sorted(self._by_origin.items())
         ]
 

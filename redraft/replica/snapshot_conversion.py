@@ -18,6 +18,7 @@ from redraft.engine.interface import Chunk, DurableEngine, Engine, is_durable
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.snapshot.format import (
+    BLOCK_BYTES,
     Decoder,
     Encoder,
     Footer,
@@ -79,7 +80,7 @@ class SnapshotBuilder:
             block = next(self._blocks, None)
             if block is not None:
                 blocks.append(block)
-                size += len(block)
+                size += len(block) or BLOCK_BYTES  # a step of a checksum
             elif not self._is_open:
                 self.finished = True
                 break

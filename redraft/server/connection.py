@@ -348,6 +348,9 @@ class Connection:
             if front.paused:
                 front.schedule(self)
                 return None
+            if partial is not None and len(partial) > CLIENT_READ_BYTES and front.over_memory:
+                front.wait_for_memory(self)
+                return None
             try:
                 data = self._recv(wanted)
             except BlockingIOError:
@@ -379,6 +382,9 @@ class Connection:
                 return
             if front.paused:
                 break
+            if front.over_memory:
+                front.wait_for_memory(self)
+                return
             try:
                 data = self._recv(CLIENT_READ_BYTES)
             except BlockingIOError:

@@ -7,9 +7,10 @@ what is submitted then reaches the node in the next cycle, which is asked for.  
 `tick`.
 
 Always true: `buffered_bytes` counts what the buffers of all clients hold, `redirects.buffered_bytes` what
-groups have refused.  While both together are over `maxmemory_clients`, or the node is overloaded, no
-client's socket is read, no command is begun, and groups make no more large replies.  Clients that do not read
-theirs are disconnected then, the slowest first; if there are none, the one that has sent most.
+groups have refused.  While both together are over `maxmemory_clients`, no input is buffered and groups make
+no more large replies.  Clients that do not read theirs are disconnected then, the slowest first; if there are
+none, the one that has sent most.  Small requests go on meanwhile, within a reserve.  When that is used up, or
+the node is overloaded, no client's socket is read and no command is begun.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from redraft.base.errors import AddressError
 from redraft.base.limits import (
     ACCEPTS_PER_TURN,
     CLIENT_READS_WITHIN_SECONDS,
+    CLIENT_RESERVE_SHARE,
     CLIENTS_CRON_MS,
     FILES_WARNING_MS,
     HTTP_WARNING_MS,
@@ -104,6 +106,8 @@ class FrontEnd:
         self._listeners: list[_Listener] = []
         self._suspended: list[_Listener] = []  # listeners, until the next _cron
         self._scheduled: deque[Connection] = deque()
+        self._waiting_for_memory: dict[Connection, None] = {}
+        self._reserve_end = 0  # of `held_bytes`, while that is over the limit
         self._pushed: list[Connection] = []
         self._slow: dict[Connection, int] = {}  # have unread output; how much they had read at the last _cron
         self._cron_ms = self._refreshed_ms = self.now_ms
@@ -241,7 +245,9 @@ class FrontEnd:
 
     def _flush(self) -> None:
         self.now_ms = self.node.now_ms()
-        self.paused = self.node.overloaded or self.over_memory
+        self.paused = self.node.overloaded
+        if self._reserve_end or self.over_memory:
+            self._use_reserve()
         if self.redirects.waiting and self.redirects.retry():
             self.reactor.wake()
         scheduled = self._scheduled
@@ -308,7 +314,25 @@ class FrontEnd:
     def input_buffered(self, size: int) -> None:
         """A client has sent this many bytes that can't be executed yet."""
         self.buffered_bytes += size
-        self.paused = self.paused or self.over_memory
+        if self.over_memory:
+            self._use_reserve()
+
+    def wait_for_memory(self, connection: Connection) -> None:
+        """Give a connection a turn when clients are no longer over their limit."""
+        self._waiting_for_memory[connection] = None
+        self._use_reserve()
+
+    def _use_reserve(self) -> None:
+        """The reserve begins where the limit was passed, as a single reply may pass it by far."""
+        if not self.over_memory:
+            self._reserve_end = 0
+            for connection in self._waiting_for_memory:
+                self.schedule(connection)
+            self._waiting_for_memory.clear()
+        elif not self._reserve_end:
+            self._reserve_end = self.held_bytes + self.config.maxmemory_clients // CLIENT_RESERVE_SHARE
+        elif self.held_bytes > self._reserve_end:
+            self.paused = True
 
     def output_buffered(self, connection: Connection, added: int) -> None:
         """A client has not read its output, and `added` more bytes of it are buffered."""
@@ -357,6 +381,7 @@ class FrontEnd:
         """A connection has been closed, with so many bytes unsent."""
         del self.connections[connection.number]
         self.blocked_clients.forget(connection)
+        self._waiting_for_memory.pop(connection, None)
         self._slow.pop(connection, None)
         self.buffered_bytes -= unsent
 

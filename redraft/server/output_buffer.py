@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 
 from redraft.base.limits import CLIENT_SEND_BYTES, CLIENT_SEND_REPLIES, LARGE_REPLY_BYTES
-from redraft.commands.reply import LongReply
+from redraft.base.long_reply import LongReply
 from redraft.transport.tls_socket import AnySocket
 
 

@@ -22,7 +22,7 @@ from typing import Final, Protocol
 
 from redraft.accel.scan import GroupCommands
 from redraft.base.limits import LARGE_REPLY_BYTES, REPLIES_BYTES_MAX
-from redraft.commands.reply import whole
+from redraft.base.long_reply import whole
 from redraft.replica.request import Request
 from redraft.server.split_commands import GroupRequest, merge_replies
 

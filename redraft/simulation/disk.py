@@ -244,6 +244,10 @@ class SimulatedFileSystem:
         self.begin("read")
         return bytes(self._open[fd].cache[offset : offset + length])
 
+    def prefetch(self, fd: int, length: int, offset: int) -> bool:  # noqa: ARG002
+        """Reads take no time."""
+        return True
+
     def write(self, fd: int, data: bytes | bytearray, offset: int) -> None:
         """Write all of `data`."""
         self.begin("write")

@@ -34,6 +34,8 @@ MAGIC: Final = b"rdrsnap1"
 HEADER, KEYS, SESSION, FOOTER, MEMBERS, MODIFIED, OWNERSHIP, TRANSACTIONS = 1, 2, 3, 4, 5, 6, 7, 8
 BLOCK_BYTES: Final = 256 * 1024
 """The size of a block, about; a larger record has a block of its own."""
+PIECE_BYTES: Final = 2 << 20
+"""A larger block is encoded in pieces of this size."""
 BLOCK_BYTES_MAX: Final = (1 << 30) + (64 << 20)
 
 _BLOCK: Final = struct.Struct("<IIB3x")
@@ -137,7 +139,7 @@ class Encoder:
         keys, records = chunk.keys, chunk.records
         count = len(keys)
         if count and sum(map(len, keys), sum(map(len, records))) <= BLOCK_BYTES:
-            yield self._keys_block(chunk.slot, keys, records, chunk.id)
+            yield from self._keys_block(chunk.slot, keys, records, chunk.id)
             return
         begin = 0
         while begin < count:
@@ -145,7 +147,7 @@ class Encoder:
             while end < count and (end == begin or size + len(keys[end]) + len(records[end]) <= BLOCK_BYTES):
                 size += len(keys[end]) + len(records[end])
                 end += 1
-            yield self._keys_block(chunk.slot, keys[begin:end], records[begin:end], chunk.id)
+            yield from self._keys_block(chunk.slot, keys[begin:end], records[begin:end], chunk.id)
             begin = end
 
     def session(self, state: SessionState) -> Iterator[bytes]:
@@ -172,11 +174,31 @@ class Encoder:
         part = SessionState(state.origin, state.incarnation, state.acknowledged_below, replies)
         return self._block(SESSION, msgspec.msgpack.encode(part))
 
-    def _keys_block(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes], number: int) -> bytes:
+    def _keys_block(
+        self, slot: int, keys: Sequence[bytes], records: Sequence[bytes], number: int
+    ) -> Iterable[bytes]:
         self._keys += len(keys)
         parts = [*keys, *records]
-        payload = b"".join([struct.pack(f"<II{len(parts)}I", slot, len(keys), *map(len, parts)), *parts])
-        return self._block(MEMBERS, _ID.pack(number) + payload) if number else self._block(KEYS, payload)
+        head = struct.pack(f"<II{len(parts)}I", slot, len(keys), *map(len, parts))
+        block_type, head = (MEMBERS, _ID.pack(number) + head) if number else (KEYS, head)
+        if len(keys[0]) + len(records[0]) > PIECE_BYTES:
+            return self._block_in_pieces(block_type, [head, *parts])
+        return (self._block(block_type, b"".join([head, *parts])),)
+
+    def _block_in_pieces(self, block_type: int, parts: list[bytes]) -> Iterator[bytes]:
+        """Yield a large block; its checksum comes first, so there is an empty piece for each step of that."""
+        parts = [_BLOCK.pack(0, sum(map(len, parts)), block_type)[4:], *parts]
+        pieces = [
+            memoryview(part)[at : at + PIECE_BYTES]
+            for part in parts
+            for at in range(0, len(part), PIECE_BYTES)
+        ]
+        for piece in pieces:
+            self._crc = crc32c(piece, self._crc)
+            yield b""
+        self._blocks += 1
+        yield self._crc.to_bytes(4, "little")
+        yield from map(bytes, pieces)
 
     def _block(self, block_type: int, payload: bytes) -> bytes:
         checked = _BLOCK.pack(0, len(payload), block_type)[4:] + payload

@@ -35,7 +35,8 @@ from collections.abc import Callable, Sequence
 from itertools import accumulate, pairwise
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from redraft.base.limits import FRAME_BYTES_MAX
+from redraft.base.limits import FRAME_BYTES_MAX, LARGE_REPLY_BYTES, LONG_READ_BYTES
+from redraft.base.long_reply import LongReply, pieces_of
 from redraft.raft.entry import Entry
 from redraft.raft.messages import (
     AppendEntries,
@@ -188,7 +189,7 @@ def decode(buffer: Buffer, start: int = 0, end: int | None = None) -> tuple[int,
 
 # ---- bodies: encoders return (type, flags, pieces) ----
 
-_Encoded: TypeAlias = tuple[int, int, Sequence[bytes]]
+_Encoded: TypeAlias = tuple[int, int, Sequence[Buffer]]
 
 
 def _encode_append_entries(message: AppendEntries) -> _Encoded:
@@ -254,18 +255,16 @@ def _encode_load_report(message: LoadReport) -> _Encoded:
     return LOAD_REPORT, 0, (message.data,)
 
 
-def _encode_replies(replies: list[bytes]) -> tuple[int, Sequence[bytes]]:
+def _encode_replies(replies: list[bytes]) -> tuple[int, Sequence[Buffer]]:
     count = len(replies)
-    if count > 1 and replies[0] and replies[-1] == replies[0] and replies.count(replies[0]) == count:
+    if count > 1 and 0 < len(replies[0]) <= LARGE_REPLY_BYTES and replies.count(replies[0]) == count:
         return SAME, (_COUNT.pack(count), replies[0])  # a pipeline of SETs
     lengths = array("I", map(len, replies))
+    is_large = sum(lengths) > LARGE_REPLY_BYTES and max(lengths) > LARGE_REPLY_BYTES
     if sys.byteorder == "big":
         lengths.byteswap()
-    return 0, (_COUNT.pack(count), lengths.tobytes(), *_joined(replies))
-
-
-def _joined(replies: list[bytes]) -> Sequence[bytes]:
-    return (b"".join(replies),) if len(replies) > 1 else replies
+    pieces = pieces_of(replies) if is_large else (b"".join(replies),)
+    return 0, (_COUNT.pack(count), lengths.tobytes(), *pieces)
 
 
 # ---- bodies: decoders take (buffer, start of the body, end, flags) and check that nothing is left over ----
@@ -370,7 +369,15 @@ def _decode_replies(buffer: Buffer, at: int, end: int, flags: int) -> list[bytes
     _check(edges[-1] == end)
     if isinstance(buffer, bytes):
         return [buffer[low:high] for low, high in pairwise(edges)]
-    return [bytes(buffer[low:high]) for low, high in pairwise(edges)]
+    return [_reply_in(buffer[low:high]) for low, high in pairwise(edges)]
+
+
+def _reply_in(view: memoryview) -> bytes:
+    """A long reply stays in the memory of its frame."""
+    if len(view) <= LONG_READ_BYTES:
+        return bytes(view)
+    rest = [view[at : at + LONG_READ_BYTES] for at in range(LARGE_REPLY_BYTES, len(view), LONG_READ_BYTES)]
+    return LongReply.of(view[:LARGE_REPLY_BYTES], rest)
 
 
 def _check(holds: bool) -> None:

@@ -31,7 +31,7 @@ ENDING = EPOLLRDHUP | EPOLLHUP | EPOLLERR
 RECEIVE_BYTES = 64 * 1024
 """Size of a read, unless a large frame needs more."""
 CYCLE_BYTES_MAX = 4 * 1024 * 1024
-"""Limit of bytes read from one peer in a cycle, so that the other peers get their turn."""
+"""Limit of bytes read from one peer, or sent to it, in one go, so that others get their turn."""
 JOIN_BYTES_MAX = 64 * 1024
 """Up to this size, buffers are joined before sending; above it, sendmsg gets them one by one."""
 UNSENT_BYTES_MAX = 1024 * 1024
@@ -160,7 +160,12 @@ class Link:
 
     def _send(self) -> None:
         queue = self._queue
+        enough = self.bytes_sent + CYCLE_BYTES_MAX
         while queue.queued_bytes:
+            if self.bytes_sent >= enough:
+                self._blocked = True
+                self._continue_in_next_cycle()
+                return
             buffers = queue.take()
             size = sum(map(len, buffers))
             try:
@@ -219,11 +224,14 @@ class Link:
                 return  # the socket is drained: epoll reports further data as a new edge
             if left <= 0:
                 self._resume_soon()
-                try:  # re-arms the edge, so that the next cycle continues
-                    self._reactor.modify(self._socket.fileno(), MASK)
-                except OSError as error:
-                    self.close(f"receiving failed: {error.strerror or error}")
+                self._continue_in_next_cycle()
                 return
+
+    def _continue_in_next_cycle(self) -> None:
+        try:  # re-arms the edge
+            self._reactor.modify(self._socket.fileno(), MASK)
+        except OSError as error:
+            self.close(f"polling failed: {error.strerror or error}")
 
     def _resume_soon(self) -> None:
         """Read what the TLS layer may hold, of which epoll knows nothing."""

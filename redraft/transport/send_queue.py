@@ -1,9 +1,12 @@
-"""The send queue of a link, with two priorities: urgent and ordinary frames.  It does no I/O.
+"""The send queue of a link, with three priorities: urgent frames, ordinary ones, and long replies.
+
+It does no I/O.
 
 Invariants:
 - Frames of one priority are sent in the order in which they were added.
 - An urgent frame waits for at most `SEND_BYTES_MAX` bytes of ordinary frames.
-- A frame larger than CHUNK_BYTES is sent as CHUNK frames, with no other ordinary frame between them.
+- A frame larger than CHUNK_BYTES is sent as CHUNK frames, with no chunk of another frame between them.
+- Long replies get one chunk in each send, so that the requests of other clients do not wait for them.
 - Bytes are shared with the message, not copied.
 
 `take` returns the buffers for the next send, and `sent` tells how many bytes of them were sent.
@@ -14,24 +17,43 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from redraft.base.limits import CHUNK_BYTES
-from redraft.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, Buffer, Frame
+from redraft.base.limits import CHUNK_BYTES, LONG_READ_BYTES
+from redraft.transport.frames import (
+    BATCH_REPLY,
+    CHUNK,
+    CHUNK_TOTAL,
+    FIRST,
+    HEADER,
+    LAST,
+    READ_REPLY,
+    Buffer,
+    Frame,
+)
 
 SEND_BYTES_MAX = 512 * 1024
 """Limit of one send, exceeded by at most one frame.  An urgent frame may have to wait for this much."""
 BUFFERS_MAX = 256
 """Buffers in one send, plus as many of one more frame.  The kernel accepts 1024."""
+_TYPE_AT, _FLAGS_AT = 4, 5
+"""In the header of a frame."""
+
+
+class _Chunk(list[Buffer]):
+    """The buffers of a CHUNK frame."""
 
 
 class SendQueue:
     """Frames to be sent to one peer; `queued_bytes` is their size."""
 
-    __slots__ = ("_offered", "_ordinary", "_urgent", "queued_bytes")
+    __slots__ = ("_long_replies", "_offered", "_ordinary", "_unfinished", "_urgent", "queued_bytes")
 
     def __init__(self) -> None:
         self._offered: list[Buffer] = []
         self._urgent: list[Buffer] = []
         self._ordinary: deque[list[Buffer]] = deque()
+        self._long_replies: deque[list[Buffer]] = deque()
+        self._unfinished: deque[list[Buffer]] | None = None
+        """The queue whose next chunk continues a frame."""
         self.queued_bytes = 0
 
     def add(self, frame: Frame, urgent: bool) -> None:
@@ -47,8 +69,9 @@ class SendQueue:
         size = sum(map(len, buffers))
         if size > CHUNK_BYTES:
             assert not urgent, "an urgent frame is too large"
+            is_long_reply = size > LONG_READ_BYTES and buffers[0][_TYPE_AT] in (BATCH_REPLY, READ_REPLY)
             for chunk in split_into_chunks(buffers, size):
-                self._ordinary.append(chunk)
+                (self._long_replies if is_long_reply else self._ordinary).append(_Chunk(chunk))
                 self.queued_bytes += sum(map(len, chunk))
             return
         self.queued_bytes += size
@@ -64,13 +87,23 @@ class SendQueue:
             if self._urgent:
                 offered += join_if_many(self._urgent)
                 self._urgent.clear()
-            ordinary = self._ordinary
-            size = 0
-            while ordinary and size < SEND_BYTES_MAX and len(offered) < BUFFERS_MAX:
-                buffers = ordinary.popleft()
-                offered.extend(buffers)
-                size += sum(map(len, buffers))
+            self._offer(self._ordinary, SEND_BYTES_MAX)
+            if self._long_replies:
+                self._offer(self._long_replies, 1)
         return offered
+
+    def _offer(self, queue: deque[list[Buffer]], bytes_max: int) -> None:
+        offered = self._offered
+        while queue and bytes_max > 0 and len(offered) < BUFFERS_MAX:
+            if type(queue[0]) is _Chunk:
+                if self._unfinished is not None and self._unfinished is not queue:
+                    return
+                self._unfinished = None if queue[0][0][_FLAGS_AT] & LAST else queue
+                if self._unfinished is None and self._long_replies:
+                    bytes_max = 0  # the other queue may begin a frame now
+            buffers = queue.popleft()
+            offered += buffers
+            bytes_max -= sum(map(len, buffers))
 
     def sent(self, count: int) -> None:
         """The first `count` bytes of what `take` returned were sent."""

@@ -55,6 +55,9 @@ class FileSystem(Protocol):
     def read(self, fd: int, length: int, offset: int) -> bytes:
         """Return `length` bytes, or fewer at the end of the file."""
 
+    def prefetch(self, fd: int, length: int, offset: int) -> bool:
+        """Whether `read` would not wait for the disk; if it would, the bytes are read in the background."""
+
     def write(self, fd: int, data: bytes | bytearray, offset: int) -> None:
         """Write all of `data`."""
 
@@ -123,6 +126,15 @@ class OsFileSystem:
         while len(data) < length and (more := os.pread(fd, length - len(data), offset + len(data))):
             data += more
         return data
+
+    def prefetch(self, fd: int, length: int, offset: int) -> bool:
+        """Whether `read` would not wait for the disk; if it would, the bytes are read in the background."""
+        cached = 0
+        with suppress(BlockingIOError):
+            cached = os.preadv(fd, [bytearray(length)], offset, os.RWF_NOWAIT)
+        if cached < length:
+            os.posix_fadvise(fd, offset + cached, length - cached, os.POSIX_FADV_WILLNEED)
+        return cached == length
 
     def write(self, fd: int, data: bytes | bytearray, offset: int) -> None:
         """Write all of `data`."""

@@ -51,6 +51,8 @@ ENTRY_COST = 1_500
 PACE_STEPS, PACE_MAX = 8, 4
 """A step does its work once more for each 1/PACE_STEPS by which garbage exceeds the limit, up to PACE_MAX
 times."""
+PREFETCH_STEPS_MAX = 25
+"""Steps that wait for records to reach the page cache, which may be too small to keep them."""
 CHECK_STEPS = 16
 """Without a collection, only every so many-th step checks whether one is needed."""
 
@@ -74,6 +76,15 @@ class _Collection:
         self.groups = groups  # still to be checked, the next one last
         self.low = 0  # index to continue with in the next group
         self.lowest_live = ADDRESS_MAX  # lowest address of a live record that was not copied
+        self._prefetch_steps = 0
+
+    def may_read(self, log: GroupLog, low: int, high: int) -> bool:
+        """Whether to read entries now: the node must not wait for the disk."""
+        if self._prefetch_steps < PREFETCH_STEPS_MAX and not log.prefetch(low, high):
+            self._prefetch_steps += 1
+            return False
+        self._prefetch_steps = 0
+        return True
 
 
 class GarbageCollector:
@@ -146,7 +157,7 @@ class GarbageCollector:
                 work_left -= work
                 addresses_left -= collection.low - low
                 if collection.low < high and work_left > 0:
-                    break  # no room
+                    break  # no room, or not read yet
             else:
                 collection.groups.pop()
                 collection.low = 0
@@ -201,7 +212,7 @@ class GarbageCollector:
     ) -> tuple[int, int]:
         """Copy the entries of [low, high) before the boundary.  Returns the next index and the work done.
 
-        Stops when the work reaches `work_max`, or when there is no room.
+        Stops when the work reaches `work_max`, when there is no room, or at entries that are still on disk.
         """
         addresses = log.addresses(low, high)
         lowest = min(addresses)
@@ -222,7 +233,7 @@ class GarbageCollector:
                 size += length + RECORD_HEADER_BYTES
                 cost += length + ENTRY_COST
                 position += 1
-            if not self._has_room(size):
+            if not self._has_room(size) or not collection.may_read(log, low + begin, low + position):
                 return low + begin, work
             copies = log.copy(low + begin, low + position)
             sequence = (

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
@@ -260,6 +260,12 @@ class GroupLog:
         """Return the addresses of the entries of [low, high)."""
         return self._addresses[low - self.first_index : high - self.first_index]
 
+    def prefetch(self, low: int, high: int) -> bool:
+        """Whether [low, high) can be read without waiting for the disk; if not, it can a little later."""
+        extents = self._extents(low, max(low, min(high, self._cached_first)))
+        cached = [self._segments.prefetch(segment, offset, length) for segment, offset, length, _ in extents]
+        return all(cached)
+
     def copy(self, low: int, high: int) -> array[int]:
         """Write copies of the entries of [low, high) and return their addresses.
 
@@ -337,9 +343,11 @@ class GroupLog:
         header = RECORD_HEADER.pack(0, 0, 0, self.group, of_type, 0, 0, 0, term, index)
         return self._batch.add(header, b"", 0)
 
-    def _read(self, low: int, high: int) -> list[Entry]:
-        """Read the entries of [low, high) from disk.  Records close to each other are read together."""
-        entries: list[Entry] = []
+    def _extents(self, low: int, high: int) -> Iterator[tuple[Segment, int, int, list[int]]]:
+        """Yield the reads for [low, high): segment, offset, length, and where in that the records begin.
+
+        Records close to each other are read together.
+        """
         position = low - self.first_index
         addresses = self._addresses[position : high - self.first_index]
         ends = self._data_ends[position : high - self.first_index]
@@ -356,12 +364,19 @@ class GroupLog:
                     break
                 expected = addresses[end] + RECORD_HEADER_BYTES + lengths[end]
                 end += 1
-            window = self._segments.read(segment, offset, expected - addresses[begin])
             offsets = [address - addresses[begin] for address in addresses[begin:end]]
+            yield segment, offset, expected - addresses[begin], offsets
+            begin = end
+
+    def _read(self, low: int, high: int) -> list[Entry]:
+        """Read the entries of [low, high) from disk."""
+        entries: list[Entry] = []
+        for segment, offset, size, offsets in self._extents(low, high):
+            window = self._segments.read(segment, offset, size)
             bad = records_verify(window, segment.seed, offsets)
             if bad >= 0:
                 raise self._damaged(segment, offset + offsets[bad])
-            for index, at in enumerate(offsets, low + begin):
+            for index, at in enumerate(offsets, low + len(entries)):
                 _, _, length, group, of_type, kind, _, _, term, own_index = RECORD_HEADER.unpack_from(
                     window, at
                 )
@@ -373,7 +388,6 @@ class GroupLog:
                     raise self._damaged(segment, offset + at)
                 data = at + RECORD_HEADER_BYTES
                 entries.append(Entry(term, index, kind, window[data : data + length]))
-            begin = end
         return entries
 
     def _damaged(self, segment: Segment, offset: int) -> CorruptionError:

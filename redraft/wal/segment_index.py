@@ -122,6 +122,13 @@ class SegmentIndex:
         except OSError as error:
             raise StorageFailedError(f"reading {self.path(segment)} failed: {error.strerror}") from error
 
+    def prefetch(self, segment: Segment, offset: int, length: int) -> bool:
+        """See `FileSystem.prefetch`."""
+        try:
+            return self._files.prefetch(self._reader(segment), length, offset)
+        except OSError:  # not every file system can tell, and `read` reports a real failure
+            return True
+
     def close(self) -> None:
         """Close all descriptors."""
         for fd in self._readers.values():

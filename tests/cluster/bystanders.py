@@ -6,6 +6,8 @@ They run in a process of their own: a thread would also wait for the interpreter
 from __future__ import annotations
 
 import multiprocessing
+import os
+import tempfile
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -30,6 +32,8 @@ class Experience:
     """What the bystanders met."""
 
     longest_wait_s: float = 0.0
+    longest_sync_s: float = 0.0
+    """Of a small write to a file beside the nodes' data: no write of a client can be faster."""
     errors: list[str] = field(default_factory=list)
 
 
@@ -49,6 +53,7 @@ def bystanders(ports: Sequence[int]) -> Iterator[Experience]:
             ours.send("stop")
             for each in ours.recv():
                 total.longest_wait_s = max(total.longest_wait_s, each.longest_wait_s)
+                total.longest_sync_s = max(total.longest_sync_s, each.longest_sync_s)
                 total.errors += each.errors
             process.join()
 
@@ -56,8 +61,9 @@ def bystanders(ports: Sequence[int]) -> Iterator[Experience]:
 def _run(ports: Sequence[int], parent: Connection) -> None:
     stop = threading.Event()
     clients = [connect(port, timeout_s=REPLY_S, single_connection_client=True) for port in ports]
-    with ThreadPoolExecutor(len(clients)) as pool:
+    with ThreadPoolExecutor(len(clients) + 1) as pool:
         running = [pool.submit(_ask_until, client, stop) for client in clients]
+        running.append(pool.submit(_sync_until, stop))
         parent.send("connected")
         parent.recv()
         stop.set()
@@ -82,3 +88,14 @@ def _ask_all_groups(client: redis.Redis, met: Experience) -> None:
             except redis.RedisError as error:
                 met.errors.append(repr(error))
             met.longest_wait_s = max(met.longest_wait_s, time.monotonic() - start)
+
+
+def _sync_until(stop: threading.Event) -> Experience:
+    met = Experience()
+    with tempfile.TemporaryFile() as file:
+        while not stop.wait(REST_S):
+            start = time.monotonic()
+            os.pwrite(file.fileno(), b"x", 0)
+            os.fdatasync(file.fileno())
+            met.longest_sync_s = max(met.longest_sync_s, time.monotonic() - start)
+    return met

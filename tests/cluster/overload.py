@@ -2,8 +2,9 @@
 
     python -m tests.cluster.overload [--scale 0.1] [--engine btree] [SUBJECT ...]
 
-For each case it prints the time, the others' longest wait, their errors, the elections, and the most memory
-that a node had.  It fails on an error, a wrong reply, an election without a lost node, or a node that ends.
+For each case it prints the time, the others' longest wait and that for a bare fdatasync, their errors, the
+elections, and the most memory that a node had.  It fails on an error, a wrong reply, an election without a
+lost node, or a node that ends.
 """
 
 from __future__ import annotations
@@ -109,8 +110,8 @@ class Trial:
         self.cluster.check()
         elections = self._terms() - terms
         print(
-            f"| {name} | {took_s:.2f} s | {others.longest_wait_s:.2f} s | {len(others.errors)} "
-            f"| {elections} | {max(map(_peak_bytes, nodes)) // MIB:,} MB |",
+            f"| {name} | {took_s:.2f} s | {others.longest_wait_s:.2f} s | {others.longest_sync_s:.2f} s "
+            f"| {len(others.errors)} | {elections} | {max(map(_peak_bytes, nodes)) // MIB:,} MB |",
             flush=True,
         )
         if elections and without is None:
@@ -292,8 +293,8 @@ def main() -> None:
     if unknown := set(options.subjects) - set(SUBJECTS):
         parser.error(f"no such subject: {', '.join(sorted(unknown))}")
     raise_open_files()
-    print("| case | time | others' longest wait | their errors | elections | a node's memory |")
-    print("| --- " * 6 + "|", flush=True)
+    print("| case | time | others' longest wait | longest fdatasync | errors | elections | a node's memory |")
+    print("| --- " * 7 + "|", flush=True)
     failures = [failure for subject in options.subjects or SUBJECTS for failure in _run(subject, options)]
     sys.exit("\n".join(failures) or 0)
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.context import Context
 from redraft.commands.execute import execute_batch
 from redraft.commands.keyspace import Keyspace
-from redraft.commands.reply import whole
 from redraft.engine.disk_engine import DiskEngine
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
@@ -63,7 +63,7 @@ class Group:
         """Return the reply; with `long` it may be a `LongRead`."""
         self.ctx.begin(now_ms=1, write=False)
         if long:
-            self.ctx.long_replies = 0
+            self.ctx.long_replies, self.ctx.allows_long_reads = 0, True
         (reply,) = execute_batch(self.ctx, encode_request(words), [(1, proto)])
         assert not self.ctx.bugs
         return reply

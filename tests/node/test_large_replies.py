@@ -6,7 +6,10 @@ from collections.abc import Sequence
 
 import pytest
 
-from redraft.commands.reply import POSTPONED, LongReply, whole
+from redraft.base.long_reply import LongReply, whole
+from redraft.base.resp import encode_request
+from redraft.commands.reply import POSTPONED
+from redraft.commands.transaction import encode_exec
 from redraft.node.context import NoClients
 from redraft.node.read_path import ReadPath
 from redraft.replica.replica import Replica
@@ -62,6 +65,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.setattr("redraft.node.read_path.REPLIES_BYTES_MAX", LIMIT)
     monkeypatch.setattr("redraft.node.read_path.BATCH_REPLIES_BYTES_MAX", LIMIT)
     monkeypatch.setattr("redraft.node.read_path.REPLIES_BYTES_PER_TURN", 3 * LIMIT)
+    monkeypatch.setattr("redraft.node.read_path.LARGE_REPLY_BYTES", len(VALUE) // 2)
     made = Cluster(size=5)
     made.elect()
     made.call(made.leader(), [b"SET", b"a", VALUE], write=True)
@@ -204,7 +208,7 @@ def test_large_reads_wait_while_clients_hold_too_much(cluster: Cluster, kind: st
         reader.submit()
     clients.over_memory = True
     cluster.run(200)
-    assert sum(reader.replies is not None for reader in readers) == 1
+    assert not any(reader.replies for reader in readers)
     for node in nodes.values():
         small = Reader(cluster, node, [[b"GET", b"none"]])
         small.submit()
@@ -247,7 +251,7 @@ def test_expired_key_makes_no_room_for_large_replies(cluster: Cluster) -> None:
     for reader in readers:
         reader.submit()
     cluster.run(200)
-    assert not any(reader.parts or reader.replies for reader in readers)
+    assert not any(reader.parts or reader.replies for reader in readers[1:])
     clients.over_memory = False
     assert readers[0].all_replies() == [b"$-1\r\n"] * 3
     for reader in readers[1:]:
@@ -275,3 +279,50 @@ def test_only_the_last_reply_is_in_pieces(
     for part in (*reader.parts, reader.replies or []):
         assert all(type(reply) is bytes for reply in part[:-1])
     assert any(type(reply) is LongReply for reply in replies)
+
+
+def test_small_read_overtakes_large_ones(cluster: Cluster) -> None:
+    """Also those that came before it, in the same batch."""
+    large = [Reader(cluster, cluster.leader(), [[b"GET", b"a"]]) for _ in range(50)]
+    before = []
+
+    class Small(Reader):
+        def complete(self, replies: list[bytes]) -> None:
+            before.extend(reader for reader in large if reader.replies)
+            super().complete(replies)
+
+    small = Small(cluster, cluster.leader(), [[b"GET", b"none"]])
+    for reader in (*large, small):
+        reader.submit()
+    assert small.all_replies() == [b"$-1\r\n"]
+    assert len(before) == LIMIT // len(REPLY) + 1
+
+
+@pytest.mark.parametrize("in_pieces", [True, False])
+@pytest.mark.parametrize("kind", ["leader", "stranger"])
+def test_entries_and_transactions_do_not_copy_long_strings(
+    cluster: Cluster, kind: str, in_pieces: bool
+) -> None:
+    """The pieces are joined for those who need that: the node's own requests, snapshots and digests."""
+
+    class Client(Reader):
+        takes_long_replies = in_pieces
+
+    node, value = kinds_of_node(cluster)[kind], b"$200001\r\n%bx\r\n" % bytes(200_000)
+    transaction = encode_exec([(2, 2, encode_request([b"GET", b"long"]) * 2)], ())
+    for command, expected in (
+        ([b"GETDEL", b"long"], value),
+        ([b"GETEX", b"long", b"EX", b"100"], value),
+        ([b"GETSET", b"long", b""], value),
+        ([b"GETRANGE", b"long", b"70001", b"-2"], b"$129999\r\n%b\r\n" % bytes(129_999)),
+        ([b"MGET", b"long", b"long"], b"*2\r\n" + value * 2),
+        (transaction, b"*2\r\n" + value * 2),
+    ):
+        cluster.call(node, [b"SETRANGE", b"long", b"200000", b"x"], write=True)
+        client = Client(cluster, node, [command], write=True)
+        client.submit()
+        cluster.settle()
+        (reply,) = client.replies or ()
+        assert (type(reply) is LongReply, whole(reply)) == (in_pieces, expected)
+        sessions = cluster.nodes[cluster.leader()].replicas[1].applier.sessions.copy_states()
+        assert any([expected] in session.replies.values() for session in sessions)

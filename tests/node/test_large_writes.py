@@ -8,9 +8,9 @@ from typing import cast
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
-from redraft.commands.reply import whole
 from redraft.commands.strings import long_string, string_value, uploads
 from redraft.commands.transaction import encode_exec
 from redraft.node import large_writes, request_router
@@ -261,6 +261,8 @@ class PiecesRequest(RecordedRequest):
 def test_long_string_is_read_in_pieces_by_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """All others get whole replies, also when they are read together."""
     monkeypatch.setattr("redraft.node.read_path.REPLIES_BYTES_MAX", LONG)
+    monkeypatch.setattr("redraft.commands.context.LARGE_REPLY_BYTES", LONG)
+    monkeypatch.setattr("redraft.commands.transaction.LARGE_REPLY_BYTES", LONG)
     cluster = started()
     value = random.Random(1).randbytes(5 * LONG)
     cluster.call(1, [b"SET", b"k", value], write=True)
@@ -275,7 +277,7 @@ def test_long_string_is_read_in_pieces_by_clients(monkeypatch: pytest.MonkeyPatc
         cluster.nodes[2].requests.submit(request)
     assert cluster.run(5000, until=lambda: all(request.replies is not None for request in requests))
     assert [request.replies for request in requests] == [
-        [reply], [reply[: reply.index(b"\n") + 1]], [b"*1\r\n" + reply], [b"$1\r\nv\r\n"]
+        [reply], [b"$500\r\n"], [b"*1\r\n$500\r\n"], [b"$1\r\nv\r\n"]
     ]  # fmt: skip
     assert client.replies is not None
     assert whole(client.replies[0]) == reply

@@ -9,7 +9,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import CLIENT_READ_BYTES, COMMAND_ARGUMENTS_MAX, PIPELINES_PER_TURN
-from redraft.commands.reply import LongReply
+from redraft.base.long_reply import LongReply
 from redraft.server.connection import Connection
 from tests.campaign import seeds
 from tests.server.harness import Client, Site, request
@@ -360,7 +360,7 @@ def test_long_write_is_not_copied_whatever_follows_it(
     site: Site, monkeypatch: pytest.MonkeyPatch, behind: str, reply: bytes
 ) -> None:
     """Its group gets the buffer that it was read into."""
-    monkeypatch.setattr("redraft.server.connection.LONG_REQUEST_BYTES", 1000)
+    monkeypatch.setattr("redraft.server.partial_command.LONG_REQUEST_BYTES", 1000)
     client = site.client()
     submitted: list[type] = []
     submit = client.connection._submit

@@ -323,3 +323,19 @@ def test_busy_connection_leaves_turns_to_others(site: Site) -> None:
     assert other.sock.recv(100) == b"+PONG\r\n"
     assert site.front.connections[greedy.connection.number].input_bytes or greedy.connection._dispatcher
     site.cycle()
+
+
+def test_small_requests_go_on_while_others_hold_too_much() -> None:
+    """A long one waits until there is memory for it."""
+    with Site(maxmemory_clients=16 * MIB) as site:
+        stuck, small, long = site.client(), site.client(), site.client()
+        stuck.ask("SETRANGE", "big", str(32 * MIB), "x")
+        stuck.send(request("GET", "big"))
+        long.sock.sendall(request("SET", "long", bytes(150_000))[:-100])
+        assert small.ask("INCR", "n") == b":1\r\n"
+        long.sock.sendall(bytes(98) + b"\r\n")
+        assert site.front.over_memory
+        assert long.read() == b""
+        stuck.connection.close()
+        site.tick()
+        long.expect(b"+OK\r\n")

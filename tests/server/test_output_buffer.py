@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from redraft.commands.reply import LongReply
+from redraft.base.long_reply import LongReply
 from redraft.server.output_buffer import OutputBuffer
 from tests.campaign import seeds
 

@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 import pytest
 
 from redraft.base.limits import CLIENT_SEND_REPLIES
-from redraft.commands.reply import LongReply
+from redraft.base.long_reply import LongReply
 from redraft.transport.reactor import Reactor
 from tests.server.harness import Site, request
 

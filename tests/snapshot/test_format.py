@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from redraft.engine.interface import Chunk
 from redraft.snapshot.format import (
     BLOCK_BYTES,
+    PIECE_BYTES,
     Decoder,
     Encoder,
     Footer,
@@ -110,3 +111,11 @@ def test_format_rejects_data_after_the_footer() -> None:
     data = encoded([], [])
     with pytest.raises(SnapshotCorruptionError, match="offset"):
         list(Decoder().feed(data + data[8:]))
+
+
+@pytest.mark.parametrize("number", [0, 7], ids=["key", "member"])
+def test_long_record_is_encoded_in_pieces(number: int) -> None:
+    """No step copies all of it."""
+    chunk = Chunk(1, [b"name"], [random.Random(1).randbytes(2 * PIECE_BYTES + 1)], number)
+    assert max(map(len, Encoder().chunk(chunk))) == PIECE_BYTES
+    assert decoded(encoded([chunk], []), PIECE_BYTES)[1] == chunk

@@ -9,17 +9,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.base.limits import CHUNK_BYTES
-from redraft.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, Buffer
+from redraft.base.long_reply import LongReply, whole
+from redraft.transport.frame_receiver import FrameReceiver
+from redraft.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, Buffer, encode
+from redraft.transport.node_messages import ForwardBatch, ReadReply
 from redraft.transport.send_queue import SEND_BYTES_MAX, SendQueue, split_into_chunks
 
 
 def drained(queue: SendQueue) -> bytes:
     """Everything queued, as one stream."""
-    stream = b""
+    stream: list[Buffer] = []
     while buffers := queue.take():
-        stream += b"".join(buffers)
+        stream += buffers
         queue.sent(sum(map(len, buffers)))
-    return stream
+    return b"".join(stream)
 
 
 def test_send_queue_sends_urgent_frames_first() -> None:
@@ -101,3 +104,29 @@ def test_send_queue_respects_the_kernels_limit_of_buffers() -> None:
         total += size
         queue.sent(size)
     assert total == expected
+
+
+@given(st.lists(st.sampled_from(("small", "chunked", "long", "send")), max_size=10))
+def test_long_replies_are_overtaken_and_arrive_whole(actions: list[str]) -> None:
+    """All other frames keep their order, and the chunks of two frames are never mixed."""
+    value = LongReply.of(b"$", [b"ab" * CHUNK_BYTES] * 9)
+    queue, receiver = SendQueue(), FrameReceiver()
+    sent, received = [], []
+    for number, action in enumerate(["long", "send", "small", *actions]):
+        if action == "send":
+            data = b"".join(queue.take())
+            queue.sent(len(data))
+            received += receiver.receive(data)
+        elif action == "long":
+            queue.add(encode(number, ReadReply(1, 0, [b":1", value])), urgent=False)
+        else:
+            sent.append((number, ForwardBatch(bytes(1 if action == "small" else 4 * CHUNK_BYTES))))
+            queue.add(encode(*sent[-1]), urgent=False)
+    received += receiver.receive(drained(queue))
+    assert received[0] == sent[0]
+    assert [each for each in received if type(each[1]) is ForwardBatch] == sent
+    replies = [message.replies for _, message in received if type(message) is ReadReply]
+    assert [list(map(whole, each)) for each in replies] == [[b":1", value.whole()]] * (
+        actions.count("long") + 1
+    )
+    assert type(replies[0][1]) is LongReply

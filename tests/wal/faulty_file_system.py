@@ -143,6 +143,9 @@ class FaultyFileSystem:
     def read(self, fd: int, length: int, offset: int) -> bytes:
         return bytes(self._open[fd].cache[offset : offset + length])
 
+    def prefetch(self, fd: int, length: int, offset: int) -> bool:
+        return True
+
     def write(self, fd: int, data: bytes | bytearray, offset: int) -> None:
         written = 0
         while written < len(data):

@@ -11,7 +11,7 @@ import pytest
 from redraft.base.errors import CorruptionError
 from redraft.raft.entry import Entry, HardState
 from redraft.wal import WriteAheadLog
-from redraft.wal.garbage_collector import PACE_MAX
+from redraft.wal.garbage_collector import PACE_MAX, PREFETCH_STEPS_MAX
 from redraft.wal.segment_format import DATA_START, SegmentHeader, segment_name
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, entry, let_go, opened
@@ -515,3 +515,29 @@ def test_collected_entries_keep_kind_and_empty_data() -> None:
     view = opened(files).group(1)
     assert contents(view) == entries
     assert view.configurations() == [2, 4]
+
+
+@pytest.mark.parametrize("tries", [3, 10**9], ids=["read ahead", "no room in the page cache"])
+def test_collection_does_not_wait_for_the_disk(tries: int) -> None:
+    """It reads records when they are in the page cache, or when they never get there."""
+    calls: list[str] = []
+
+    class ColdFiles(FaultyFileSystem):
+        def prefetch(self, fd: int, length: int, offset: int) -> bool:
+            calls.append("prefetch")
+            return len(calls) >= tries
+
+        def read(self, fd: int, length: int, offset: int) -> bytes:
+            calls.append("read")
+            return super().read(fd, length, offset)
+
+    files = ColdFiles()
+    log = opened(files)
+    append(log, 1)
+    log.close()
+    log = opened(files)
+    busy(log)
+    calls.clear()
+    settle(log)
+    assert calls.index("read") == min(tries, PREFETCH_STEPS_MAX)
+    assert len(numbers(files)) == 2

@@ -14,10 +14,11 @@ from typing import Final
 
 from redraft.accel.replies import encode_pieces
 from redraft.base.limits import LARGE_REPLY_BYTES, SLICE_MEMBERS
+from redraft.base.long_reply import LongReply, Piece
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
-from redraft.commands.reply import POSTPONED, LongReply
+from redraft.commands.reply import POSTPONED
 from redraft.engine.interface import Bounds
 
 Slices = Generator[None, None, bytes]
@@ -92,7 +93,7 @@ def read_slices(
     return reply_of(head(count), pieces)
 
 
-def reply_of(head: bytes, pieces: Sequence[bytes]) -> bytes:
+def reply_of(head: bytes, pieces: Sequence[Piece]) -> bytes:
     """Return a reply in pieces, in one if it is small."""
     if len(head) + sum(map(len, pieces)) <= LARGE_REPLY_BYTES:
         return head + b"".join(pieces)

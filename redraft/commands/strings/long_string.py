@@ -14,7 +14,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from io import BytesIO
-from itertools import chain
 from typing import Final, Self, cast
 
 from redraft.commands.collections.collection import Collection
@@ -92,20 +91,22 @@ class LongString(Collection):
         """Return a range of the string, which must have it."""
         return _joined(self.views(start, end))
 
-    def pieces(self) -> list[bytes]:
-        """Return all pieces."""
-        pieces = self.members.get_many([_name(number) for number in range(self.size)])
-        return cast("list[bytes]", pieces)  # they are dense
-
-    def reply(self) -> bytes:
-        """Return the reply to GET."""
-        return _joined(chain((b"$%d\r\n" % len(self),), self.views(0, len(self)), (b"\r\n",)))
+    def pieces(self, start: int, end: int) -> list[bytes]:
+        """Return a range of the string, which must have it and is not empty; whole pieces are not copied."""
+        numbers = range(start // PIECE_BYTES, -(-end // PIECE_BYTES))
+        pieces = cast("list[bytes]", self.members.get_many(list(map(_name, numbers))))  # they are dense
+        pieces[-1] = pieces[-1][: end - numbers[-1] * PIECE_BYTES]
+        pieces[0] = pieces[0][start % PIECE_BYTES :]
+        return pieces
 
     def write(self, at: int, data: bytes | bytearray | memoryview) -> None:
         """Write at an offset, and fill a gap before it with zeros."""
         length = len(self)
         if at > length:
             self._append_zeros(length, at)
+        if type(data) is bytes and len(data) == PIECE_BYTES and at == self.size * PIECE_BYTES:
+            self.put_new(_name(self.size), data)
+            return
         rest = memoryview(data)
         while rest:
             number, offset = divmod(at, PIECE_BYTES)

@@ -1,16 +1,17 @@
 """Replies with many megabytes of strings: read in slices, and sent in pieces instead of being joined.
 
-These are long reads (`redraft.commands.collections.long_read`) of the pieces of long strings.
+Outside entries and transactions these are long reads (`redraft.commands.collections.long_read`) of the pieces
+of long strings.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack
-from itertools import groupby
 from typing import NamedTuple
 
-from redraft.base.limits import LONG_READ_BYTES, UNCOPIED_BYTES
+from redraft.base.limits import LONG_READ_BYTES
+from redraft.base.long_reply import LongReply, pieces_of
 from redraft.commands.collections.long_read import Slices, long_read, reply_of
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
@@ -26,14 +27,19 @@ class StringRange(NamedTuple):
     end: int
 
 
-def is_long_read(ctx: Context, size: int) -> bool:
-    """Whether a reply of so many bytes is made by `read_strings`."""
-    return size > LONG_READ_BYTES and ctx.allows_long_reads
-
-
 def read_strings(ctx: Context, parts: Sequence[bytes | StringRange]) -> bytes:
     """Return the reply that consists of these parts, or the long read that makes it."""
-    return long_read(ctx, _slices(ctx, parts))
+    size = sum(part.end - part.start for part in parts if isinstance(part, StringRange))
+    if size > LONG_READ_BYTES and ctx.allows_long_reads:
+        return long_read(ctx, _slices(ctx, parts))
+    return ctx.join_reply(map(_read_now, parts))
+
+
+def _read_now(part: bytes | StringRange) -> bytes:
+    if isinstance(part, StringRange):
+        pieces = part.string.pieces(part.start, part.end)
+        return LongReply.of(b"$%d\r\n" % (part.end - part.start), [*pieces, b"\r\n"])
+    return part
 
 
 def _slices(ctx: Context, parts: Sequence[bytes | StringRange]) -> Slices:
@@ -51,8 +57,8 @@ def _slices(ctx: Context, parts: Sequence[bytes | StringRange]) -> Slices:
                 pieces += yield from _read_range(readers[at], part.start, part.end)
             else:
                 pieces.append(part)
-    head, *rest = _join_short(pieces)
-    return reply_of(head, rest)
+    head, *rest = pieces_of(pieces)
+    return reply_of(bytes(head), rest)
 
 
 def _read_range(reader: MemberReader, start: int, end: int) -> Generator[None, None, list[bytes]]:
@@ -63,11 +69,3 @@ def _read_range(reader: MemberReader, start: int, end: int) -> Generator[None, N
             pieces.append(piece[max(start - at, 0) : end - at])  # a whole piece is not copied
         yield
     return [*pieces, b"\r\n"]
-
-
-def _join_short(pieces: list[bytes]) -> list[bytes]:
-    joined: list[bytes] = []
-    for is_short, run in groupby(pieces, lambda piece: len(piece) < UNCOPIED_BYTES):
-        alike = list(run)
-        joined += [b"".join(alike)] if is_short else alike
-    return joined

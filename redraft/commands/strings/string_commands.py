@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from redraft.base.limits import VALUE_BYTES_MAX
+from redraft.base.limits import LONG_READ_BYTES, VALUE_BYTES_MAX
 from redraft.commands import arguments, semantics
 from redraft.commands.arguments import INT64_MAX, INT64_MIN
 from redraft.commands.context import Context
@@ -18,12 +18,19 @@ from redraft.commands.errors import (
     invalid_expire_time,
     wrong_arity,
 )
-from redraft.commands.reply import EMPTY_BULK, NIL, OK, ONE, ZERO, LongReply, array, array_head, bulk, integer
+from redraft.commands.reply import EMPTY_BULK, NIL, OK, ONE, ZERO, array, array_head, bulk, integer
 from redraft.commands.strings import long_double
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX, LongString
-from redraft.commands.strings.long_string_reads import StringRange, is_long_read, read_strings
-from redraft.commands.strings.string_value import find_value, overwrite, set_deadline, string_of
-from redraft.commands.strings.uploads import body_of_value
+from redraft.commands.strings.long_string_reads import StringRange, read_strings
+from redraft.commands.strings.string_value import (
+    StringValue,
+    find_value,
+    overwrite,
+    overwrite_long,
+    set_deadline,
+    string_of,
+)
+from redraft.commands.strings.uploads import UploadedValue, body_of_value
 from redraft.engine.value_record import (
     STRING,
     computed_body,
@@ -48,14 +55,13 @@ def find_string(ctx: Context, key: bytes, bytes_max: int = VALUE_BYTES_MAX) -> t
 def get(ctx: Context, args: list[bytes]) -> bytes:
     """GET key."""
     found = find_value(ctx, args[1])
-    if found is None:
-        return NIL[ctx.proto]
-    if ctx.long_replies >= 0 and isinstance(found, LongString):
-        if is_long_read(ctx, len(found)):
-            return read_strings(ctx, [StringRange(args[1], found, 0, len(found))])
-        ctx.long_replies += 1
-        return LongReply.of(b"$%d\r\n" % len(found), [*found.pieces(), b"\r\n"])
-    return found.reply()
+    return NIL[ctx.proto] if found is None else _reply_with(ctx, args[1], found)
+
+
+def _reply_with(ctx: Context, key: bytes, string: StringValue) -> bytes:
+    if isinstance(string, LongString):
+        return read_strings(ctx, [StringRange(key, string, 0, len(string))])
+    return string.reply()
 
 
 class _Options(NamedTuple):
@@ -178,7 +184,7 @@ def getex(ctx: Context, args: list[bytes]) -> bytes:
     found = find_value(ctx, args[1])
     if found is None:
         return NIL[ctx.proto]
-    record, reply = found.record, found.reply()
+    record, reply = found.record, _reply_with(ctx, args[1], found)
     if options.deadline is not None:
         set_deadline(ctx, args[1], record, _deadline_ms(ctx, b"getex", *options.deadline))
     elif options.persist and deadline_of(record) is not None:
@@ -189,6 +195,8 @@ def getex(ctx: Context, args: list[bytes]) -> bytes:
 def append(ctx: Context, args: list[bytes]) -> bytes:
     """APPEND key value."""
     found = find_value(ctx, args[1])
+    if type(args[2]) is UploadedValue:
+        return _write_upload(ctx, args[1], found, len(found or b""), args[2].string)
     if found is None and (len(args[2]) <= FLAT_BYTES_MAX or ctx.semantics < semantics.LONG_STRINGS):
         ctx.keyspace.put(ctx.slot_of(args[1]), args[1], string_body(args[2]))
         return integer(len(args[2]))
@@ -197,6 +205,13 @@ def append(ctx: Context, args: list[bytes]) -> bytes:
         raise CommandError(TOO_LONG)
     overwrite(ctx, args[1], found, size, args[2])
     return integer(size + len(args[2]))
+
+
+def _write_upload(ctx: Context, key: bytes, old: StringValue | None, at: int, upload: LongString) -> bytes:
+    """Write an uploaded argument into a string; pieces that fit as they are, are not copied."""
+    if at + len(upload) > VALUE_BYTES_MAX:
+        raise CommandError(TOO_LONG)
+    return integer(overwrite_long(ctx, key, old, at, upload.pieces(0, len(upload))))
 
 
 def strlen(ctx: Context, args: list[bytes]) -> bytes:
@@ -211,6 +226,8 @@ def setrange(ctx: Context, args: list[bytes]) -> bytes:
     if offset < 0:
         raise CommandError(b"ERR offset is out of range")
     found = find_value(ctx, args[1])
+    if type(patch) is UploadedValue:
+        return _write_upload(ctx, args[1], found, offset, patch.string)
     size = len(found) if found is not None else 0
     if not patch:
         return integer(size)
@@ -230,7 +247,7 @@ def getrange(ctx: Context, args: list[bytes]) -> bytes:
     start = max(start + size, 0) if start < 0 else start
     end = max(end + size, 0) if end < 0 else end
     end = min(end + 1, size)
-    if isinstance(found, LongString) and is_long_read(ctx, end - start):
+    if isinstance(found, LongString) and end - start > FLAT_BYTES_MAX:
         return read_strings(ctx, [StringRange(args[1], found, start, end)])
     return bulk(found.read(start, end)) if start < end else EMPTY_BULK
 
@@ -305,7 +322,7 @@ def mget(ctx: Context, args: list[bytes]) -> bytes:
             if string is not None:
                 strings_size += len(string)
                 ctx.check_reply_size(strings_size)  # before the next one is read
-            if isinstance(string, LongString) and is_long_read(ctx, len(string)):
+            if isinstance(string, LongString):
                 unread[len(replies)] = StringRange(key, string, 0, len(string))
                 replies.append(b"")
             else:
@@ -314,7 +331,7 @@ def mget(ctx: Context, args: list[bytes]) -> bytes:
     if unread:
         size += sum(part.end for part in unread.values())
     ctx.check_reply_size(size)
-    if is_long_read(ctx, size):
+    if unread or size > LONG_READ_BYTES:
         parts = [unread.get(at, reply) for at, reply in enumerate(replies)]
         return read_strings(ctx, [array_head(len(parts)), *parts])
     return array(replies)

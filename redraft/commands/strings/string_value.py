@@ -95,21 +95,30 @@ def find_value(ctx: Context, key: bytes) -> StringValue | None:
 
 def overwrite(ctx: Context, key: bytes, old: StringValue | None, at: int, patch: bytes | bytearray) -> None:
     """Write into the string of a key, which becomes "raw"; a gap before the patch is filled with zeros."""
-    if isinstance(old, LongString):
-        old.write(at, patch)
-        old.save()
+    size, end = len(old or b""), at + len(patch)
+    is_long = max(size, end) > FLAT_BYTES_MAX and ctx.semantics >= semantics.LONG_STRINGS
+    if is_long or isinstance(old, LongString):
+        overwrite_long(ctx, key, old, at, (patch,))
         return
     value = old.value if old is not None else _NOTHING
-    size, end = len(value), at + len(patch)
-    if max(size, end) > FLAT_BYTES_MAX and ctx.semantics >= semantics.LONG_STRINGS:
-        string = LongString.new(ctx, key, LONG_STRING)
-        string.write(0, value)
-        string.write(at, patch)
-        string.save()
-        string.set_deadline(deadline_of(old.record) if old is not None else None)
-        return
     body = edited_body(value[:at], bytes(max(at - size, 0)), patch, value[end:])
     ctx.keyspace.put(ctx.slot_of(key), key, with_body_of(old.record, body) if old is not None else body)
+
+
+def overwrite_long(
+    ctx: Context, key: bytes, old: StringValue | None, at: int, patch: Iterable[bytes | bytearray]
+) -> int:
+    """Do what `overwrite` does, given that the result is a long string; return its length."""
+    string = old if isinstance(old, LongString) else LongString.new(ctx, key, LONG_STRING)
+    if isinstance(old, FlatString):
+        string.write(0, old.value)
+    for piece in patch:
+        string.write(at, piece)
+        at += len(piece)
+    string.save()
+    if isinstance(old, FlatString):
+        string.set_deadline(deadline_of(old.record))
+    return len(string)
 
 
 def set_deadline(ctx: Context, key: bytes, record: bytes, deadline_ms: int | None) -> None:

@@ -29,6 +29,8 @@ UPLOAD_MS: Final = 600_000
 """An upload is deleted this long after one of its parts; it is renewed at half time."""
 _ADOPTING: Final = {b"set": 2, b"setnx": 2, b"getset": 2, b"setex": 3, b"psetex": 3}
 """Commands that store an argument as the value of their first key, and its position."""
+_EDITING: Final = {b"append": 2, b"setrange": 3}
+"""Commands that write an argument into a string piece by piece."""
 
 Execute = Callable[[Context, list[bytes]], bytes]
 """Executes one command; a command that fails changes nothing."""
@@ -53,14 +55,14 @@ def is_upload(key: bytes) -> bool:
 
 
 class UploadedValue(bytes):
-    """Stands for an uploaded value in the words of a command; `body` is that of the value's record."""
+    """Stands for an uploaded value in the words of a command."""
 
-    body: bytes
+    string: LongString
 
 
 def body_of_value(value: bytes) -> bytes:
     """Return the body of a record for a value that a command stores."""
-    return value.body if type(value) is UploadedValue else string_body(value)
+    return body_of(value.string.record) if type(value) is UploadedValue else string_body(value)
 
 
 def upload(ctx: Context, args: list[bytes]) -> bytes:
@@ -104,12 +106,14 @@ def _insert(ctx: Context, uploads: list[Upload], words: list[bytes]) -> bool:
         string = LongString.find(ctx, name, LONG_STRING)
         if string is None or len(string) != length:
             return False
-        if _ADOPTING.get(words[0].lower()) == position:
-            value = UploadedValue()
-            value.body = body_of(string.record)
-            words[position] = value
-            if ctx.keyspace.tracker is not None:
-                ctx.keyspace.tracker.on_collection_replaced(ctx.slot, collection_id(value.body), string.size)
+        is_adopted = _ADOPTING.get(words[0].lower()) == position
+        if is_adopted or _EDITING.get(words[0].lower()) == position:
+            words[position] = value = UploadedValue()
+            value.string = string
+            if is_adopted and ctx.keyspace.tracker is not None:
+                ctx.keyspace.tracker.on_collection_replaced(
+                    ctx.slot, collection_id(string.record), string.size
+                )
         else:
             words[position] = string.read(0, length)
     return True
