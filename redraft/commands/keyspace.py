@@ -32,7 +32,7 @@ from redraft.base.limits import VISITED_MEMBERS_MAX
 from redraft.commands.errors import TOO_MANY_MEMBERS, CommandError
 from redraft.commands.group_votes import GroupVotes
 from redraft.commands.migration.slot_ownership import SlotOwnership
-from redraft.engine.interface import Engine, MemberMap
+from redraft.engine.interface import Engine, MemberMap, is_durable
 from redraft.engine.value_record import (
     BODY_AT,
     EXPIRING,
@@ -476,7 +476,10 @@ class Keyspace:
             self.dropped.pop()
             if to_slot != slot:  # the engine stores members by slot and id
                 new_number = self.new_collection()
-                self.engine.move_members(slot, number, to_slot, new_number)
+                if self._copy_lazily(slot, record, to_slot, new_number):
+                    self.engine.drop_members(slot, number)
+                else:
+                    self.engine.move_members(slot, number, to_slot, new_number)
                 record = with_id(record, new_number)
                 if self.tracker is not None:
                     self.tracker.on_collection_dropped(slot, number)
@@ -499,12 +502,19 @@ class Keyspace:
         number = collection_id(record)
         if number:
             new_number = self.new_collection()
-            record = with_id(record, new_number)
             self.visit(collection_size(record)[0])
             target = self.engine.members(to_slot, new_number)
-            target.copy_from(self.engine.members(slot, number))
+            if not self._copy_lazily(slot, record, to_slot, new_number):
+                target.copy_from(self.engine.members(slot, number))
+            record = with_id(record, new_number)
             self.filled(target, collection_size(record)[0])
         self.put(to_slot, to_key, record)
+
+    def _copy_lazily(self, slot: int, record: bytes, to_slot: int, to_number: int) -> bool:
+        engine, size = self.engine, memory_bytes(record)
+        return is_durable(engine) and engine.copy_lazily(
+            slot, collection_id(record), to_slot, to_number, size
+        )
 
     def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Store members from a snapshot; the record of their collection counts them."""

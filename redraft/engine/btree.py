@@ -49,6 +49,8 @@ class BTreeStore:
 
     __slots__ = ("_env", "_is_full", "_path", "_read", "_synced")
 
+    needs_refresh = True
+
     def __init__(self, path: Path) -> None:
         """Open the tree in a directory, or create it; raises StoreCorruptionError and OSError."""
         path.mkdir(parents=True, exist_ok=True)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import weakref
 from binascii import crc32
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final
 
 from redraft.accel.native import NATIVE
@@ -20,8 +20,7 @@ from redraft.accel.table import Table
 from redraft.engine.cached_member_map import CachedMemberMap, MemberLoader
 from redraft.engine.disk_engine import MEMTABLE_BYTES_MAX, DiskEngine, parse_prefix, prefix_of
 from redraft.engine.disk_store import DiskStore, Write
-from redraft.engine.layered_store import Values
-from redraft.engine.memtable import SLOT_BYTES, Layer, pack_position
+from redraft.engine.memtable import Layer, pack_position
 from redraft.engine.native_hash_engine import NativeMemberMap
 from redraft.engine.native_layer import KEYS, NativeLayer
 from redraft.engine.python_hash_engine import LAZY_FREE_MAX
@@ -141,8 +140,11 @@ class CachedDiskEngine(DiskEngine):
     def is_cached(self, slot: int, number: int) -> bool:
         """Whether the cache has all members of a collection, of which there may be none."""
         return (
-            number > self.last_stored_collection
-            or self.table.rank(slot, number, None) > 0
+            self.table.rank(slot, number, None) > 0
+            or (
+                number > self.last_stored_collection
+                and self._members_prefix(slot, number) not in self._copies
+            )
             or self._written.rank(slot, number, None) > 0
         )
 
@@ -163,10 +165,11 @@ class CachedDiskEngine(DiskEngine):
 
     # ---- the memtables in C as layers ----
 
-    def layers(self, prefix: bytes) -> tuple[Values, Layer | None, Values]:
-        """See `LayeredStore.layers`: a collection may have been evicted when the checkpoint began."""
-        written, immutable, cached = super().layers(prefix)
-        return written, immutable or _layer_of(self._frozen, prefix), cached
+    def _cloned_layers(self, prefix: bytes) -> tuple[Layer | None, Layer | None]:
+        written, immutable = super()._cloned_layers(prefix)
+        return written or _cloned_layer_of(self._written, prefix), immutable or _cloned_layer_of(
+            self._frozen, prefix
+        )
 
     def _written_layers(self, prefix: bytes) -> tuple[Layer | None, Layer | None]:
         written, immutable = super()._written_layers(prefix)
@@ -194,21 +197,17 @@ class CachedDiskEngine(DiskEngine):
     def _checkpoint_bytes(self) -> int:
         return super()._checkpoint_bytes + self._frozen_bytes
 
-    def _checkpoint_writes(self) -> Iterator[Write]:
-        assert self._immutable is not None
+    def _checkpoint_layers(self) -> dict[bytes, Layer]:
         assert self._checkpointed is not None
         table, versions = self._checkpointed
-        layers: dict[bytes, Layer] = dict(self._immutable.tables)
+        layers = super()._checkpoint_layers()
         for slot in table.used_slots():
             version = versions.get(slot, self.state.first_version)
             for number in (KEYS, *table.collection_ids(slot)):
                 prefix = prefix_of(version, slot, number)
                 assert prefix not in layers, "written to both memtables"
                 layers[prefix] = NativeLayer(table, slot, number)
-        deleted = frozenset(self._immutable_tombstones)
-        for prefix in sorted(layers):
-            if prefix[:SLOT_BYTES] not in deleted:
-                yield from layers[prefix].writes(prefix)
+        return layers
 
     def finish_checkpoint(self) -> None:
         """See `DurableEngine.finish_checkpoint`."""
@@ -228,3 +227,9 @@ def _layer_of(memtable: Table | None, prefix: bytes) -> NativeLayer | None:
     if memtable is None or (place := parse_prefix(prefix)) is None or not memtable.rank(*place, None):
         return None
     return NativeLayer(memtable, *place)
+
+
+def _cloned_layer_of(memtable: Table | None, prefix: bytes) -> NativeLayer | None:
+    return (
+        _layer_of(memtable.clone(), prefix) if memtable is not None and _layer_of(memtable, prefix) else None
+    )

@@ -25,21 +25,23 @@ from array import array
 from binascii import crc32
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import compress, islice
+from contextlib import closing
+from itertools import chain, compress, islice
 from typing import Final, cast
 
 import msgspec
 
 from redraft.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.engine.disk_member_map import DiskMemberMap
-from redraft.engine.disk_store import DiskStore, StoreView, Write
+from redraft.engine.disk_store import DiskStore, StoreView, prefix_end
 from redraft.engine.interface import POSITION_END, Chunk
-from redraft.engine.layered_store import LayeredStore, prefix_end
+from redraft.engine.layered_store import LayeredStore
 from redraft.engine.memtable import (
     ENTRY_OVERHEAD_BYTES,
     MISSING,
     POSITION_BYTES,
     SLOT_BYTES,
+    Layer,
     Memtable,
     pack_position,
 )
@@ -65,6 +67,10 @@ GARBAGE_KEYS_MAX: Final = 20_000
 """Keys deleted by one `collect_garbage`."""
 VIEW_BYTES_MAX: Final = 4 << 20
 """Bytes that a read view returns at once, except that a record is never split."""
+LAZY_COPY_BYTES_MIN: Final = 1 << 20
+"""Smaller collections are copied at once."""
+LAZY_COPIES_MAX: Final = 16
+"""So many count as a full memtable, for each keeps old writes in memory."""
 MEMBER_MAPS_MAX: Final = 4096
 """Member maps that are kept for reuse."""
 
@@ -101,9 +107,22 @@ class DiskEngine(LayeredStore):
     """Implements `redraft.engine.interface.DurableEngine`."""
 
     __slots__ = (
-        "_expiry_queue", "_garbage_cursor", "_immutable_index", "_immutable_tombstones", "_member_maps",
-        "_new_tombstones", "_prefixes", "_read_view", "_tombstones", "durable_index", "last_applied", "sizes",
-        "state", "tables",
+        "_copied_bytes",
+        "_expiry_queue",
+        "_garbage_cursor",
+        "_immutable_copied_bytes",
+        "_immutable_index",
+        "_immutable_tombstones",
+        "_member_maps",
+        "_new_tombstones",
+        "_prefixes",
+        "_read_view",
+        "_tombstones",
+        "durable_index",
+        "last_applied",
+        "sizes",
+        "state",
+        "tables",
     )  # fmt: skip
 
     on_disk = True
@@ -136,6 +155,8 @@ class DiskEngine(LayeredStore):
         """Those in the memtable."""
         self._immutable_tombstones: list[bytes] = []
         """Those in the immutable memtable."""
+        self._copied_bytes = self._immutable_copied_bytes = 0
+        """Of the lazy copies, for which the store needs room."""
         self.last_applied = self.durable_index = 0
 
     # ---- keys ----
@@ -295,6 +316,7 @@ class DiskEngine(LayeredStore):
         self._member_maps.pop(number, None)
         self.range_caches.pop(prefix, None)
         self.memtable.tables.pop(prefix, None)
+        self._copies.pop(prefix, None)
         if number <= self.last_stored_collection:
             self._delete_prefixes([prefix])
 
@@ -304,6 +326,16 @@ class DiskEngine(LayeredStore):
         for name, value in self.iterate(self._members_prefix(slot, number), b"", None):
             write(name, value)
         self.drop_members(slot, number)
+
+    def copy_lazily(self, slot: int, number: int, to_slot: int, to_number: int, size: int) -> bool:
+        """See `DurableEngine.copy_lazily`."""
+        source, target = self._members_prefix(slot, number), self._members_prefix(to_slot, to_number)
+        if size < LAZY_COPY_BYTES_MIN or not self._copy_lazily(source, target):
+            return False
+        self.state.last_collection = max(self.state.last_collection, to_number)
+        self.memtable.bytes += self.memtable_bytes_max // LAZY_COPIES_MAX
+        self._copied_bytes += size
+        return True
 
     def install_super_version(self) -> None:
         """Also forget the member maps: those that nobody uses would keep the old tables in memory."""
@@ -350,6 +382,8 @@ class DiskEngine(LayeredStore):
         """See `DurableEngine.begin_checkpoint`."""
         assert self._immutable is None
         immutable, self.memtable, self.tables = self.memtable, Memtable(), [None] * SLOTS
+        self._freeze_copies()
+        self._immutable_copied_bytes, self._copied_bytes = self._copied_bytes, 0
         self.install_super_version()
         self.last_stored_collection = self.state.last_collection
         sizes = self.sizes
@@ -367,20 +401,34 @@ class DiskEngine(LayeredStore):
 
     @property
     def _checkpoint_bytes(self) -> int:
-        return self._immutable.bytes if self._immutable is not None else 0
+        return self._immutable.bytes + self._immutable_copied_bytes if self._immutable is not None else 0
 
     def write_checkpoint(self) -> None:
         """See `DurableEngine.write_checkpoint`."""
-        self._store.write(self._checkpoint_writes())
+        layers = self._checkpoint_layers()
+        if not self._immutable_copies:
+            self._write_layers(layers)
+            return
+        with closing(self._store.view()) as view:
+            for prefix, copy in self._immutable_copies.items():
+                copy.stored.worker_view = view
+                layers[prefix] = copy.below(layers.get(prefix))
+            self._write_layers(layers)
 
-    def _checkpoint_writes(self) -> Iterator[Write]:
+    def _checkpoint_layers(self) -> dict[bytes, Layer]:
         assert self._immutable is not None
-        return self._immutable.writes(deleted=frozenset(self._immutable_tombstones))
+        return dict(self._immutable.tables)
+
+    def _write_layers(self, layers: dict[bytes, Layer]) -> None:
+        deleted = frozenset(self._immutable_tombstones)
+        prefixes = [prefix for prefix in sorted(layers) if prefix[:SLOT_BYTES] not in deleted]
+        self._store.write(chain.from_iterable(layers[prefix].writes(prefix) for prefix in prefixes))
 
     def finish_checkpoint(self) -> None:
         """See `DurableEngine.finish_checkpoint`."""
         assert self._immutable is not None
         self._store.refresh()
+        self._release_copies()
         self.cache, self._immutable = self._immutable, None
         self.install_super_version()
         self.durable_index = self._immutable_index
@@ -435,6 +483,7 @@ class DiskEngine(LayeredStore):
     def close(self) -> None:
         """See `Engine.close`."""
         self.close_read_view()
+        self._release_copies()
         self._store.close()
 
     # ---- loading ----

@@ -49,7 +49,7 @@ class DiskMemberMap:
         store = self._store
         self._super_version = store.super_version
         self._written, self._immutable, self._cached = store.layers(self._prefix)
-        self._is_new = self.id > store.last_stored_collection
+        self._is_new = self.id > store.last_stored_collection and self._immutable is None
 
     def get(self, name: bytes) -> bytes | None:
         """See `MemberMap.get`."""

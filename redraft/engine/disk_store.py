@@ -107,6 +107,10 @@ class DiskStore(Protocol):
         Runs in a worker, while nobody else uses the store.
         """
 
+    @property
+    def needs_refresh(self) -> bool:
+        """Whether `get` and `range` never show a write before `refresh`."""
+
     def refresh(self) -> None:
         """Make new writes visible to reads."""
 
@@ -115,3 +119,9 @@ class DiskStore(Protocol):
 
     def close(self) -> None:
         """Close the store."""
+
+
+def prefix_end(prefix: bytes) -> bytes:
+    """Return the first key after all that begin with a prefix."""
+    cut = prefix.rstrip(b"\xff")
+    return cut[:-1] + bytes((cut[-1] + 1,)) if cut else prefix + b"\xff" * 16

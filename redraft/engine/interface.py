@@ -300,6 +300,9 @@ class DurableEngine(Engine, Protocol):
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         """Do what `MemberMap.scan` does for the keys of a slot and their records; `low` is b"" at first."""
 
+    def copy_lazily(self, slot: int, number: int, to_slot: int, to_number: int, size: int) -> bool:
+        """Copy a collection of `size` bytes to a new id without reading it; False if that does not pay."""
+
     def begin_checkpoint(self, checkpoint: bytes) -> None:
         """Begin a checkpoint of the current state, with metadata to keep beside it."""
 

@@ -11,12 +11,11 @@ of a name equals what the store has of it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from heapq import merge
-from operator import itemgetter
 from typing import Final
 
-from redraft.engine.disk_store import DiskStore, Write
+from redraft.engine.disk_store import DiskStore, StoreView, Write, prefix_end
 from redraft.engine.interface import Bounds
+from redraft.engine.lazy_copy import LazyCopy, StoredLayer, newest_of
 from redraft.engine.memtable import ENTRY_OVERHEAD_BYTES, Layer, Memtable
 from redraft.engine.range_cache import RangeCache, ReadRange
 
@@ -26,6 +25,8 @@ SCAN_NAMES_MAX: Final = 2000
 """Names read by one `scan_prefix`: about 2 ms."""
 RANGE_CACHE_SHARE: Final = 2
 """The range caches may take half of `memtable_bytes_max`, and one read-ahead a thousandth of that."""
+COPY_LAYERS_MAX: Final = 8
+"""A lazy copy of a lazy copy has its layers and some more."""
 
 Values = dict[bytes, bytes | None]
 
@@ -34,8 +35,19 @@ class LayeredStore:
     """A store on disk with the memtables above it."""
 
     __slots__ = (
-        "_immutable", "_range_caches_bytes", "_store", "cache", "last_stored_collection", "memtable",
-        "memtable_bytes_max", "range_caches", "read_ahead_bytes_max", "super_version",
+        "_before_checkpoint",
+        "_copies",
+        "_immutable",
+        "_immutable_copies",
+        "_range_caches_bytes",
+        "_store",
+        "cache",
+        "last_stored_collection",
+        "memtable",
+        "memtable_bytes_max",
+        "range_caches",
+        "read_ahead_bytes_max",
+        "super_version",
     )  # fmt: skip
 
     def __init__(self, store: DiskStore, memtable_bytes_max: int) -> None:
@@ -45,11 +57,17 @@ class LayeredStore:
         """The writes since the newest checkpoint began."""
         self._immutable: Memtable | None = None
         """The writes that the checkpoint under way brings to the store."""
+        self._copies: dict[bytes, LazyCopy] = {}
+        """By prefix: those that were made since the newest checkpoint began."""
+        self._immutable_copies: dict[bytes, LazyCopy] = {}
+        """Those that the checkpoint under way writes."""
+        self._before_checkpoint: StoreView | None = None
+        """For them, if the store would show that checkpoint before its end."""
         self.cache = Memtable()
         self.super_version = 0
         """Changes when a memtable or the cache is replaced, like RocksDB's super version number."""
         self.last_stored_collection = 0
-        """Collections with a higher id exist only in the memtable."""
+        """Collections with a higher id exist only in the memtable, or as a lazy copy."""
         self.range_caches: dict[bytes, RangeCache] = {}
         """By the prefix of a collection."""
         self._range_caches_bytes = 0
@@ -73,12 +91,54 @@ class LayeredStore:
     def layers(self, prefix: bytes) -> tuple[Values, Layer | None, Values]:
         """Return what memtable, immutable memtable and cache have below a prefix."""
         written, cached = self.memtable.tables.get(prefix), self.cache.tables.get(prefix)
-        immutable = self._immutable.tables.get(prefix) if self._immutable is not None else None
         return (
             written.values if written is not None else {},
-            immutable,
+            self._with_copy(prefix, self._written_layers(prefix)[1]),
             cached.values if cached is not None else {},
         )
+
+    # ---- lazy copies ----
+
+    def _copy_lazily(self, source: bytes, target: bytes) -> bool:
+        """Copy all below a prefix to a new one; False if that would make reads slow."""
+        own = StoredLayer(source, self._stable_store)
+        original = self._copies.get(source) or self._immutable_copies.get(source) or LazyCopy((), own)
+        if len(original.layers) >= COPY_LAYERS_MAX:
+            return False
+        copy = self._copies[target] = original.below(*self._cloned_layers(source))
+        if source in self._immutable_copies:
+            copy.source = own
+        self.install_super_version()
+        return True
+
+    def _stable_store(self) -> StoreView:
+        return self._before_checkpoint or self._store
+
+    def _cloned_layers(self, prefix: bytes) -> tuple[Layer | None, Layer | None]:
+        """Return `_written_layers` in a form that no write changes."""
+        written = self.memtable.tables.get(prefix)
+        immutable = self._immutable.tables.get(prefix) if self._immutable is not None else None
+        return written.clone() if written is not None else None, immutable
+
+    def _with_copy(self, prefix: bytes, immutable: Layer | None) -> Layer | None:
+        """Return all that is between the memtable and the store."""
+        copy = self._copies.get(prefix) or self._immutable_copies.get(prefix)
+        return copy.below(immutable) if copy is not None else immutable
+
+    def _freeze_copies(self) -> None:
+        """A checkpoint begins."""
+        self._immutable_copies, self._copies = self._copies, {}
+        if self._immutable_copies and not self._store.needs_refresh:
+            self._before_checkpoint = self._store.view()
+
+    def _release_copies(self) -> None:
+        """The checkpoint has ended."""
+        self._immutable_copies = {}
+        if self._before_checkpoint is not None:
+            self._before_checkpoint.close()
+            self._before_checkpoint = None
+        for copy in self._copies.values():
+            copy.stored, copy.source = copy.source or copy.stored, None
 
     # ---- ranges ----
 
@@ -148,16 +208,13 @@ class LayeredStore:
         end = prefix + high if high is not None else prefix_end(prefix)
         cut = len(prefix)
         stored = ((key[cut:], value) for key, value in self._store.range(prefix + low, end, reverse=reverse))
-        tables = [table for table in self._written_layers(prefix) if table is not None]
+        newer, older = self._written_layers(prefix)
+        tables = [table for table in (newer, self._with_copy(prefix, older)) if table is not None]
         if not tables:
             yield from stored
             return
         written = [table.iterate(low, high, reverse=reverse) for table in tables]
-        last = None  # of equal names the newest comes first
-        for name, value in merge(*written, stored, key=itemgetter(0), reverse=reverse):
-            if name != last:
-                last = name
-                yield name, value
+        yield from newest_of([*written, stored], reverse=reverse)
 
     def _written_layers(self, prefix: bytes) -> tuple[Layer | None, Layer | None]:
         """Return what the memtable and the immutable one have below a prefix."""
@@ -182,9 +239,3 @@ class LayeredStore:
         """Write to the store directly, while the engine is not in use yet."""
         self._store.bulk_load(batch)
         self._store.refresh()
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Return the first key after all that begin with a prefix."""
-    cut = prefix.rstrip(b"\xff")
-    return cut[:-1] + bytes((cut[-1] + 1,)) if cut else prefix + b"\xff" * 16

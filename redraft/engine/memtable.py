@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 from binascii import crc32
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -81,6 +81,12 @@ class PrefixTable:
         for name in sorted(self._store_names(values)):
             yield prefix + name, values[name[key_at:]]
 
+    def clone(self) -> PrefixTable:
+        """Return a table with the same writes."""
+        clone = PrefixTable(by_position=bool(self._key_at))
+        clone.values = self.values.copy()
+        return clone
+
     def _sorted_names(self) -> SortedList[bytes]:
         names = self._sorted
         if names is None:
@@ -130,9 +136,3 @@ class Memtable:
         if table is None:
             table = self.tables[prefix] = PrefixTable(by_position=by_position)
         return table.values
-
-    def writes(self, deleted: Container[bytes] = ()) -> Iterator[Write]:
-        """Yield all writes in the order of the store's keys, without slots whose prefix is in `deleted`."""
-        for prefix in sorted(self.tables):
-            if prefix[:SLOT_BYTES] not in deleted:
-                yield from self.tables[prefix].writes(prefix)

@@ -78,6 +78,8 @@ class RocksDBStore:
 
     __slots__ = ("_db", "_filled", "_path", "_pause", "_write_options")
 
+    needs_refresh = False
+
     def __init__(self, path: Path, pause: Callable[[], None] = lambda: None) -> None:
         """Open the database in a directory, or create it; raises StoreCorruptionError and OSError.
 
