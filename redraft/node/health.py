@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, STOPPING
+from redraft.replica.request_batch import uses_reserve
 
 if TYPE_CHECKING:
     from redraft.node.context import NodeContext
@@ -23,14 +24,14 @@ class Health:
     """One node's; call `measure` now and then only, for adding up memory takes a while."""
 
     __slots__ = (
-        "_committed", "_context", "_disk_full", "_log_has_room", "_replicas", "is_lagging", "over_memory",
+        "_committed", "_context", "_disk_full", "_log", "_replicas", "is_lagging", "over_memory",
     )  # fmt: skip
 
     def __init__(self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica]) -> None:
         self._context = context
         self._replicas = replicas
         self._disk_full = False
-        self._log_has_room = node_log.has_room
+        self._log = node_log
         self.over_memory = False
         """Whether the keys take more than `maxmemory`."""
         self.is_lagging = True
@@ -43,7 +44,11 @@ class Health:
         The log's space is allocated in advance, so an engine may notice a full disk first.  With more writes
         apply would have to wait for it, and so would all reads.
         """
-        return self._log_has_room(size) and not self._context.checkpoints_fail
+        return self._log.has_room(size) and not self._context.checkpoints_fail
+
+    def has_room_for(self, batch: bytes) -> bool:
+        """Whether the log has room for a request batch."""
+        return self.has_room(len(batch)) or (uses_reserve(batch) and self._log.has_reserved_room(len(batch)))
 
     def measure(self) -> None:
         """Measure the memory in use, and log when the disk became full or has room again."""

@@ -50,6 +50,7 @@ from redraft.commands.group_votes import Part, Phase, TransactionId, locks_of
 from redraft.commands.reply import OK, REFUSED
 from redraft.commands.semantics import GROUP_TRANSACTIONS
 from redraft.node.lanes import Lanes
+from redraft.replica.proposals import MISCONF
 from redraft.replica.request import Request
 from redraft.topology.slots import encode_ranges, ranges_of
 
@@ -64,6 +65,7 @@ _NOT_FORWARDED: Final = error(REPLIES_TOO_LARGE)
 """Instead of a reply: the group has executed the step."""
 _NO_OR_FORGOTTEN: Final = b"forgotten"
 """Instead of a lost vote: the group has none, but others may have committed the transaction long ago."""
+_ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"ASK")
 ONE_LANE_GROUPS_MAX: Final = 8
 """A batch has a part for each client in each of its groups, if only an empty one."""
 FORGET_MS: Final = 100.0
@@ -114,6 +116,13 @@ class _Step(Request):
     def complete(self, replies: list[bytes]) -> None:
         """See `Request.complete`."""
         self._then(replies[0])
+
+
+class _StepOnFullDisk(_Step):
+    """A step without which keys would stay locked, so that they could not even be read."""
+
+    __slots__ = ()
+    uses_reserve = True
 
 
 class _Waiting(NamedTuple):
@@ -226,7 +235,14 @@ class Transactions:
 
     def send(self, group: int, step: bytes, words: Sequence[bytes], then: Callable[[bytes], None]) -> None:
         """Send a step to a group's log."""
-        self._submit(_Step(group, step, words, then))
+
+        def unless_full(reply: bytes) -> None:
+            if reply == MISCONF:
+                self._submit(_StepOnFullDisk(group, step, words, then))
+            else:
+                then(reply)
+
+        self._submit(_Step(group, step, words, unless_full if step in _ENDING_STEPS else then))
 
     def in_next_tick(self, action: Callable[[], None]) -> None:
         """Do something a moment later."""

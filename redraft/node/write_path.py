@@ -80,7 +80,7 @@ class WritePath:
                 break
             while proposals.pending and replica.batches_bytes < config.entry_bytes_max:
                 batch = proposals.next_batch(self._context.request_clock.now_ms())
-                if not self._health.has_room(len(batch.data)):
+                if not self._health.has_room_for(batch.data):
                     if self._leader_balance.step_aside(replica.group):
                         return False  # the batch goes to the next leader
                     batch.sends = 1
@@ -134,7 +134,7 @@ class WritePath:
     def resend(self, route: Route) -> None:
         """There is another route to the leader: send it all that is not answered."""
         for batch in list(self.proposals.inflight.values()):
-            if route[0] == self._context.node_id and not self._health.has_room(len(batch.data)):
+            if route[0] == self._context.node_id and not self._health.has_room_for(batch.data):
                 batch.sends += 1  # tried here; if it was sent before, another leader may get it yet
                 self.proposals.refuse(batch.sequence, MISCONF)
             else:
@@ -197,7 +197,7 @@ class WritePath:
         known = replica.applier.sessions.replies_to(origin, incarnation, sequence)
         if known is not None:
             self._reply(peer, incarnation, sequence, ForwardStatus.DONE, known)
-        elif not self._health.has_room(len(data)):
+        elif not self._health.has_room_for(data):
             if self._leader_balance.step_aside(replica.group):
                 self._reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
             else:

@@ -101,7 +101,10 @@ class Proposals:
         pending = self.pending
         requests: list[Request] = []
         size = commands = 0
+        uses_reserve = bool(pending) and pending[0].uses_reserve
         while pending and size < self._bytes_max and commands < self._commands_max:
+            if pending[0].uses_reserve != uses_reserve:
+                break
             request = pending.popleft()
             requests.append(request)
             size += len(request.data)
@@ -118,6 +121,7 @@ class Proposals:
             not self._is_registered,
             [mark(request.count, request.proto) for request in requests],
             [request.data for request in requests],
+            uses_reserve=uses_reserve,
         )
         since_ms = requests[0].submitted_ms if requests else now_ms
         batch = self.inflight[sequence] = InflightBatch(sequence, data, requests, since_ms)

@@ -41,6 +41,9 @@ class Request:
     takes_long_replies = False
     """Whether `complete` may get a `redraft.base.long_reply.LongReply`."""
 
+    uses_reserve = False
+    """Whether the log takes it on a full disk; it shares no batch with other requests."""
+
     is_bundle = False
 
     connections = 1

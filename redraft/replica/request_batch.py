@@ -28,6 +28,9 @@ FLAG_DENY_OOM: Final = 1
 FLAG_REGISTERS: Final = 1
 """Batch: it may open its origin's session; set until the group has answered the first batch."""
 
+FLAG_USES_RESERVE: Final = 2
+"""Batch: it only ends transactions, so a leader takes it although its disk is full.  Apply ignores it."""
+
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 BATCH_HEADER: Final = struct.Struct("<IQQQBI")
 LENGTH: Final = struct.Struct("<I")
@@ -64,11 +67,12 @@ def encode_batch(
     registers: bool,
     marks: Sequence[int],
     commands: Sequence[bytes],
+    *,
+    uses_reserve: bool = False,
 ) -> bytes:
     """Return a batch's bytes; `marks` are encoded already (`mark`), one for each item of `commands`."""
-    header = BATCH_HEADER.pack(
-        origin, incarnation, sequence, acknowledged_below, FLAG_REGISTERS if registers else 0, len(marks)
-    )
+    flags = FLAG_REGISTERS * registers | FLAG_USES_RESERVE * uses_reserve
+    header = BATCH_HEADER.pack(origin, incarnation, sequence, acknowledged_below, flags, len(marks))
     return b"".join((header, struct.pack(f"<{len(marks)}I", *marks), *commands))
 
 
@@ -81,6 +85,12 @@ def batch_identity(batch: bytes) -> tuple[int, int, int]:
     """Return (origin, incarnation, sequence) without decoding the rest."""
     origin, incarnation, sequence, _below, _flags, _marks = BATCH_HEADER.unpack_from(batch)
     return origin, incarnation, sequence
+
+
+def uses_reserve(batch: bytes) -> bool:
+    """Whether a batch has FLAG_USES_RESERVE."""
+    *_, flags, _marks = BATCH_HEADER.unpack_from(batch)
+    return bool(flags & FLAG_USES_RESERVE)
 
 
 def encode_payload(

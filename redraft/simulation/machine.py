@@ -40,10 +40,11 @@ from redraft.replica.request import Request
 from redraft.server.blocked_clients import BlockedClient
 from redraft.server.redirects import Redirects
 from redraft.simulation.clock import SimulatedClock
-from redraft.simulation.disk import SimulatedFileSystem
+from redraft.simulation.disk import FailingCalls, SimulatedFileSystem
 from redraft.simulation.event_queue import MS, EventQueue
 from redraft.simulation.invariants import Invariants, require
 from redraft.simulation.main_thread import MainThread
+from redraft.simulation.mutation_registry import replaced
 from redraft.simulation.network import Link, Message, Network
 from redraft.simulation.simulated_metadata import SimulatedMetadata
 from redraft.simulation.small_chunk_engine import SmallChunkEngine
@@ -160,6 +161,7 @@ class Machine:
         "corrupted",
         "files",
         "incarnation",
+        "load_fails",
         "member",
         "metadata",
         "number",
@@ -186,6 +188,8 @@ class Machine:
         self.metadata = SimulatedMetadata()
         self.corrupted = False
         """Whether its disk may have other data than was written."""
+        self.load_fails = False
+        """Whether the next process runs out of open files when it loads its snapshots."""
         self.retired = False
         """Whether no process may be started any more."""
         self.incarnation = 0
@@ -274,17 +278,23 @@ class Process:
         self.log = WriteAheadLog.open(LOG, LOG_OPTIONS, files)
         cluster.invariants.recovered(self.number, self._views())
         self.worker = _Worker(files)
-        self.node = Node(
-            cluster.config,
-            self._startup_state(),
-            machine.incarnation,
-            _WatchedLog(self, cluster.invariants),
-            machine.clock,
-            store=self._open_snapshots(),
-            storage=MemoryStorage(partial(_make_applier, self)),
-            rng=random.Random(rng.getrandbits(64)),
-            first_start=machine.incarnation == 1,
+        snapshots = self._open_snapshots()
+        failing = (
+            FailingCalls(frozenset({"open"}), errno.EMFILE, 1.0) if machine.load_fails else files.failing
         )
+        machine.load_fails = False
+        with replaced(files, failing=failing):
+            self.node = Node(
+                cluster.config,
+                self._startup_state(),
+                machine.incarnation,
+                _WatchedLog(self, cluster.invariants),
+                machine.clock,
+                store=snapshots,
+                storage=MemoryStorage(partial(_make_applier, self)),
+                rng=random.Random(rng.getrandbits(64)),
+                first_start=machine.incarnation == 1,
+            )
         require(
             machine.corrupted or not any(path.endswith(SUFFIX_DAMAGED) for path in files.paths()),
             f"node {self.number} has given up a snapshot, but the disk was not corrupted",
@@ -601,13 +611,14 @@ class Process:
 class _WatchedLog:
     """The node's log, as the node sees it; reports to the invariants what is flushed and durable."""
 
-    __slots__ = ("_invariants", "_log", "_process", "group", "has_room")
+    __slots__ = ("_invariants", "_log", "_process", "group", "has_reserved_room", "has_room")
 
     def __init__(self, process: Process, invariants: Invariants) -> None:
         self._process = process
         self._invariants = invariants
         self._log = process.log
         self.group = process.log.group
+        self.has_reserved_room = process.log.has_reserved_room
         self.has_room = process.log.has_room
 
     def flush(self) -> int:

@@ -175,6 +175,9 @@ class Disk:
     def has_room(self, _size: int) -> bool:
         return not self.full
 
+    def has_reserved_room(self, _size: int) -> bool:
+        return True
+
     def maintain(self, _now_ms: float) -> None:
         """Nothing to collect."""
 

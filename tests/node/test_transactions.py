@@ -7,6 +7,8 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
+from redraft.accel.scan import key_slot
+from redraft.base.resp import encode_request
 from redraft.commands.arguments import split_request
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LARGE, error
 from redraft.commands.group_transactions import CHANGED, NO, YES
@@ -23,6 +25,8 @@ from redraft.node.transaction_driver import (
     Replies,
 )
 from redraft.replica.request import Request
+from tests.node.cluster_in_memory import RecordedRequest
+from tests.node.test_large_writes import started
 from tests.server.fake_node import FakeNode
 
 LOST = error(NO_QUORUM)
@@ -266,3 +270,31 @@ def test_unknown_group_means_no_only_if_it_is_gone(other: int, is_gone: bool) ->
     for now_ms in range(0, int(2 * LEFT_MS), 250):
         leader.transactions.tick(now_ms)
     assert bool(origin.contexts[1].keyspace.transactions.locked) != is_gone
+
+
+def test_transaction_is_committed_although_all_disks_fill_up_after_the_votes() -> None:
+    """Its keys could not be read until there is space again; other writes don't slip in with it."""
+    cluster = started(groups=2)
+    node, others = cluster.nodes[1], []
+    groups = {node.topology.group_of_slot[key_slot(key)]: key for key in (b"a", b"b")}
+    assert len(groups) == 2
+    submit = node.transactions._submit
+
+    def among_other_writes(step: Request) -> None:
+        if b"COMMIT" in step.data:
+            for each in cluster.nodes.values():
+                each._log.full = True
+            others.append(RecordedRequest(step.group, [[b"INCR", b"{%b}n" % groups[step.group]]], write=True))
+            submit(others[-1])
+        submit(step)
+
+    node.transactions._submit = among_other_writes
+    parts = {
+        group: [Part([key_slot(key)], [key], [encode_request([b"INCR", key])])]
+        for group, key in groups.items()
+    }
+    results = []
+    node.transactions.begin(lambda: parts, results.append)
+    assert cluster.run(5000, until=lambda: bool(results))
+    assert results == [{group: [b":1\r\n"] for group in groups}]
+    assert not any(request.replies == [b":1\r\n"] for request in others)
