@@ -168,6 +168,7 @@ class MachineFaults:
         if occasion == "change":
             self._administration.move()
         elif occasion == "restart" and self._context.cluster.machines[number].process is not None:
+            self._context.cluster.machines[number].load_fails = error in EXHAUSTED
             self._context.cluster.kill(number, power=False)
 
         def end() -> None:

@@ -13,13 +13,13 @@ from functools import partial
 
 from redraft.commands.arguments import split_request
 from redraft.commands.group_votes import Phase, TransactionId
-from redraft.commands.keyspace import Keyspace
+from redraft.commands.reply import REFUSED
 from redraft.replica.proposals import TIMEOUT
 from redraft.replica.request import Request
 from redraft.simulation.administration import Administration
 from redraft.simulation.event_queue import MS
 from redraft.simulation.fault_context import FaultContext
-from redraft.simulation.invariants import require
+from redraft.simulation.lock_invariants import LockInvariants
 from redraft.simulation.machine import Process
 
 CRASH_EFFECTS_MAX = 10
@@ -77,6 +77,7 @@ class TransactionFaults:
         if rng.random() < SPLITS_PROBABILITY:
             self._kinds += [self._split_or_merge] * 2
         self._fills_memory = fills_memory
+        self._locks = LockInvariants()
 
     def begins(self, process: Process, groups: Sequence[int]) -> None:
         """A node is about to begin a transaction."""
@@ -87,7 +88,12 @@ class TransactionFaults:
         """Submit a step, perhaps late, or with a reply that is late or lost; all else goes on meanwhile."""
         submit, rng = process.node.requests.submit, self._rng
         is_late = self._context.active and rng.random() < self._late_probability
-        if not is_late or split_request(step.data)[2] not in {b"PREPARE", b"LOCK"}:
+        words = split_request(step.data) if is_late else [b""] * 3
+        if words[2] == b"ASK" and TransactionId.decode(words[3]).origin != process.number:
+            self._count("unknown_group")  # as if it was just split off, and this node's topology is behind
+            process.run_in_turn(partial(step.fail, REFUSED))
+            return
+        if words[2] not in {b"PREPARE", b"LOCK"}:
             submit(step)
             return
 
@@ -105,13 +111,13 @@ class TransactionFaults:
 
     def turned(self, process: Process) -> None:
         """Inject faults into transactions for which a group led by this process has a new vote."""
+        self._locks.check(process.node)
         if not self._context.active:
             return
         for group, replica in process.node.replicas.items():
             votes = replica.applier.keyspace.transactions.votes
             if not votes or not replica.leads:
                 continue
-            _check_expiry(replica.applier.keyspace)
             for transaction_id, vote in votes.items():
                 step = (group, transaction_id, vote.phase)
                 if step not in self._seen:
@@ -180,15 +186,6 @@ class TransactionFaults:
                     leader.node.leader_balance.transfer(replica.group, self._rng.choice(others))
 
         cluster.events.after(self._rng.choice((0, 1, 5)) * MS, lambda: _run_in(leader, transfer))
-
-
-def _check_expiry(keyspace: Keyspace) -> None:
-    """Clients would notice this only if an entry that removes keys came just between two steps."""
-    first = keyspace.expiry_queue.first()
-    require(
-        first is None or not keyspace.transactions.locks([first[1]], [first[2]]),
-        f"the next key to expire is locked: {first}",
-    )
 
 
 def _run_in(process: Process, action: Callable[[], None]) -> None:

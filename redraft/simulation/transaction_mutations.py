@@ -17,6 +17,8 @@ from redraft.commands.reply import OK, bulk
 from redraft.commands.transaction import Execute
 from redraft.node import transaction_driver as transactions
 from redraft.replica import snapshot_conversion
+from redraft.replica.apply import Applier
+from redraft.replica.wait_queue import Ticket, WaitQueue
 from redraft.server.key_division import GroupRequests
 from redraft.server.keyspace_reads import KeyspaceRead
 from redraft.simulation.mutation_registry import mutation, replaced
@@ -305,4 +307,29 @@ def keyspace_read_ignores_locks() -> Iterator[None]:
 @mutation("DBSIZE and KEYS are repeated if a transaction was executed meanwhile")
 def keyspace_read_torn() -> Iterator[None]:
     with replaced(KeyspaceRead, _confirm=lambda read, reply: read._then(reply)):
+        yield
+
+
+@mutation("an unknown group counts as a no only if it has existed: it may be new")
+def unknown_group_counted_as_no() -> Iterator[None]:
+    with replaced(transactions.Transactions, is_gone=lambda _transactions, _group: True):
+        yield
+
+
+@mutation("transactions get locked keys in the order in which they began to wait")
+def waiting_transaction_overtaken() -> Iterator[None]:
+    with replaced(GroupVotes, has_to_wait=lambda *_: False):
+        yield
+
+
+@mutation("blocked clients are woken when keys are unlocked, also if these have not changed")
+def unlocking_wakes_nobody() -> Iterator[None]:
+    take_woken = WaitQueue.take_woken
+
+    def take_and_forget(queue: WaitQueue, applier: Applier) -> list[Ticket]:
+        woken = take_woken(queue, applier)
+        queue._due.clear()
+        return woken
+
+    with replaced(WaitQueue, take_woken=take_and_forget):
         yield

@@ -101,7 +101,7 @@ class Transactions:
         self._kinds: list[Kind] = [self._append, self._read, self._read]
         workloads: list[list[Kind]] = [
             [self._write, self._write_burst],
-            [self._write_combined, self._write],
+            [self._write_combined, self._write, self._read_locked],
             [self._write_watched] * 3,
         ]
         if not deletes_all:
@@ -166,7 +166,11 @@ class Transactions:
         group = process.node.topology.group_of_slot[key_slot(names[0])]
         process.submit(_Append(group, encode_request([b"RPUSH", names[0], b"%d" % number]), then))
 
-    def _read(self, process: Process, names: Sequence[bytes]) -> None:
+    def _read_locked(self, process: Process, names: Sequence[bytes]) -> None:
+        """Read several lists as if they had kept changing."""
+        self._read(process, names, lock=True)
+
+    def _read(self, process: Process, names: Sequence[bytes], *, lock: bool = False) -> None:
         """Read several lists."""
         start = self._now()
 
@@ -174,7 +178,7 @@ class Transactions:
             reads = self._reads(names, found.replies)
             self.history.append(Transaction(reads, start, self._now(), Outcome.OK))
 
-        self._find(process, names, then)
+        self._find(process, names, then, lock=lock)
 
     def _read_in_transaction(self, process: Process, names: Sequence[bytes]) -> None:
         """Read lists in the way of writes: a script does not say beforehand that it only reads."""
@@ -356,6 +360,7 @@ class Transactions:
         then: Callable[[Replies], None],
         *,
         watch: bool = False,
+        lock: bool = False,
     ) -> None:
         """Read lists at one instant; `watch` also returns since when they have not changed."""
         self._open[process] += 1
@@ -369,9 +374,12 @@ class Transactions:
                 then(found)
 
         reads = [ClientCommand(encode_request([b"LRANGE", name, b"0", b"-1"]), 2) for name in names]
-        process.run_in_turn(
-            lambda: MultiGroupRead(process.node.api, reads, received, may_lock=not watch).begin()
-        )
+
+        def begin() -> None:
+            read = MultiGroupRead(process.node.api, reads, received, may_lock=not watch)
+            (read._read_locked if lock else read.begin)()
+
+        process.run_in_turn(begin)
 
     def _execute(
         self,

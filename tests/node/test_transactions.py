@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import split_request
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LARGE, error
 from redraft.commands.group_transactions import CHANGED, NO, YES
 from redraft.commands.group_votes import Part, Phase
@@ -278,23 +278,27 @@ def test_transaction_is_committed_although_all_disks_fill_up_after_the_votes() -
     node, others = cluster.nodes[1], []
     groups = {node.topology.group_of_slot[key_slot(key)]: key for key in (b"a", b"b")}
     assert len(groups) == 2
-    submit = node.transactions._submit
+    submit, commits = node.transactions._submit, []
 
     def among_other_writes(step: Request) -> None:
-        if b"COMMIT" in step.data:
-            for each in cluster.nodes.values():
-                each._log.full = True
-            others.append(RecordedRequest(step.group, [[b"INCR", b"{%b}n" % groups[step.group]]], write=True))
-            submit(others[-1])
+        others.append(RecordedRequest(step.group, [[b"INCR", b"{%b}n" % groups[step.group]]], write=True))
         submit(step)
+        submit(others[-1])
 
-    node.transactions._submit = among_other_writes
+    node.transactions._submit = lambda step: (commits.append if b"COMMIT" in step.data else submit)(step)
     parts = {
         group: [Part([key_slot(key)], [key], [encode_request([b"INCR", key])])]
         for group, key in groups.items()
     }
     results = []
     node.transactions.begin(lambda: parts, results.append)
-    assert cluster.run(5000, until=lambda: bool(results))
+    cluster.run(100)
+    for each in cluster.nodes.values():
+        each._log.full = True
+    cluster.run(300)
+    node.transactions._submit = among_other_writes
+    for step in commits:
+        among_other_writes(step)
+    assert cluster.run(500, until=lambda: bool(results))
     assert results == [{group: [b":1\r\n"] for group in groups}]
     assert not any(request.replies == [b":1\r\n"] for request in others)
