@@ -28,7 +28,7 @@ def extension(folder: Path) -> Extension:
     return Extension(
         f"redraft.accel._{folder.name}",
         sources=sorted(map(str, folder.glob("*.c"))),
-        depends=sorted(map(str, [*folder.glob("*.h"), *folder.parent.glob("*.[ch]")])),
+        depends=sorted(map(str, folder.parent.rglob("*.[ch]"))),
         define_macros=[("Py_LIMITED_API", "0x030B0000"), ("PY_SSIZE_T_CLEAN", None)],
         py_limited_api=True,
         extra_compile_args=flags + os.environ.get("REDRAFT_CFLAGS", "").split(),

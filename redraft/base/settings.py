@@ -223,6 +223,13 @@ class Settings:
         `ACL SAVE` writes it.""",
     )
     acllog_max_len: int = setting(128, COUNT, USERS, "The entries that `ACL LOG` keeps.", low=0, live=True)
+    enable_debug_command: str = setting(
+        "no",
+        WORD,
+        USERS,
+        "Allow `DEBUG`, which is for tests and can stop the node.",
+        choices=("yes", "no"),
+    )
     protected_mode: str = setting(
         "auto",
         WORD,

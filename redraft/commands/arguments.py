@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from redraft.accel.scan import scan_args
 from redraft.commands.errors import NOT_BETWEEN, NOT_INTEGER, NOT_POSITIVE, NUMKEYS_NOT_POSITIVE, CommandError
 from redraft.commands.strings import long_double
 
@@ -18,12 +17,6 @@ INT32_MIN: Final = -(2**31)
 _DIGITS_MAX: Final = 20
 _SAFE_DIGITS: Final = 18
 _ZERO: Final = ord("0")
-
-
-def split_request(data: bytes) -> list[bytes]:
-    """Return the words of one complete, valid request."""
-    spans = scan_args(data)[1]
-    return [data[spans[at] : spans[at + 1]] for at in range(0, len(spans), 2)]
 
 
 def parse_integer(text: bytes) -> int | None:

@@ -7,12 +7,12 @@ reset for each batch.
 
 from __future__ import annotations
 
-from binascii import crc_hqx
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import slots_of_keys
 from redraft.base.limits import LARGE_REPLY_BYTES, REPEATED_BYTES_MAX, VISITED_MEMBERS_MAX
 from redraft.base.long_reply import LongReply, pieces_of
 from redraft.commands import semantics
@@ -20,7 +20,6 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import REPLY_TOO_LARGE, CommandError, NeededKeysError
 from redraft.commands.keyspace import Keyspace
 from redraft.commands.splitmix import SplitMix64
-from redraft.topology.slots import SLOTS
 
 REPLY_BYTES_UNLIMITED: Final = 1 << 62
 
@@ -163,4 +162,4 @@ class Context:
         """Return the slots of several of the request's keys."""
         if self.slot >= 0:
             return [self.slot] * len(keys)
-        return [key_slot(key) if b"{" in key else crc_hqx(key, 0) % SLOTS for key in keys]
+        return slots_of_keys(keys)

@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from redraft.accel.words import encode_each
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE, CommandError, error
@@ -80,8 +81,7 @@ def _unsettled(ctx: Context, keys: list[bytes], index: int) -> list[int]:
 
 
 def _execute_for_each(ctx: Context, command: bytes, keys: list[bytes], execute: Execute) -> list[bytes]:
-    request = b"*2\r\n$%d\r\n%b\r\n$%%d\r\n%%b\r\n" % (len(command), command)
-    requests = b"".join([request % (len(key), key) for key in keys])
+    requests = b"".join(encode_each(command, keys, 1))
     left = ctx.reply_bytes_left
     with ctx.whole_replies():
         replies = execute(ctx, requests, [(len(keys), ctx.proto)])

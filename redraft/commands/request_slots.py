@@ -13,7 +13,6 @@ look like keys; the group that gets it replies with the error.
 
 from __future__ import annotations
 
-from binascii import crc_hqx
 from collections.abc import Collection, Sequence
 
 from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
@@ -24,13 +23,6 @@ from redraft.commands.transaction import segments_of, watched_keys
 from redraft.topology.slots import SLOTS, decode_ranges, slots_in
 
 _CLUSTER, _EXEC, _REDRAFT, _SCAN = (COMMAND_IDS[name] for name in (b"cluster", b"exec", b"redraft", b"scan"))
-
-
-def slots_of_keys(keys: Sequence[bytes]) -> list[int]:
-    """Return the slot of each key; faster than `key_slot` for each."""
-    if b"{" in b"".join(keys):
-        return list(map(key_slot, keys))
-    return [crc_hqx(key, 0) % SLOTS for key in keys]
 
 
 def has_patterns(words: Sequence[bytes]) -> bool:

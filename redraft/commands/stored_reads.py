@@ -15,9 +15,9 @@ from typing import Any, Final
 import msgspec
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import split_request
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError
 from redraft.commands.generic import keyspace_commands

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from redraft.commands.arguments import split_request
+from redraft.accel.words import split_request
 from redraft.commands.blocking.wait_conditions import conditions_of
 from redraft.commands.request_slots import slots_of_requests
 from redraft.replica.wait_queue import WaitQueue

@@ -18,8 +18,8 @@ from collections.abc import Callable
 from importlib.resources import files
 from typing import Any, Final, Protocol
 
+from redraft.accel.words import split_request
 from redraft.base.limits import IDLE_INTERPRETER_BYTES_MAX, TRANSACTION_BYTES_MAX
-from redraft.commands.arguments import split_request
 from redraft.commands.errors import CommandError, error
 from redraft.scripting.programs import FLAGS, Program, sha1hex, without_shebang
 from redraft.topology.scripts import FunctionRecord

@@ -10,13 +10,13 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from redraft.accel.words import split_request
 from redraft.acl.permissions import Denial, Reason, User, command_of
 from redraft.base.limits import (
     UNAUTHENTICATED_BULK_BYTES_MAX,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
     UNAUTHENTICATED_WORDS_MAX,
 )
-from redraft.commands.arguments import split_request
 from redraft.commands.errors import CommandError, error, exec_aborted
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.server import multi

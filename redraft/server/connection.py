@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, cast
 
 from redraft.accel import scan
 from redraft.accel.scan import Scanner
+from redraft.accel.words import split_request
 from redraft.base.address import join_host_port
 from redraft.base.limits import (
     CLIENT_BULK_READ_BYTES,
@@ -37,7 +38,6 @@ from redraft.base.limits import (
     PIPELINES_PER_TURN,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
 )
-from redraft.commands.arguments import split_request
 from redraft.commands.errors import BIG_INLINE, UNBALANCED_QUOTES, error, protocol_error
 from redraft.commands.semantics import GROUP_TRANSACTIONS
 from redraft.commands.table.all_commands import CONTAINERS

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from redraft.accel.scan import KIND_SLOW, KIND_WRITE, NO_KEY, SEVERAL
-from redraft.commands.arguments import split_request
+from redraft.accel.words import split_request
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.errors import SLOT_UNSERVED, error, not_upgraded, unknown_command, wrong_arity
 from redraft.commands.generic.sort import reads_other_slots

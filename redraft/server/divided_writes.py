@@ -14,12 +14,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.accel.scan import key_slot
-from redraft.commands.arguments import split_request
+from redraft.accel.words import encode_each, slots_of_keys, split_request
 from redraft.commands.errors import KEYS_KEPT_LOCKED, OVER_MEMORY, SLOT_UNSERVED, error
 from redraft.commands.group_transactions import CHANGED, UNMET
 from redraft.commands.group_votes import Part
 from redraft.commands.reply import OK, REFUSED, ZERO
-from redraft.commands.request_slots import slots_of_keys
 from redraft.server.key_division import ClientCommand, GroupRequests, divide_all, is_short_write
 
 if TYPE_CHECKING:
@@ -166,8 +165,7 @@ def _parts_of_sets(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -
         pairs += words[1:]
     parts: dict[int, Part] = {}
     keys = pairs[::2]
-    for slot, key, value in zip(slots_of_keys(keys), keys, pairs[1::2], strict=True):
-        request = b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(key), key, len(value), value)
+    for slot, key, request in zip(slots_of_keys(keys), keys, encode_each(b"SET", pairs, 2), strict=True):
         part = parts.get(slot_map[slot])
         if part is None:
             parts[slot_map[slot]] = Part([slot], [key], [request])

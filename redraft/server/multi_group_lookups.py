@@ -12,9 +12,9 @@ from collections.abc import Callable, Mapping
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Final
 
+from redraft.accel.words import slots_of_keys
 from redraft.commands.group_reads import NO_REPLY, decode_found, encode_lookup
 from redraft.commands.reply import ONE, REFUSED, integer
-from redraft.commands.request_slots import slots_of_keys
 from redraft.replica.request import Request
 
 if TYPE_CHECKING:

@@ -22,8 +22,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import split_request
 from redraft.commands.copied_keys import check_copies, copy_requests, execute_on_copies
 from redraft.commands.errors import KEYS_KEPT_CHANGING, SLOT_UNSERVED, NeededKeysError, error
 from redraft.commands.group_transactions import CHANGED

@@ -13,10 +13,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from redraft.accel.scan import NO_KEY, SEVERAL
+from redraft.accel.words import split_request
 from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import encode_request
 from redraft.commands import transaction as group_transaction
-from redraft.commands.arguments import split_request
 from redraft.commands.errors import (
     CROSSSLOT,
     NOT_IN_TRANSACTION,

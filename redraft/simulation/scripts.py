@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable, Sequence
 from typing import NoReturn
 
+from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import split_request
 from redraft.scripting.programs import sha1hex
 from redraft.server.divided_writes import Then, WatchedKey
 from redraft.server.scripts.batch import Job
@@ -40,7 +40,7 @@ return replies
 class _Client:
     """Implements `redraft.server.scripts.calls.Caller`."""
 
-    is_on_cluster_port = is_on_replica_port = False
+    is_on_cluster_port = is_on_replica_port = may_debug = False
 
     def denial(self, words: list[bytes], *, record: bool) -> None:
         """It may do everything."""

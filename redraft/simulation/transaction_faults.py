@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from redraft.commands.arguments import split_request
+from redraft.accel.words import split_request
 from redraft.commands.group_votes import Phase, TransactionId
 from redraft.commands.reply import REFUSED
 from redraft.replica.proposals import TIMEOUT

@@ -20,8 +20,8 @@ from functools import partial
 from itertools import islice
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import split_request
 from redraft.commands.group_transactions import CHANGED
 from redraft.commands.reply import ONE, integer
 from redraft.commands.semantics import GROUP_TRANSACTIONS

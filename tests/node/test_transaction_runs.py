@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import split_request
 from redraft.commands.semantics import GROUP_TRANSACTIONS
 from redraft.node.context import NoClients
 from redraft.node.node import Node

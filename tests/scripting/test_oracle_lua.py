@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
 from random import Random
 
 import pytest
 
+from redraft.commands.keyspace import Keyspace
+from redraft.engine import registry
+from redraft.engine.cached_disk_engine import open_disk_engine
+from redraft.engine.hash_engine import HashEngine
 from redraft.engine.value_record import payload
 from tests.campaign import seeds
+from tests.commands.executors import NOTHING
 from tests.commands.oracle import Oracle
+from tests.engine.test_engines import write_checkpoint
 from tests.redis_server import only_7_0
 from tests.server.harness import Site
 
@@ -100,10 +108,54 @@ def evals(scripts: Iterable[str]) -> list[list[bytes]]:
 
 
 @pytest.mark.parametrize("seed", seeds(2, 40))
-def test_generated_scripts_get_redis_replies(site: Site, redis_server: Oracle, seed: int) -> None:
+@pytest.mark.parametrize("kind", ["hash", *registry.STORES])
+def test_generated_scripts_get_redis_replies(
+    redis_server: Oracle, kind: str, seed: int, tmp_path: Path
+) -> None:
     """With keys of three groups, one of them not declared."""
-    rng = Random(seed)
-    compare(site, redis_server, 2 + seed % 2, evals(script(rng) for _ in range(400)))
+    rng = Random(f"{kind} {seed}")
+    engine = HashEngine() if kind == "hash" else open_disk_engine(registry.opener(kind)(tmp_path), 100)
+
+    def requests() -> Iterator[list[bytes]]:
+        for _ in range(8):
+            yield from evals(script(rng) for _ in range(25))
+            if engine.on_disk:
+                write_checkpoint(engine)
+
+    with closing(engine), Site() as site:
+        for ctx in site.node.contexts.values():
+            ctx.keyspace = Keyspace(engine, ctx.keyspace.slots, NOTHING)
+        compare(site, redis_server, 2 + seed % 2, requests())
+
+
+@pytest.mark.parametrize("proto", [2, 3])
+def test_every_type_of_resp_passes_through_a_script(site: Site, redis_server: Oracle, proto: int) -> None:
+    """DEBUG PROTOCOL has a sample of each, where it is allowed."""
+    assert site.client().ask("DEBUG", "PROTOCOL", "true").startswith(b"-ERR DEBUG command not allowed")
+    types = [
+        "string",
+        "integer",
+        "double",
+        "bignum",
+        "null",
+        "array",
+        "set",
+        "map",
+        "verbatim",
+        "true",
+        "false",
+        "none",
+    ]
+    scripts = evals(
+        f"redis.setresp({inner}) return redis.call('debug', 'protocol', '{each}')"
+        for each in (*types, "attrib")
+        for inner in (2, 3)
+    )
+    direct = [[b"DEBUG", b"PROTOCOL", each.encode()] for each in types]
+    allow, deny = ([b"DEBUG", b"set-disable-deny-scripts", on] for on in (b"1", b"0"))
+    with Site(enable_debug_command="yes") as enabled:
+        compare(enabled, redis_server, proto, [*direct, allow, *scripts, deny, scripts[0]])
+        assert enabled.client().ask("DEBUG", "SLEEP", "nan") == b"-ERR value is not a valid float\r\n"
 
 
 def test_errors_and_rare_features_get_redis_replies(site: Site, redis_server: Oracle) -> None:

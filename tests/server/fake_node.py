@@ -8,9 +8,9 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from redraft.accel.words import split_request
 from redraft.base.config import Config
 from redraft.base.limits import REPLIES_BYTES_MAX
-from redraft.commands.arguments import split_request
 from redraft.commands.blocking.wait_conditions import conditions_of
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError

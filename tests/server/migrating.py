@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from redraft.accel.scan import scan_args
+from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import split_request
 from redraft.commands.context import Context
 from redraft.commands.execute import execute_batch
 from redraft.commands.generic.keyspace_commands import COMMITS

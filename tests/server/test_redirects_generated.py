@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands.arguments import split_request
+from redraft.accel.words import split_request
 from redraft.commands.errors import CROSSSLOT, KEYS_KEPT_LOCKED, error
 from redraft.replica.request import TRYAGAIN
 from tests.campaign import seeds

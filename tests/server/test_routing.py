@@ -7,7 +7,7 @@ import re
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands.arguments import split_request
+from redraft.accel.words import split_request
 from redraft.commands.errors import PARTLY_EXECUTED, error
 from redraft.commands.semantics import OLDEST
 from redraft.commands.strings.uploads import upload_name

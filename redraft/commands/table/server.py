@@ -168,6 +168,8 @@ LOCAL: tuple[Command, ...] = (
             complexity="O(N)", tips="nondeterministic_output_order", subcommands=_COMMAND),
     _server("config", -2, since="2.0.0", summary="Reads and changes the server's settings",
             complexity=_BY_SUBCOMMAND, subcommands=_CONFIG),
+    _server("debug", -2, _ADMIN, since="1.0.0", summary="Helps to test clients and fail-overs",
+            complexity=_BY_SUBCOMMAND),
     _server("info", -1, _ALWAYS, since="1.0.0", summary="Returns information and statistics about the server",
             usage="[section [section ...]]",
             tips="nondeterministic_output request_policy:all_shards response_policy:special"),

@@ -27,6 +27,6 @@ UNSUPPORTED: Final = (
     ),
     ("shutdown", "a node is stopped with a signal"),
     ("module|help module|list module|load module|loadex module|unload", "there are no modules"),
-    ("debug pfdebug pfselftest", "for tests of Redis itself"),
+    ("pfdebug pfselftest", "for tests of Redis itself"),
 )
 """(names as in the command table, reason)"""

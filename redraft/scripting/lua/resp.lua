@@ -6,6 +6,7 @@ local next, rawget, tonumber, type = next, rawget, tonumber, type
 
 local DEPTH_MAX = 1000 -- a table may contain itself
 local BULK, INTEGER, STATUS, ERROR, ARRAY, MAP, SET, DOUBLE, BOOLEAN, VERBATIM = byte("$:+-*%~,#=", 1, -1)
+local BIG_NUMBER, ATTRIBUTES = byte("(|", 1, -1)
 
 -- Returns the value of the reply that begins at a position, and the position after it.
 local function decode(data, at)
@@ -14,6 +15,7 @@ local function decode(data, at)
   at = line_end + 2
   if kind == STATUS then return { ok = line }, at end
   if kind == ERROR then return { err = line }, at end
+  if kind == BIG_NUMBER then return { big_number = line }, at end
   local number = tonumber(line)
   if kind == INTEGER then return number, at end
   if kind == DOUBLE then return { double = number }, at end
@@ -38,6 +40,9 @@ local function decode(data, at)
   elseif kind == VERBATIM then
     items.format, items.string = sub(data, at, at + 2), sub(data, at + 4, at + number - 1)
     return { verbatim_string = items }, at + number + 2
+  elseif kind == ATTRIBUTES then -- scripts do not get them
+    for _ = 1, 2 * number do key, at = decode(data, at) end
+    return decode(data, at)
   elseif kind == BOOLEAN then
     return line == "t", at
   end

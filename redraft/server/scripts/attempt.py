@@ -15,12 +15,12 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import slots_of_keys
 from redraft.base.resp import encode_request
 from redraft.commands.errors import SLOT_UNSERVED, error
 from redraft.commands.group_transactions import CHANGED
 from redraft.commands.group_votes import Part
 from redraft.commands.reply import OK
-from redraft.commands.request_slots import slots_of_keys
 from redraft.commands.stored_reads import ConflictError
 from redraft.commands.write_sets import KeyWrite, encode_write_set
 from redraft.node.transaction_driver import NOT_UPGRADED, Parts

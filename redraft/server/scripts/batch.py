@@ -14,6 +14,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from redraft.accel.words import split_request
 from redraft.acl.permissions import command_of
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import (
@@ -22,7 +23,6 @@ from redraft.base.limits import (
     SCRIPT_TRIES_MIN,
     TRANSACTION_REPLIES_BYTES_MAX,
 )
-from redraft.commands.arguments import split_request
 from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_CHANGING, OVER_MEMORY, CommandError, error
 from redraft.commands.group_transactions import CHANGED
 from redraft.commands.stored_reads import ConflictError
@@ -181,7 +181,7 @@ class Batch:
         except (AbortError, ConflictError, AllKeysNeededError, MemoryError, CorruptionError, OSError):
             raise
         except Exception as bug:  # as in `redraft.commands.execute`: it must not stop the node
-            log.exception("a script failed by a bug:")
+            log.exception("a script had an internal error:")
             raise AbortError(error(INTERNAL_ERROR)) from bug
 
     def _run_command(self, caller: Caller, command: Call | ClientCommand) -> bytes:

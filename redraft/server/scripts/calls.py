@@ -5,8 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
+from redraft.accel.words import split_request
 from redraft.acl.categories import ROWS
-from redraft.commands.arguments import parse_integer, split_request
+from redraft.commands.arguments import parse_integer
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.errors import OVER_MEMORY, READ_ONLY, CommandError, error, not_upgraded
 from redraft.commands.reply import ONE, ZERO, bulk_array
@@ -36,6 +37,7 @@ class Caller(Protocol):
 
     is_on_cluster_port: bool
     is_on_replica_port: bool
+    may_debug: bool
 
     def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
         """Return the text of the error if its user may not execute a command; `record`: for ACL LOG."""
@@ -143,7 +145,7 @@ class ScriptHost:
         name = command.name
         if not command.accepts(len(words)):
             return "ERR Wrong number of args calling Redis command from script"
-        if name not in _ALLOWED:
+        if name not in _ALLOWED and not (name == b"debug" and self._caller.may_debug):
             return "ERR This Redis command is not allowed from script"
         if denial := self._caller.denial(words, record=True):
             return denial

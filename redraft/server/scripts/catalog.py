@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from redraft.accel.words import split_request
 from redraft.base.limits import LIBRARIES_BYTES_MAX
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import split_request
 from redraft.commands.errors import CommandError
 from redraft.commands.reply import NIL, OK, ONE
 from redraft.engine.value_record import collection_size, payload

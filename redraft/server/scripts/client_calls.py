@@ -30,12 +30,13 @@ CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 class _Caller:
     """Implements `redraft.server.scripts.calls.Caller`, with the rights that the user had at the start."""
 
-    __slots__ = ("_connection", "_user", "is_on_cluster_port", "is_on_replica_port")
+    __slots__ = ("_connection", "_user", "is_on_cluster_port", "is_on_replica_port", "may_debug")
 
     def __init__(self, connection: Connection) -> None:
         assert connection.user is not None
         self._connection = connection
         self._user = connection.user
+        self.may_debug = connection.front.scripts.allows_debug
         self.is_on_cluster_port = connection.port.cluster_enabled
         self.is_on_replica_port = connection.port.role != "master"
 

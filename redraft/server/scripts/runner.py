@@ -27,6 +27,8 @@ class ScriptRunner:
         self.interpreters = Interpreters(node)
         self.catalog = Catalog(node, self.interpreters)
         self.long_scripts = LongScripts(node, busy_changed)
+        self.allows_debug = False
+        """Whether scripts may call DEBUG."""
         self.conflicts = 0
         """How often a batch had to be run again."""
 

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.glob import matching_texts
 from redraft.accel.scan import SEVERAL, key_slot
+from redraft.accel.words import split_request
 from redraft.base.limits import TRANSACTION_BYTES_MAX, VISITED_MEMBERS_MAX
-from redraft.commands.arguments import split_request
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX, CommandError, error
 from redraft.commands.generic.keyspace_commands import parse_cursor

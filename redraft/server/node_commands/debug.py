@@ -1,0 +1,77 @@
+"""DEBUG: the subcommands with which clients and fail-overs are tested; it needs `enable_debug_command`."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from redraft.commands import arguments
+from redraft.commands.errors import NOT_FLOAT, CommandError, unknown_subcommand
+from redraft.commands.reply import bulk, help_text
+from redraft.server.resp_encoder import OK, Encoded, Members, Push, Text, Value, encode
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+
+_HELP: Final = (
+    b"PROTOCOL <type>",
+    b"    Replies with a sample of a type of RESP.",
+    b"SET-DISABLE-DENY-SCRIPTS <0|1>",
+    b"    Lets the scripts of this node call DEBUG.",
+    b"SLEEP <seconds>",
+    b"    Stops this node for a while, as if it hung: others take over its groups.",
+)
+
+
+def debug(connection: Connection, args: list[bytes]) -> Value:
+    """DEBUG subcommand [argument]."""
+    if connection.front.config.enable_debug_command != "yes":
+        raise CommandError("ERR DEBUG command not allowed. Start the node with --enable-debug-command yes.")
+    match args[1].lower(), args[2:]:
+        case b"help", []:
+            return Encoded(help_text(b"DEBUG", _HELP))
+        case b"protocol", [name]:
+            return _sample(name.lower(), connection.proto)
+        case b"set-disable-deny-scripts", [on]:
+            connection.front.scripts.allows_debug = bool(arguments.integer(on))
+            return OK
+        case b"sleep", [seconds]:
+            with suppress(ValueError, OverflowError, OSError):
+                time.sleep(float(seconds))
+                return OK
+            raise CommandError(NOT_FLOAT)
+    raise CommandError(unknown_subcommand(b"debug", args[1]))
+
+
+def _sample(name: bytes, proto: int) -> Value:
+    """Return the reply that Redis gives for a type."""
+
+    def number(sign: bytes, digits: bytes) -> Encoded:
+        return Encoded(b"%b%b\r\n" % (sign, digits) if proto == 3 else bulk(digits))
+
+    if name == b"push" and proto == 2:
+        raise CommandError("ERR RESP2 is not supported by this command")
+    attribute = b"|" + encode({"key-popularity": ["key:123", 90]}, 3)[1:] if proto == 3 else b""
+    pairs = encode([0, False, 1, True, 2, False], proto)
+    push = encode(Push(("server-cpu-usage", 42)), proto)
+    samples: dict[bytes, Value] = {
+        b"string": "Hello World",
+        b"integer": 12345,
+        b"double": number(b",", b"3.141"),
+        b"bignum": number(b"(", b"1234567" + b"9" * 30),
+        b"null": None,
+        b"array": [0, 1, 2],
+        b"set": Members([0, 1, 2]),
+        b"map": Encoded(pairs.replace(b"*6", b"%3") if proto == 3 else pairs),
+        b"attrib": Encoded(attribute + bulk(b"Some real reply following the attribute")),
+        b"push": Encoded(push + bulk(b"Some real reply following the push reply")),
+        b"verbatim": Text("This is a verbatim\nstring"),
+        b"true": True,
+        b"false": False,
+    }
+    if name not in samples:
+        raise CommandError(
+            b"ERR Wrong protocol type name. Please use one of the following: " + b"|".join(samples)
+        )
+    return samples[name]

@@ -1,0 +1,46 @@
+"""The words of requests in C, compared with their specification."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from redraft.accel import words
+from redraft.base.resp import encode_request
+
+WORDS = st.lists(st.binary(max_size=12) | st.text("{}a\r\n", max_size=6).map(str.encode), max_size=6)
+
+
+def outcome(split: Callable[[bytes], list[bytes]], data: bytes) -> list[bytes] | None:
+    try:
+        return split(data)
+    except ValueError:
+        return None
+
+
+@given(WORDS, st.sampled_from(b"\r\n*$-019x"))
+def test_whole_cut_and_damaged_requests_are_split_alike(sent: list[bytes], byte: int) -> None:
+    """At every position."""
+    request = encode_request([b"ECHO", *sent])
+    assert words.split_request(request)[1:] == sent
+    for at in range(len(request)):
+        for data in (request[:at], request[:at] + bytes([byte]) + request[at + 1 :], request + request[:at]):
+            assert outcome(words.split_request, data) == outcome(words.split_request_python, data)
+
+
+@given(WORDS, st.integers(1, 3))
+def test_slots_and_requests_are_alike(keys: list[bytes], step: int) -> None:
+    """With hash tags and empty words."""
+    assert words.slots_of_keys(tuple(keys)) == words.slots_of_keys_python(keys)
+    assert words.encode_each(b"SET", keys * step, step) == words.encode_each_python(b"SET", keys * step, step)
+
+
+def test_text_is_no_word() -> None:
+    """C raises the error instead of reading it."""
+    with pytest.raises(TypeError):
+        words.slots_of_keys([b"a", "b"])
+    with pytest.raises(TypeError):
+        words.encode_each(b"GET", [b"a", "b"], 1)
