@@ -47,6 +47,8 @@ TRANSACTIONS_PROBABILITY = 0.5
 """The probability that a run with several groups has transactions."""
 DELETES_ALL_PROBABILITY = 0.3
 """The probability that such a run also has FLUSHALL."""
+LATE_STEPS_PROBABILITY = 0.15
+"""The probability that such a run has one kind of transaction, whose steps are often late."""
 ONE_RELEASE_PROBABILITY = 0.9
 """The probability that all nodes of such a run have the newest release from the beginning."""
 ONLY_BUSY_PROBABILITY = 0.15
@@ -172,6 +174,11 @@ class Run:
         )
         if self.transactions is not None and self._transaction_faults is not None:
             self.faults.mean_us *= own.choice(RARER_FAULTS)
+            focus = random.Random(seed * 7 + 5)
+            if focus.random() < LATE_STEPS_PROBABILITY and not deletes_all:
+                self._transaction_faults.focus_on_late_steps()
+                workload = self.transactions
+                focus.choice((workload.focus_on_locked_reads, workload.focus_on_early_answers))()
             self.transactions.on_begin = self._transaction_faults.begins
             self.cluster.on_turn = partial(_both, self.cluster.on_turn, self._transaction_faults.turned)
         self.cluster.on_death = self._process_died

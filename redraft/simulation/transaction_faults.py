@@ -36,6 +36,7 @@ OUT_OF_MEMORY_PROBABILITY = 0.15
 LATE_MS = (400, 700, 1000)
 """How late a single PREPARE or LOCK or its reply may be: mostly others have ended the transaction by then."""
 LATE_PROBABILITIES = (0.0, 0.05, 0.15)
+OFTEN_LATE = 0.4
 
 
 class _Intercepted(Request):
@@ -79,6 +80,10 @@ class TransactionFaults:
         self._fills_memory = fills_memory
         self._locks = LockInvariants()
 
+    def focus_on_late_steps(self) -> None:
+        """Let leaders end many transactions, also leaders that do not know all groups."""
+        self._late_probability, self._probability = OFTEN_LATE, min(FAULT_PROBABILITIES)
+
     def begins(self, process: Process, groups: Sequence[int]) -> None:
         """A node is about to begin a transaction."""
         process.node.transactions._submit = partial(self._submit, process)
@@ -88,12 +93,13 @@ class TransactionFaults:
         """Submit a step, perhaps late, or with a reply that is late or lost; all else goes on meanwhile."""
         submit, rng = process.node.requests.submit, self._rng
         is_late = self._context.active and rng.random() < self._late_probability
-        words = split_request(step.data) if is_late else [b""] * 3
-        if words[2] == b"ASK" and TransactionId.decode(words[3]).origin != process.number:
+        words = split_request(step.data)
+        is_recovery = words[2] == b"ASK" and TransactionId.decode(words[3]).origin != process.number
+        if is_late and is_recovery and self._late_probability == OFTEN_LATE:
             self._count("unknown_group")  # as if it was just split off, and this node's topology is behind
             process.run_in_turn(partial(step.fail, REFUSED))
             return
-        if words[2] not in {b"PREPARE", b"LOCK"}:
+        if not is_late or words[2] not in {b"PREPARE", b"LOCK"}:
             submit(step)
             return
 

@@ -101,7 +101,7 @@ class Transactions:
         self._kinds: list[Kind] = [self._append, self._read, self._read]
         workloads: list[list[Kind]] = [
             [self._write, self._write_burst],
-            [self._write_combined, self._write, self._read_locked],
+            [self._write_combined, self._write],
             [self._write_watched] * 3,
         ]
         if not deletes_all:
@@ -121,6 +121,14 @@ class Transactions:
         """Return a new time: no two events of the history have the same one."""
         self._time += 1
         return self._time
+
+    def focus_on_locked_reads(self) -> None:
+        """Let all transactions be reads under locks, which are rare otherwise."""
+        self._kinds, self._writes = [self._append] * 3, [self._read_locked]
+
+    def focus_on_early_answers(self) -> None:
+        """Let all transactions be MSETs, whose clients learn the result before the groups do."""
+        self._writes = [self._set_strings]
 
     def stop(self) -> None:
         """Stop new transactions."""
