@@ -34,6 +34,11 @@ static PyObject *split_single(PyObject *Py_UNUSED(module), PyObject *data) {
     Py_RETURN_NONE;
 }
 
+static PyObject *key_slot(PyObject *Py_UNUSED(module), PyObject *object) {
+    slice key;
+    return as_slice(object, &key) ? PyLong_FromLong(slot_of(key)) : NULL;
+}
+
 static PyObject *slots_of_keys(PyObject *Py_UNUSED(module), PyObject *keys) {
     PyObject *list = PySequence_List(keys);
     for (Py_ssize_t i = 0; list && i < Py_SIZE(list); i++) {
@@ -75,6 +80,7 @@ static PyObject *encode_each(PyObject *Py_UNUSED(module), PyObject *args) {
 
 static PyMethodDef functions[] = {
     {"split_single", split_single, METH_O, NULL},
+    {"key_slot", key_slot, METH_O, NULL},
     {"slots_of_keys", slots_of_keys, METH_O, NULL},
     {"encode_each", encode_each, METH_VARARGS, NULL},
     {0},

@@ -29,12 +29,12 @@ from redraft.accel.pyscan import (
     CommandSpec,
     GroupCommands,
     ScanResult,
-    key_slot,
 )
 
 if TYPE_CHECKING or NATIVE is None:
-    from redraft.accel.pyscan import Scanner, scan_args, scan_buffer_args
+    from redraft.accel.pyscan import Scanner, key_slot, scan_args, scan_buffer_args
 else:
+    from redraft.accel._words import key_slot
     from redraft.accel.cscan import Scanner, scan_args, scan_buffer_args
 
 _configured: list[CommandSpec] = []

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from redraft.accel.native import NATIVE
-from redraft.accel.scan import key_slot, scan_args
+from redraft.accel.pyscan import key_slot
+from redraft.accel.scan import scan_args
 from redraft.base.resp import encode_request
 
 

@@ -56,6 +56,8 @@ class _NoExpiryQueue:
 class OverlayEngine:
     """For the methods see `redraft.engine.interface.Engine`."""
 
+    on_disk = False
+
     def __init__(self, source: Source) -> None:
         self.source = source
         self.stored: dict[bytes, bytes | None] = {}

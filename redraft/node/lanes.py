@@ -29,6 +29,7 @@ Done = Callable[[int], None]
 @dataclass(slots=True)
 class _Lane:
     execute: Callable[[list[Any], Done], None]
+    busy_ms_max: float
     commands: list[Any] = field(default_factory=list)
     size: int = 0
     running: list[Any] | None = None
@@ -50,18 +51,29 @@ class Lanes:
         """The lanes with commands."""
 
     def add(
-        self, name: Hashable, command: _Command, size: int, execute: Callable[[list[_Command], Done], None]
+        self,
+        name: Hashable,
+        command: _Command,
+        size: int,
+        execute: Callable[[list[_Command], Done], None],
+        busy_ms_max: float = BUSY_MS_MAX,
     ) -> None:
         """Add a command of `size` bytes to a lane's next batch; `execute` is the same for all of a lane."""
         lane = self._lanes.get(name)
         if lane is None:
-            lane = self._lanes[name] = _Lane(execute)
+            lane = self._lanes[name] = _Lane(execute, busy_ms_max)
         if not lane.commands:
             self.waiting[name] = lane
         lane.commands.append(command)
         lane.size += size
         if len(lane.commands) >= BATCH_COMMANDS_MAX or lane.size >= BATCH_BYTES_MAX:
             self._start(name)
+
+    def start_if_idle(self, name: Hashable) -> bool:
+        """Start a lane's next batch now, unless one is under way; return whether it has started."""
+        if name in self.waiting and self.waiting[name].running is None:
+            self._start(name)
+        return name not in self.waiting
 
     @property
     def is_gathering(self) -> bool:
@@ -86,7 +98,7 @@ class Lanes:
         lane = self.waiting.pop(name)
         batch = lane.running = lane.commands
         lane.commands, lane.size = [], 0
-        lane.due_ms = self._now_ms() + BUSY_MS_MAX
+        lane.due_ms = self._now_ms() + lane.busy_ms_max
 
         def done(answered: int) -> None:
             if lane.running is batch:

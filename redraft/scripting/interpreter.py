@@ -26,6 +26,8 @@ from redraft.topology.scripts import FunctionRecord
 
 OUT_OF_MEMORY: Final = "ERR The script needs more memory than script-memory-limit. Not executed"
 _LOG_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
+SPLIT_BYTES_MAX: Final = 4096
+"""A request of this size is passed to Lua as words: that is faster, but its stack is small."""
 LOG_LINE_BYTES_MAX: Final = 1024
 
 log = logging.getLogger("redraft.scripts")
@@ -133,8 +135,11 @@ class Interpreter:
         elif program.sha not in self._libraries:
             self.load_library(program.source, checkpoint)
         self._host = host
+        request, words = (b"", split_request(request)) if len(request) <= SPLIT_BYTES_MAX else (request, [])
         try:
-            reply: bytes = self._enter(checkpoint, self._run, request, program.sha, program.function, proto)
+            reply: bytes = self._enter(
+                checkpoint, self._run, request, program.sha, program.function, proto, *words
+            )
         finally:
             del self._host
         return reply

@@ -176,6 +176,7 @@ class Transactions:
 
     def _read_locked(self, process: Process, names: Sequence[bytes]) -> None:
         """Read several lists as if they had kept changing."""
+        self._announce(process, names)
         self._read(process, names, lock=True)
 
     def _read(self, process: Process, names: Sequence[bytes], *, lock: bool = False) -> None:
@@ -418,12 +419,15 @@ class Transactions:
                 self._count("transaction_unknown")
 
         requests = [ClientCommand(encode_request(words), 2) for words in commands]
-        owners = process.node.topology.group_of_slot
-        self.on_begin(process, sorted({owners[key_slot(name)] for name in names}))
+        self._announce(process, names)
         if self._scripts is not None and self._rng.random() < SCRIPTS_SHARE:
             process.run_in_turn(partial(self._scripts.execute, process, commands, watched, then))
         else:
             process.run_in_turn(lambda: multi_group_writes.execute(process.node.api, requests, watched, then))
+
+    def _announce(self, process: Process, names: Sequence[bytes]) -> None:
+        owners = process.node.topology.group_of_slot
+        self.on_begin(process, sorted({owners[key_slot(name)] for name in names}))
 
     def _later(self, process: Process, action: Callable[[], None]) -> None:
         """Let a client think."""

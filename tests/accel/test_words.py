@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.accel import words
+from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 
 WORDS = st.lists(st.binary(max_size=12) | st.text("{}a\r\n", max_size=6).map(str.encode), max_size=6)
@@ -34,7 +35,7 @@ def test_whole_cut_and_damaged_requests_are_split_alike(sent: list[bytes], byte:
 @given(WORDS, st.integers(1, 3))
 def test_slots_and_requests_are_alike(keys: list[bytes], step: int) -> None:
     """With hash tags and empty words."""
-    assert words.slots_of_keys(tuple(keys)) == words.slots_of_keys_python(keys)
+    assert words.slots_of_keys(tuple(keys)) == words.slots_of_keys_python(keys) == list(map(key_slot, keys))
     assert words.encode_each(b"SET", keys * step, step) == words.encode_each_python(b"SET", keys * step, step)
 
 

@@ -215,6 +215,15 @@ def _never_read(trial: Trial, name: str, requests: bytes, *, clients: int) -> No
                 connection.recv(1)
 
 
+def scripts(trial: Trial) -> None:
+    """Scripts that take seconds: in Lua, where they give way, and in one function in C, where they can't."""
+    count = trial.scaled(20_000_000)
+    loop = b"for _ = 1, %d do end return redis.call('incr', KEYS[1])" % count
+    trial.run(f"a script with {count:,} loops", request("EVAL", loop, b"1", b"{a}n"), b":1")
+    search = b"return string.find(string.rep('a', 1000), '.-.-b') or 1"
+    trial.run("a script with a pattern that backtracks", request("EVAL", search, b"0"), b":1")
+
+
 def failover(trial: Trial) -> None:
     """A leader that is lost while it is busy with a read, and one that replays a long log."""
     cluster, leader, count = trial.cluster, trial.leader, 300_000
@@ -260,7 +269,8 @@ def machine(trial: Trial) -> None:
 
 
 SUBJECTS: dict[str, Callable[[Trial], None]] = {
-    subject.__name__: subject for subject in (collections, requests, strings, replies, failover, machine)
+    subject.__name__: subject
+    for subject in (collections, requests, strings, replies, scripts, failover, machine)
 }
 
 

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import Cluster, redraft_command
+from tests.cluster.wait import wait_until
 
 COUNT = "local n = (redis.call('get', 'a') or 0) + 1 redis.call('mset', 'a', n, 'b', n) return n"
 LIBRARY = "#!lua name=versions\nredis.register_function('version', function() return %d end)"
@@ -49,12 +50,20 @@ def test_new_maxmemory_applies_to_the_next_script(directory: Path) -> None:
 
 @pytest.mark.campaign
 def test_scripts_survive_kills_and_reach_a_new_node(directory: Path) -> None:
-    """The new node has no replica of the keys at first."""
-    with Cluster(directory) as cluster:
+    """The new node has no replica of the keys at first, and gets the scripts by a snapshot."""
+    command = redraft_command("--groups", "3", "--snapshot-log-bytes", "4kb", "--log-tail-bytes", "0")
+    with Cluster(directory, command=command) as cluster:
         with cluster.client(0) as client:
             sha = client.script_load(COUNT)
             client.function_load(LIBRARY % 7)
             assert client.evalsha(sha, 0) == 1
+            client.script_load("return 1" + " " * 20_000)
+
+        def are_in_snapshots() -> bool:
+            snapshots = directory.rglob("00000-*.snap")
+            return sum(b"name=versions" in path.read_bytes() for path in snapshots) >= len(cluster.nodes)
+
+        wait_until(are_in_snapshots, timeout_s=30, what="all nodes have a snapshot of the scripts")
         cluster.kill_all()
         cluster.start()
         with cluster.client(cluster.join(cluster.nodes[1])) as client:

@@ -70,8 +70,9 @@ local function load(code, sha)
   return functions
 end
 
-local function run(request, sha, name, proto)
-  local words, keys, arguments = resp.decode(request, 1), {}, {}
+-- A short request comes as its words instead.
+local function run(request, sha, name, proto, ...)
+  local words, keys, arguments = ... and { ... } or resp.decode(request, 1), {}, {}
   local last_key = 3 + words[3]
   for at = 4, last_key do keys[at - 3] = words[at] end
   for at = last_key + 1, #words do arguments[at - last_key] = words[at] end

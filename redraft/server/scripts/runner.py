@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from redraft.accel.scan import key_slot
 from redraft.server.scripts.batch import Batch, Job
@@ -14,6 +15,9 @@ from redraft.server.scripts.running import LongScripts
 if TYPE_CHECKING:
     from redraft.node.lanes import Done
     from redraft.server.node_interface import Groups
+
+IN_STEP_MS_MAX: Final = 50.0
+"""How long scripts wait for those of other groups."""
 
 
 class ScriptRunner:
@@ -34,9 +38,34 @@ class ScriptRunner:
 
     def submit(self, jobs: Sequence[Job]) -> None:
         """Run some jobs in this order."""
-        slot_map = self.node.group_of_slot
+        slot_map, transactions = self.node.group_of_slot, self.node.transactions
         groups = frozenset([slot_map[key_slot(key)] for job in jobs for key in job.keys])
-        self.node.transactions.lanes.add((self, groups), jobs, 0, self._begin)  # a batch limits its own size
+        lane = self, transactions.lane_of(groups)
+        transactions.lanes.add(lane, (groups, jobs), 0, self._begin_together, IN_STEP_MS_MAX)
 
-    def _begin(self, submitted: list[Sequence[Job]], done: Done) -> None:
-        Batch(self, [job for jobs in submitted for job in jobs], lambda: done(len(submitted))).begin()
+    def _begin_together(self, submitted: list[tuple[frozenset[int], Sequence[Job]]], done: Done) -> None:
+        """Begin a batch for each set of groups.  Those that begin in step share messages and syncs."""
+        lanes = self.node.transactions.lanes
+        by_groups: dict[frozenset[int], list[Sequence[Job]]] = {}
+        for groups, jobs in submitted:
+            by_groups.setdefault(groups, []).append(jobs)
+        awaited = set(by_groups)
+
+        def ended(groups: frozenset[int]) -> None:
+            awaited.discard(groups)
+            if not awaited:
+                done(len(by_groups[groups]))
+
+        for groups, own in by_groups.items():
+            lane = Batch, groups
+            lanes.add(lane, (own, partial(ended, groups)), 0, self._begin)  # a batch limits its own size
+            if not lanes.start_if_idle(lane):  # it is behind a slow batch, for which the others do not wait
+                ended(groups)
+
+    def _begin(self, submitted: list[tuple[list[Sequence[Job]], Callable[[], None]]], done: Done) -> None:
+        def all_answered() -> None:
+            done(0)
+            for _, ended in submitted:
+                ended()
+
+        Batch(self, [job for own, _ in submitted for jobs in own for job in jobs], all_answered).begin()
