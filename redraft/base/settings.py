@@ -586,8 +586,8 @@ class Settings:
         2 * GIB,
         SIZE,
         MEMORY,
-        """Memory for the request and reply buffers of all clients together. Beyond it, the node stops reading
-        requests and disconnects clients that do not read their replies. 0: no limit.""",
+        """Memory for the request and reply buffers of all clients together. Beyond it, long requests and
+        large replies wait, and clients that do not read are disconnected. 0: no limit.""",
         low=0,
         live=True,
     )

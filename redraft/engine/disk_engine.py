@@ -107,10 +107,8 @@ class DiskEngine(LayeredStore):
     """Implements `redraft.engine.interface.DurableEngine`."""
 
     __slots__ = (
-        "_copied_bytes",
         "_expiry_queue",
         "_garbage_cursor",
-        "_immutable_copied_bytes",
         "_immutable_index",
         "_immutable_tombstones",
         "_member_maps",
@@ -155,8 +153,6 @@ class DiskEngine(LayeredStore):
         """Those in the memtable."""
         self._immutable_tombstones: list[bytes] = []
         """Those in the immutable memtable."""
-        self._copied_bytes = self._immutable_copied_bytes = 0
-        """Of the lazy copies, for which the store needs room."""
         self.last_applied = self.durable_index = 0
 
     # ---- keys ----
@@ -334,7 +330,7 @@ class DiskEngine(LayeredStore):
             return False
         self.state.last_collection = max(self.state.last_collection, to_number)
         self.memtable.bytes += self.memtable_bytes_max // LAZY_COPIES_MAX
-        self._copied_bytes += size
+        self._copies[target].size = size
         return True
 
     def install_super_version(self) -> None:
@@ -383,7 +379,6 @@ class DiskEngine(LayeredStore):
         assert self._immutable is None
         immutable, self.memtable, self.tables = self.memtable, Memtable(), [None] * SLOTS
         self._freeze_copies()
-        self._immutable_copied_bytes, self._copied_bytes = self._copied_bytes, 0
         self.install_super_version()
         self.last_stored_collection = self.state.last_collection
         sizes = self.sizes
@@ -401,7 +396,8 @@ class DiskEngine(LayeredStore):
 
     @property
     def _checkpoint_bytes(self) -> int:
-        return self._immutable.bytes + self._immutable_copied_bytes if self._immutable is not None else 0
+        copied = sum(copy.size for copy in self._immutable_copies.values())
+        return self._immutable.bytes + copied if self._immutable is not None else 0
 
     def write_checkpoint(self) -> None:
         """See `DurableEngine.write_checkpoint`."""
@@ -410,7 +406,11 @@ class DiskEngine(LayeredStore):
             self._write_layers(layers)
             return
         with closing(self._store.view()) as view:
-            for prefix, copy in self._immutable_copies.items():
+            # A write that reported an error may have been made after all, and has changed the originals.
+            # The state tells, as each copy raises its `last_collection`.
+            stored_state = list(view.range(STATE_KEY, prefix_end(STATE_KEY)))
+            is_written = stored_state == list(layers[STATE_KEY].writes(STATE_KEY))
+            for prefix, copy in () if is_written else self._immutable_copies.items():
                 copy.stored.worker_view = view
                 layers[prefix] = copy.below(layers.get(prefix))
             self._write_layers(layers)

@@ -55,11 +55,13 @@ class StoredLayer:
 class LazyCopy:
     """Implements `Layer`; `layers` never change, and the newest is the first."""
 
-    __slots__ = ("layers", "source", "stored")
+    __slots__ = ("layers", "size", "source", "stored")
 
     def __init__(self, layers: Sequence[Layer], stored: StoredLayer) -> None:
         self.layers = layers
         self.stored = stored
+        self.size = 0
+        """The bytes for which the store needs room."""
         self.source: StoredLayer | None = None
         """If the original is itself a copy that is being written: takes the place of `stored` after that."""
 

@@ -65,7 +65,7 @@ _NOT_FORWARDED: Final = error(REPLIES_TOO_LARGE)
 """Instead of a reply: the group has executed the step."""
 _NO_OR_FORGOTTEN: Final = b"forgotten"
 """Instead of a lost vote: the group has none, but others may have committed the transaction long ago."""
-_ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"ASK")
+_ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"ASK", b"FORGET")
 ONE_LANE_GROUPS_MAX: Final = 8
 """A batch has a part for each client in each of its groups, if only an empty one."""
 FORGET_MS: Final = 100.0
@@ -119,7 +119,7 @@ class _Step(Request):
 
 
 class _StepOnFullDisk(_Step):
-    """A step without which keys would stay locked, so that they could not even be read."""
+    """A step without which keys would stay locked, even for reads, or leaders would go on asking."""
 
     __slots__ = ()
     uses_reserve = True

@@ -33,7 +33,7 @@ from redraft.transport.frames import (
 SEND_BYTES_MAX = 512 * 1024
 """Limit of one send, exceeded by at most one frame.  An urgent frame may have to wait for this much."""
 BUFFERS_MAX = 256
-"""Buffers in one send, plus as many of one more frame.  The kernel accepts 1024."""
+"""Buffers in one send, plus as many of one more frame and of a long reply.  The kernel accepts 1024."""
 _TYPE_AT, _FLAGS_AT = 4, 5
 """In the header of a frame."""
 
@@ -69,7 +69,9 @@ class SendQueue:
         size = sum(map(len, buffers))
         if size > CHUNK_BYTES:
             assert not urgent, "an urgent frame is too large"
-            is_long_reply = size > LONG_READ_BYTES and buffers[0][_TYPE_AT] in (BATCH_REPLY, READ_REPLY)
+            # A follower has its own replies to a batch, so it would not wait for more of these to be sent.
+            kinds = (READ_REPLY,) if self._long_replies else (READ_REPLY, BATCH_REPLY)
+            is_long_reply = size > LONG_READ_BYTES and buffers[0][_TYPE_AT] in kinds
             for chunk in split_into_chunks(buffers, size):
                 (self._long_replies if is_long_reply else self._ordinary).append(_Chunk(chunk))
                 self.queued_bytes += sum(map(len, chunk))
@@ -94,7 +96,7 @@ class SendQueue:
 
     def _offer(self, queue: deque[list[Buffer]], bytes_max: int) -> None:
         offered = self._offered
-        while queue and bytes_max > 0 and len(offered) < BUFFERS_MAX:
+        while queue and bytes_max > 0 and (len(offered) < BUFFERS_MAX or queue is self._long_replies):
             if type(queue[0]) is _Chunk:
                 if self._unfinished is not None and self._unfinished is not queue:
                     return

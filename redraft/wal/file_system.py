@@ -129,6 +129,8 @@ class OsFileSystem:
 
     def prefetch(self, fd: int, length: int, offset: int) -> bool:
         """Whether `read` would not wait for the disk; if it would, the bytes are read in the background."""
+        if not hasattr(os, "RWF_NOWAIT"):  # a Python that was built with an old C library
+            return True
         cached = 0
         with suppress(BlockingIOError):
             cached = os.preadv(fd, [bytearray(length)], offset, os.RWF_NOWAIT)

@@ -182,8 +182,8 @@ class WriteAheadLog:
         return self._has_room(size, self._options.reserve_bytes)
 
     def has_reserved_room(self, size: int) -> bool:
-        """Whether there is space for an entry that unlocks keys: all but a quarter of the reserve."""
-        return self._has_room(size, self._options.reserve_bytes // 4)
+        """Whether there is space for an entry that unlocks keys; it leaves some to garbage collection."""
+        return self._has_room(size, self._options.reserve_bytes * 3 // 4)
 
     def _has_spare_room(self, size: int) -> bool:
         """Whether garbage collection, which frees space, may write `size` bytes: into half of the reserve."""

@@ -57,6 +57,8 @@ def test_copies_are_independent_at_every_step_of_a_checkpoint(
             if rng.random() < steps_rate:
                 continue_checkpoint(engine, step)
                 step += 1
+                if step % 3 == 2 and rng.randrange(2):
+                    engine.write_checkpoint()  # again, as after an error that came too late
                 if not step % 3:
                     engine.collect_garbage()
                     engine._store.refresh()

@@ -326,3 +326,11 @@ def test_entries_and_transactions_do_not_copy_long_strings(
         assert (type(reply) is LongReply, whole(reply)) == (in_pieces, expected)
         sessions = cluster.nodes[cluster.leader()].replicas[1].applier.sessions.copy_states()
         assert any([expected] in session.replies.values() for session in sessions)
+
+
+def test_limit_of_mget_in_an_entry_counts_every_byte(cluster: Cluster) -> None:
+    """Whether the reply is an error decides if the next commands are executed, so it must never change."""
+    cluster.call(cluster.leader(), [b"SETRANGE", b"long", b"%d" % (2**20 - 1), b"x"], write=True)
+    reader = Reader(cluster, cluster.leader(), [[b"MGET"] + [b"long"] * 512], write=True)
+    reader.submit()
+    assert reader.all_replies()[0][:27] == b"-ERR The reply is too large"

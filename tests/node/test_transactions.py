@@ -301,4 +301,5 @@ def test_transaction_is_committed_although_all_disks_fill_up_after_the_votes() -
         among_other_writes(step)
     assert cluster.run(500, until=lambda: bool(results))
     assert results == [{group: [b":1\r\n"] for group in groups}]
+    assert cluster.run(1000, until=lambda: not node.replicas[1].applier.keyspace.transactions.votes)
     assert not any(request.replies == [b":1\r\n"] for request in others)

@@ -12,7 +12,7 @@ from redraft.base.limits import CHUNK_BYTES
 from redraft.base.long_reply import LongReply, whole
 from redraft.transport.frame_receiver import FrameReceiver
 from redraft.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, Buffer, encode
-from redraft.transport.node_messages import ForwardBatch, ReadReply
+from redraft.transport.node_messages import BatchReply, ForwardBatch, ReadReply
 from redraft.transport.send_queue import SEND_BYTES_MAX, SendQueue, split_into_chunks
 
 
@@ -130,3 +130,12 @@ def test_long_replies_are_overtaken_and_arrive_whole(actions: list[str]) -> None
         actions.count("long") + 1
     )
     assert type(replies[0][1]) is LongReply
+
+
+def test_long_replies_neither_starve_nor_pile_up() -> None:
+    """Each send has a chunk of one; entries wait behind a second reply to a batch."""
+    queue, long = SendQueue(), encode(1, BatchReply(1, 1, 0, [bytes(20 * CHUNK_BYTES)]))
+    for frame in (long, *[b"small"] * 1000, long, b"entry"):
+        queue.add(frame, urgent=False)
+    assert sum(map(len, queue.take())) > CHUNK_BYTES
+    assert drained(queue).endswith(b"entry")

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from redraft.wal.file_system import FS_IOC_SETFLAGS, FS_NOCOW_FL, OsFileSystem
+from redraft.wal.segment_index import Segment, SegmentIndex
 
 OTHER_FLAG = 0x80
 
@@ -28,3 +29,12 @@ def test_reserved_space_is_overwritten_in_place(tmp_path: Path, monkeypatch: pyt
     with (tmp_path / "segment").open("wb") as file:
         OsFileSystem().reserve(file.fileno(), 4096)
     assert flags == struct.pack("I", OTHER_FLAG | FS_NOCOW_FL)
+
+
+def test_written_bytes_need_no_prefetch(tmp_path: Path) -> None:
+    """They are in the page cache; where a file system can't tell, the log just reads them."""
+    index = SegmentIndex(OsFileSystem(), tmp_path)
+    segment = Segment(1, 1, 0, 4096, 1)
+    index.path(segment).write_bytes(bytes(4096))
+    assert index.prefetch(segment, 100, 1000)
+    index.close()

@@ -330,6 +330,8 @@ def mget(ctx: Context, args: list[bytes]) -> bytes:
     size = sum(map(len, replies))
     if unread:
         size += sum(part.end for part in unread.values())
+        if ctx.write:  # in an entry the limit is part of the semantics, to the byte
+            size += sum(len(b"$%d\r\n\r\n" % part.end) for part in unread.values())
     ctx.check_reply_size(size)
     if unread or size > LONG_READ_BYTES:
         parts = [unread.get(at, reply) for at, reply in enumerate(replies)]
