@@ -19,6 +19,7 @@ from redraft.node import transaction_driver as transactions
 from redraft.replica import snapshot_conversion
 from redraft.replica.apply import Applier
 from redraft.replica.wait_queue import Ticket, WaitQueue
+from redraft.server import multi_group_writes
 from redraft.server.key_division import GroupRequests
 from redraft.server.keyspace_reads import KeyspaceRead
 from redraft.simulation.mutation_registry import mutation, replaced
@@ -332,4 +333,16 @@ def unlocking_wakes_nobody() -> Iterator[None]:
         return woken
 
     with replaced(WaitQueue, take_woken=take_and_forget):
+        yield
+
+
+@mutation("a command over several groups is alone in its connection's turn")
+def pipeline_overtakes_transaction() -> Iterator[None]:
+    execute_together = multi_group_writes.execute_together
+
+    def execute_and_go_on(connection: Any, requests: Sequence[bytes]) -> None:
+        execute_together(connection, requests)
+        connection.busy = False
+
+    with replaced(multi_group_writes, execute_together=execute_and_go_on):
         yield

@@ -37,6 +37,7 @@ from redraft.simulation.event_queue import MS
 from redraft.simulation.history import Outcome
 from redraft.simulation.invariants import require
 from redraft.simulation.machine import Process
+from redraft.simulation.pipelines import PipelineConnection
 from redraft.simulation.scripts import Scripts
 from redraft.simulation.serializability import Append, Read, Transaction, find_anomaly
 
@@ -129,6 +130,10 @@ class Transactions:
     def focus_on_early_answers(self) -> None:
         """Let all transactions be MSETs, whose clients learn the result before the groups do."""
         self._writes = [self._set_strings]
+
+    def add_pipelines(self) -> None:
+        """Let clients also send pipelines (`redraft.simulation.pipelines`)."""
+        self._writes += [self._send_pipeline] * 2
 
     def stop(self) -> None:
         """Stop new transactions."""
@@ -339,6 +344,14 @@ class Transactions:
                 self.history.append(Transaction(reads, start, self._now(), Outcome.OK))
 
         return then
+
+    def _send_pipeline(self, process: Process, names: Sequence[bytes]) -> None:
+        """With new keys in the slots of two lists."""
+        one, other = (b"pipeline:%d:%b" % (self._now(), name) for name in names[:2])
+        self._open[process] += 1
+        self._announce(process, names[:2])
+        connection = PipelineConnection(process, one, other, partial(self._open.subtract, [process]))
+        process.run_in_turn(connection.begin)
 
     def _watch_expiring(self, process: Process, names: Sequence[bytes]) -> None:
         """Watch lists that expire soon: a transaction that is executed finds them as they were."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import re
 import resource
 import signal
@@ -75,8 +76,9 @@ class Trial:
         self.failures: list[str] = []
         self._scale = scale
 
-    def scaled(self, full: int) -> int:
-        return max(1, int(full * self._scale))
+    def scaled(self, full: int, scale_max: float = math.inf) -> int:
+        """Return a size; beyond `scale_max` it would pass a limit of the server, or 1 GB of data."""
+        return max(1, int(full * min(self._scale, scale_max)))
 
     def connect(self) -> socket.socket:
         return socket.create_connection((HOST, self.node.port), REPLY_S)
@@ -134,7 +136,7 @@ def _peak_bytes(node: Node) -> int:
 
 def collections(trial: Trial) -> None:
     """Commands on a million members."""
-    count = trial.scaled(1_000_000)
+    count = trial.scaled(1_000_000, 4)
     pairs, all_of_them = numbers(count, each=2), b":%d\r\n" % count
     trial.run(f"ZADD of {count:,} members", request("ZADD {a}z", *pairs), all_of_them)
     trial.run("ZUNIONSTORE of them", request("ZUNIONSTORE {a}union 2 {a}z {a}z"), all_of_them)
@@ -157,7 +159,7 @@ def requests(trial: Trial) -> None:
         read_replies(subscriber, b"*3\r\n$10\r\npsubscribe")
         trial.ask(request("PUBLISH news.0.today hello"), b":1")
         read_replies(subscriber, b"*4\r\n$8\r\npmessage")
-    count = trial.scaled(131_072)
+    count = trial.scaled(131_072, 1)
     with trial.case(f"MULTI of {count:,} commands"):
         trial.ask(request("MULTI") + request("INCR {a}n") * count + request("EXEC"), OK)
         trial.ask(request("INCRBY {a}n 0"), b":%d\r\n" % count)
@@ -165,7 +167,7 @@ def requests(trial: Trial) -> None:
 
 def strings(trial: Trial) -> None:
     """The largest value, and commands on long ones."""
-    size = trial.scaled(512) * MIB
+    size = trial.scaled(512, 1) * MIB
     trial.run(f"SET of {size // MIB} MB", request("SET {a}s", b"x" * size), OK)
     trial.run("GET of it", request("GET {a}s"), b"$", size)
     small = request("STRLEN {a}s") + request("GETRANGE {a}s 1000 1009") + request("EXPIRE {a}s 1000")
@@ -173,7 +175,7 @@ def strings(trial: Trial) -> None:
     trial.run("GETRANGE of all of it", request("GETRANGE {a}s 1 -1"), b"$", size)
     trial.run("GET of it in MULTI", request("MULTI") + request("GET {a}s") + request("EXEC"), OK, size)
     trial.run("GETDEL of it", request("GETDEL {a}s"), b"$", size)
-    size = trial.scaled(100) * MIB
+    size = trial.scaled(100, 1) * MIB
     steps = request("APPEND {a}s", b"x" * (MIB // 4)) * (4 * size // MIB)
     trial.run(f"APPEND up to {size // MIB} MB in steps of 256 KB", steps, b":262144")
     trial.run("MGET of it, four times", request("MGET" + " {a}s" * 4), b"*4", 4 * size)
@@ -182,9 +184,9 @@ def strings(trial: Trial) -> None:
 
 def replies(trial: Trial) -> None:
     """Clients that ask a node with 1 GB of data for much more than it has memory."""
-    value, count = b"x" * MIB, trial.scaled(400)
-    with trial.case(f"writes of {count + trial.scaled(624):,} values of 1 MB"):
-        for number in range(trial.scaled(624)):
+    value, count = b"x" * MIB, trial.scaled(400, 1)
+    with trial.case(f"writes of {count + trial.scaled(624, 1):,} values of 1 MB"):
+        for number in range(trial.scaled(624, 1)):
             trial.ask(request(f"SET {{a}}{number}", value), OK)
         for _ in range(count):
             trial.ask(request("RPUSH {a}list", value), b":")
@@ -194,9 +196,9 @@ def replies(trial: Trial) -> None:
     trial.run(f"{count:,} GETs of 10 kB in a pipeline", request("GET {a}small") * count, b"$", count * 10_000)
     count = trial.scaled(4000)
     _never_read(trial, f"{count:,} GETs of 1 MB, never read", request("GET {a}0") * count, clients=1)
-    clients = trial.scaled(200)
+    clients = trial.scaled(200, 1)
     _never_read(trial, f"the same from {clients} clients", request("GET {a}0") * count, clients=clients)
-    clients = trial.scaled(20)
+    clients = trial.scaled(20, 1)
     _never_read(
         trial,
         f"that LRANGE from {clients} clients, never read",
