@@ -212,6 +212,10 @@ class CachedDiskEngine(DiskEngine):
     def finish_checkpoint(self) -> None:
         """See `DurableEngine.finish_checkpoint`."""
         super().finish_checkpoint()
+        assert self._checkpointed is not None
+        assert self._frozen is not None
+        self.table.discard(self._checkpointed[0])  # for `lazy_free`
+        self.table.discard(self._frozen)
         self._checkpointed, self._frozen, self._frozen_bytes = None, None, 0
         self.table.set_memtables(self._written, None)
         self._forget_absent()

@@ -156,6 +156,7 @@ class Checkpoints:
             engine.finish_checkpoint()
             replica.applier.keyspace.open_collections.clear()
             self._garbage.add(group)
+            self._work.has_garbage(replica)
             self._work.stepped(replica)  # apply may have waited
             if then is not None:
                 then(replica)

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from redraft.accel.scan import scan_buffer_args
-from redraft.base.limits import KIB, MIB
+from redraft.base.limits import KIB, LONG_REQUEST_BYTES, MIB
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
@@ -85,13 +85,14 @@ class _LongCommand(NamedTuple):
 class LargeWrites:
     """Uploads the long arguments of a node's writes."""
 
-    __slots__ = ("_context", "_numbers", "_submit", "bytes")
+    __slots__ = ("_context", "_garbage", "_numbers", "_submit", "bytes")
 
     def __init__(self, context: NodeContext, submit: Callable[[Request], None]) -> None:
         """`submit` takes the parts."""
         self._context = context
         self._submit = submit
         self._numbers = count(1)
+        self._garbage: list[bytearray] = []
         self.bytes = 0
         """Of the requests that are being carried out."""
 
@@ -111,6 +112,12 @@ class LargeWrites:
         else:
             _Upload(self, request, command).begin()
         return True
+
+    def lazy_free(self) -> None:
+        """Free a part of the answered requests: 512 MB at once would take 50 ms."""
+        for data in self._garbage:
+            del data[len(data) * 2 // 5 :]  # a bytearray keeps its memory until less than half is used
+        self._garbage = [data for data in self._garbage if len(data) > LONG_REQUEST_BYTES]
 
     def new_name(self) -> bytes:
         """Return a name for an upload."""
@@ -132,6 +139,8 @@ class LargeWrites:
         if replies[-1] == REFUSED:  # and so are the others; they have as long as new ones to find their group
             request.submitted_ms = self._context.request_clock.now_ms()
             replies += [REFUSED] * (request.count - len(replies))
+        elif isinstance(data := cast("object", request.data), bytearray):
+            self._garbage.append(data)
         if not request.takes_long_replies:
             replies[-1] = whole(replies[-1])
         if len(replies) < request.count:

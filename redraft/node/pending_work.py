@@ -63,6 +63,10 @@ class PendingWork:
             if replica.batches or gateway.writes.proposals.pending:
                 self.to_pump.add(gateway)  # there may be room for another entry
 
+    def has_garbage(self, replica: Replica) -> None:
+        """A replica has memory to free, although it has applied nothing."""
+        self.to_free.add(self._gateways[replica.group.group_id])
+
     def discard_replica(self, replica: Replica, gateway: GroupGateway) -> None:
         """A replica is dropped."""
         self.to_collect.discard(replica)

@@ -52,6 +52,7 @@ class RequestRouter:
 
     def tick(self, now_ms: float) -> None:
         """See to requests that wait too long."""
+        self._large_writes.lazy_free()
         work = self._work
         if work.unanswered:
             work.unanswered = {

@@ -45,13 +45,23 @@ class _Chunk(list[Buffer]):
 class SendQueue:
     """Frames to be sent to one peer; `queued_bytes` is their size."""
 
-    __slots__ = ("_long_replies", "_offered", "_ordinary", "_unfinished", "_urgent", "queued_bytes")
+    __slots__ = (
+        "_long_replies",
+        "_offered",
+        "_ordinary",
+        "_unfinished",
+        "_unsplit",
+        "_urgent",
+        "queued_bytes",
+    )
 
     def __init__(self) -> None:
         self._offered: list[Buffer] = []
         self._urgent: list[Buffer] = []
         self._ordinary: deque[list[Buffer]] = deque()
         self._long_replies: deque[list[Buffer]] = deque()
+        """Their next chunk; `_unsplit` makes the others when they are needed."""
+        self._unsplit: deque[Iterator[_Chunk]] = deque()
         self._unfinished: deque[list[Buffer]] | None = None
         """The queue whose next chunk continues a frame."""
         self.queued_bytes = 0
@@ -71,10 +81,13 @@ class SendQueue:
             assert not urgent, "an urgent frame is too large"
             # A follower has its own replies to a batch, so it would not wait for more of these to be sent.
             kinds = (READ_REPLY,) if self._long_replies else (READ_REPLY, BATCH_REPLY)
-            is_long_reply = size > LONG_READ_BYTES and buffers[0][_TYPE_AT] in kinds
-            for chunk in split_into_chunks(buffers, size):
-                (self._long_replies if is_long_reply else self._ordinary).append(_Chunk(chunk))
-                self.queued_bytes += sum(map(len, chunk))
+            chunks = map(_Chunk, split_into_chunks(buffers, size))
+            if size > LONG_READ_BYTES and buffers[0][_TYPE_AT] in kinds:
+                self._unsplit.append(chunks)
+                self._split_next()
+            else:
+                self._ordinary += chunks
+            self.queued_bytes += size + CHUNK_TOTAL.size + HEADER.size * -(-size // CHUNK_BYTES)
             return
         self.queued_bytes += size
         if urgent:
@@ -92,7 +105,15 @@ class SendQueue:
             self._offer(self._ordinary, SEND_BYTES_MAX)
             if self._long_replies:
                 self._offer(self._long_replies, 1)
+                self._split_next()
         return offered
+
+    def _split_next(self) -> None:
+        while self._unsplit and not self._long_replies:
+            if (chunk := next(self._unsplit[0], None)) is not None:
+                self._long_replies.append(chunk)
+            else:
+                self._unsplit.popleft()
 
     def _offer(self, queue: deque[list[Buffer]], bytes_max: int) -> None:
         offered = self._offered
@@ -127,7 +148,7 @@ class SendQueue:
 
 def split_into_chunks(buffers: list[Buffer], total: int) -> Iterator[list[Buffer]]:
     """Split a frame of `total` bytes, given as buffers, into CHUNK frames."""
-    views = deque(memoryview(buffer) for buffer in buffers)
+    views = deque(buffers)
     left = total
     while left:
         size = min(CHUNK_BYTES, left)
@@ -136,7 +157,7 @@ def split_into_chunks(buffers: list[Buffer], total: int) -> Iterator[list[Buffer
         left -= size
         chunk: list[Buffer] = [HEADER.pack(size + len(head), CHUNK, flags, 0) + head]
         while size:
-            view = views.popleft()
+            view = memoryview(views.popleft())
             if len(view) > size:
                 views.appendleft(view[size:])
                 view = view[:size]

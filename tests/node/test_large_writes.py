@@ -281,3 +281,14 @@ def test_long_string_is_read_in_pieces_by_clients(monkeypatch: pytest.MonkeyPatc
     ]  # fmt: skip
     assert client.replies is not None
     assert whole(client.replies[0]) == reply
+
+
+def test_buffer_of_a_long_request_is_freed_after_its_last_use() -> None:
+    """The commands behind the long one are still executed."""
+    cluster = started()
+    reader = Reader(cluster, 1, [[b"SET", b"k", bytes(5 * LONG)], [b"STRLEN", b"k"]], write=True, waits=True)
+    reader.data = buffer = bytearray(reader.data)
+    reader.submit()
+    assert cluster.run(1000, until=lambda: len(buffer) < 5 * LONG)
+    reader.submit()
+    assert reader.all_replies() == [b"+OK\r\n", b":500\r\n"]

@@ -62,7 +62,7 @@ DETECTED_WITH_TRANSACTIONS = {
     "locked-keys-expire": 33,
     "locked-slots-read": 43,
     "locked-slots-served": 43,
-    "locks-begin-after-the-batch": 55,
+    "locks-begin-after-the-batch": 58,
     "lookup-torn": 74,
     "lost-vote-counted-as-no": 129,
     "migration-despite-a-transaction": 78,
