@@ -1,6 +1,7 @@
 """`python -m benchmarks.scripts`: scripts, compared with a plain SET on the same cluster.
 
 Three nodes and three groups; each node gets a third of the connections, so a hot key is contended.
+Then all connections go to one node, to compare its CPU time with that of the nodes that only apply entries.
 """
 
 from __future__ import annotations
@@ -41,6 +42,9 @@ _REQUEUE: Final = b"local j = redis.call('zpopmin', KEYS[1]) redis.call('zadd', 
 LOADS: Final = {
     "plain SET": SINGLE,
     "SET of a random key": _script(b"redis.call('set', KEYS[1], ARGV[1])", lambda rng: [_random_key(rng)]),
+    "the same after 100,000 loops": _script(
+        b"for i = 1, 1e5 do end redis.call('set', KEYS[1], ARGV[1])", lambda rng: [_random_key(rng)]
+    ),
     "SETs of two random keys": _script(
         b"redis.call('set', KEYS[1], ARGV[1]) redis.call('set', KEYS[2], ARGV[1])",
         lambda rng: [_random_key(rng), _random_key(rng)],
@@ -51,6 +55,16 @@ LOADS: Final = {
     "queue in one small sorted set": _script(_REQUEUE, lambda _: [b"{queue}small"]),
     "queue in one large sorted set": _script(_REQUEUE, lambda _: [b"{queue}large"]),
 }
+
+
+def _cpu_us(system: Redraft, port: int, load: Load, connections: int, seconds: float) -> tuple[float, float]:
+    """Send the load to the first node; return its CPU time per request, and the mean of the others'."""
+    before = system.cpu_s()
+    [rate] = measure([port], [(load, connections)], seconds)
+    own, *others = (
+        (now - then) / rate.requests * 1e6 for now, then in zip(system.cpu_s(), before, strict=True)
+    )
+    return own, statistics.mean(others)
 
 
 @click.command()
@@ -74,11 +88,15 @@ def main(rounds: int, seconds: float, connections: int, members: int) -> None:
         for _ in range(rounds):
             for name, load in LOADS.items():
                 rates[name] += measure(ports, [(load, connections)], seconds)
-    table = Table("", "per second", "of SET", "p50 ms", "p99 ms", header_style="bold")
+        cpu = {name: _cpu_us(system, ports[0], load, connections, seconds) for name, load in LOADS.items()}
+    table = Table(
+        "", "per second", "of SET", "p50 ms", "p99 ms", "own node us", "other node us", header_style="bold"
+    )
     plain = statistics.median(rate.rps for rate in rates["plain SET"])
     for name, own in rates.items():
         rps, p50, p99 = map(statistics.median, zip(*map(rate_of, own), strict=True))
-        table.add_row(name, f"{rps:,.0f}", f"{rps / plain:.2f}", f"{p50:.1f}", f"{p99:.1f}")
+        times = (f"{us:.0f}" for us in cpu[name])
+        table.add_row(name, f"{rps:,.0f}", f"{rps / plain:.2f}", f"{p50:.1f}", f"{p99:.1f}", *times)
     console.print(table)
 
 
