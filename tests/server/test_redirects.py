@@ -147,7 +147,7 @@ def test_refused_command_is_not_executed_after_a_while(migrating: MigratingSite)
 
 
 def test_refused_requests_are_counted_until_they_are_answered(migrating: MigratingSite) -> None:
-    """They count as client memory, and over the limit no client is read."""
+    """They count as client memory, and beyond the limit and its reserve no client is read."""
     migrating.node.set_config(maxmemory_clients=1000)
     migrating.front.reconfigure(migrating.node.config)
     client, key = migrating.client(), migrating.key(1)
@@ -155,9 +155,14 @@ def test_refused_requests_are_counted_until_they_are_answered(migrating: Migrati
     client.send(request("SET", key, "x" * 2000))
     assert migrating.front.redirects.buffered_bytes > 2000
     migrating.tick(REDIRECT_RETRY_MS)
+    assert migrating.front.over_memory
+    other = migrating.client()
+    other.send(request("SET", key, "x" * 200))
+    migrating.tick(REDIRECT_RETRY_MS)
     assert migrating.front.paused
     migrating.node.migrate([slot_of(key)], 2)
     client.expect(b"+OK\r\n")
+    other.expect(b"+OK\r\n")
     assert migrating.front.redirects.buffered_bytes == 0
     assert client.ask("PING") == b"+PONG\r\n"
     assert not migrating.front.paused
