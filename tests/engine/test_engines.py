@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from redraft.commands.keyspace import Keyspace
 from redraft.engine import registry
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.copy_on_write_view import WHOLE_KEYS_MAX
@@ -16,6 +17,7 @@ from redraft.engine.disk_engine import DiskEngine
 from redraft.engine.hash_engine import HashEngine
 from redraft.engine.interface import POSITION_END, Engine, scan_position
 from redraft.engine.python_hash_engine import SORTED_KEYS_MIN, PythonHashEngine
+from redraft.engine.value_record import string_body, with_deadline
 from tests.campaign import seeds
 
 
@@ -247,6 +249,82 @@ def test_engine_read_view_does_not_show_later_writes(engine: Engine, seed: int) 
     again = engine.open_read_view()
     engine.close_read_view()
     assert again is not view
+
+
+MANY_NAMES = [b"%04d" % number for number in range(WHOLE_KEYS_MAX + 100)]
+
+
+def load_large_slot(engine: Engine) -> dict[tuple[int, int, bytes], bytes]:
+    """Give slot 1 many keys, and two large collections; return all by slot, collection and name."""
+    records = [string_body(name) for name in MANY_NAMES]
+    engine.load(1, MANY_NAMES, records)
+    for number in (1, 2):
+        engine.load_members(1, number, MANY_NAMES, records)
+    write_checkpoint(engine)
+    return {(1, number, name): string_body(name) for number in range(3) for name in MANY_NAMES}
+
+
+def change_large_slot(engine: Engine, then: str) -> None:
+    """Overwrite, delete and add keys and members; `then` says what happens to all of them."""
+    new = string_body(b"new")
+    for name in MANY_NAMES[::40]:
+        engine.replace(1, name, new)
+        engine.put(1, name + b"+", new)
+        for number in (1, 2):
+            engine.members(1, number).store_many([name, name + b"+"], [new, new])
+    for name in MANY_NAMES[::60]:
+        engine.delete(1, name)
+        for number in (1, 2):
+            engine.members(1, number).delete(name)
+    for number in (1, 2):
+        if then == "drop":
+            engine.drop_members(1, number)
+        elif then == "move":
+            engine.move_members(1, number, 2, number + 2)
+    if then == "flush":
+        engine.delete_slots([1])
+
+
+@pytest.mark.parametrize("then", ["keep", "drop", "move", "flush"])
+@pytest.mark.parametrize("reads_before", [0, 1, 3])
+def test_engine_read_view_keeps_what_it_reads_in_steps(engine: Engine, reads_before: int, then: str) -> None:
+    """Changes come before the first step, in the middle of the keys, or in the middle of a collection."""
+    expected = load_large_slot(engine)
+    view = engine.open_read_view()
+    chunks = [chunk for _ in range(reads_before) for chunk in view.read(300)]
+    change_large_slot(engine, then)
+    while more := view.read(300):
+        chunks += more
+        engine.lazy_free()
+    engine.close_read_view()
+    found = [
+        ((chunk.slot, chunk.id, name), record)
+        for chunk in chunks
+        for name, record in zip(chunk.keys, chunk.records, strict=True)
+    ]
+    assert sorted(found) == sorted(expected.items())
+
+
+def test_engine_expiry_queue_skips_paused_and_dropped_slots(engine: Engine) -> None:
+    """The first deadline is the earliest of all other slots."""
+    queue = Keyspace(engine, range(4)).expiry_queue
+    deadlines = [(10 + slot, slot, b"k") for slot in range(4)]
+    for deadline_ms, slot, key in deadlines:
+        engine.load(slot, [key], [with_deadline(string_body(b"v"), deadline_ms)])
+    queue.load(deadlines)
+    assert queue.first() == deadlines[0]
+    queue.pause_slots([0, 1])
+    assert queue.first() == deadlines[2]
+    queue.pause_slots([0])
+    assert queue.first() == deadlines[1]
+    queue.pause([1, 2, 3])
+    assert queue.first() is None
+    queue.resume([2, 3])
+    queue.drop_slots([2])
+    engine.delete_slots([2])
+    while queue.lazy_free():
+        pass
+    assert queue.first() == deadlines[3]
 
 
 def test_engine_commit_remembers_the_entry(engine: Engine) -> None:
