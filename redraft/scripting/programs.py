@@ -49,7 +49,9 @@ def parse_script(source: bytes) -> Program:
     _check_size(source)
     if not source.startswith(b"#!"):
         return Program(sha1hex(source), source, None)
-    engine, *options = _shebang(source, "ERR Invalid script shebang")
+    if b"\n" not in source[:SHEBANG_BYTES_MAX]:
+        raise CommandError("ERR Invalid script shebang")
+    engine, *options = _shebang(source, "ERR Invalid engine in script shebang")
     if engine != b"#!lua":
         raise CommandError(b"ERR Unexpected engine in script shebang: " + engine)
     flags: list[bytes] = []

@@ -185,6 +185,24 @@ def test_script_and_function_commands_get_redis_replies(site: Site, redis_server
     compare(site, redis_server, proto, requests)
 
 
+def test_bad_shebangs_and_options_get_redis_errors(site: Site, redis_server: Oracle) -> None:
+    """Nothing is loaded by any of them."""
+    shebangs = b"lua;lua x=1;lua name=a name=b;lua name=a-b;lua name=;js name=a;lua flags=x;lua 'a".split(
+        b";"
+    )
+    sources = [b"#!lua", *(b"#!%b\nreturn 1" % shebang for shebang in shebangs)]
+    options = b"""
+        load x y; restore x y; restore x flush y; flush x; flush sync x; list x; list libraryname;
+        list withcode withcode; list"""
+    requests = [
+        [b"function", b"flush"],
+        *([b"eval", source, b"0"] for source in sources),
+        *([b"function", b"load", source] for source in sources),
+        *([b"function", *line.split()] for line in options.split(b";")),
+    ]
+    compare(site, redis_server, 2, requests)
+
+
 def test_dumped_libraries_are_exchanged_with_redis(site: Site, redis_server: Oracle) -> None:
     """In both directions."""
     client = site.client()
