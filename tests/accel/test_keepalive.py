@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import time
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ import pytest
 from redraft.accel import pykeepalive
 from redraft.accel.keepalive import KeepaliveThread
 from redraft.accel.pykeepalive import MESSAGE, Keepalive, PythonKeepalive
+from tests.polling import is_readable
 
 DEADLINE_S = 30.0
 
@@ -39,7 +39,7 @@ def test_busy_thread_is_reported(thread: Keepalive, pair: tuple[socket.socket, s
     thread.add(ours)
     thread.tick(4711)
     began = time.monotonic()
-    while not select.select([theirs], [], [], 0)[0]:  # uses the processor
+    while not is_readable(theirs):  # uses the processor
         assert time.monotonic() - began < DEADLINE_S
     assert time.monotonic() - began >= pykeepalive.BUSY_AFTER_S
     assert theirs.recv(MESSAGE.size) == MESSAGE.pack(4711)
@@ -69,9 +69,9 @@ def test_removed_connection_gets_nothing(
         thread.add(other)
         thread.remove(ours)
         began = time.monotonic()
-        while not select.select([witness], [], [], 0)[0]:
+        while not is_readable(witness):
             assert time.monotonic() - began < DEADLINE_S
-        assert not select.select([theirs], [], [], 0)[0]
+        assert not is_readable(theirs)
 
 
 def test_messages_are_signed_and_numbered(
@@ -84,6 +84,6 @@ def test_messages_are_signed_and_numbered(
     thread.add(ours, key)
     began = time.monotonic()
     for sequence in range(2):
-        while not select.select([theirs], [], [], 0)[0]:
+        while not is_readable(theirs):
             assert time.monotonic() - began < DEADLINE_S
         assert theirs.recv(24) == pykeepalive.encode_message(message, key, sequence)

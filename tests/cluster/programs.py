@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import pty
-import select
 import shutil
 import subprocess
 import termios
@@ -15,6 +14,7 @@ import pytest
 
 from tests.cluster.ports import HOST
 from tests.cluster.wait import DeadlineError
+from tests.polling import is_readable
 
 RUN_S = 60.0
 READ_BYTES = 65_536
@@ -63,8 +63,7 @@ class Terminal:
         """Read until `text` stands on the screen behind what was expected before."""
         deadline = time.monotonic() + timeout_s
         while text not in self.screen:
-            ready, _, _ = select.select([self._ours], [], [], max(0.0, deadline - time.monotonic()))
-            if not ready:
+            if not is_readable(self._ours, max(0.0, deadline - time.monotonic())):
                 raise DeadlineError(f"{text!r} is not on the screen: {self.screen!r}")
             self.screen += os.read(self._ours, READ_BYTES).decode("utf-8", "replace")
         self.screen = self.screen.split(text, 1)[1]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import socket
 import ssl
 from collections.abc import Iterator
@@ -19,6 +18,7 @@ from redraft.base.limits import TLS_HANDSHAKE_TIMEOUT_MS
 from redraft.server.client_ports import Port
 from redraft.transport.tls_socket import TlsSocket
 from tests.certificates import Authority
+from tests.polling import is_readable
 from tests.server.harness import PATIENCE_S, Client, Site, request
 
 
@@ -67,7 +67,7 @@ def test_long_values_pipelines_and_messages_arrive(site: Site, ca: Authority) ->
     site.client().ask("PUBLISH", "c", value)
     client.send(request("QUIT"))
     client.expect(request("message", "c", value) + b"+OK\r\n")
-    assert select.select([client.sock], [], [], PATIENCE_S)[0]
+    assert is_readable(client.sock, PATIENCE_S)
     assert client.sock.recv(1) == b""
     assert site.front.buffered_bytes == 0
 

@@ -16,6 +16,7 @@ from redraft.transport import tls_socket
 from redraft.transport.tls_socket import TlsSocket
 from tests.campaign import seeds
 from tests.certificates import Authority
+from tests.polling import is_readable
 
 Pair = tuple[TlsSocket, TlsSocket]
 SIZES = (1, 100, 16_384, 16_385, 65_536, 200_000)
@@ -89,7 +90,7 @@ def test_error_behind_data_makes_an_event(pair: Pair) -> None:
     client.send(b"good")
     client.leave_tls()[0].send(b"\x17\x03\x03\x00\x20" + bytes(32))
     assert server.recv(100) == b"good"
-    assert select.select([server], [], [], 0)[0]
+    assert is_readable(server)
     with pytest.raises(ssl.SSLError):
         server.recv(100)
 
