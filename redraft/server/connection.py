@@ -601,10 +601,10 @@ class Connection:
 
     def _wait_for_reader(self, added: int) -> None:
         """Replies are buffered, `added` bytes by the last pipeline: take no commands until they are read."""
+        self._output.unread = self._output.waiting  # first, or they would count as a subscriber's messages
         self.front.output_buffered(self, added)
         if self.closed:
             return
-        self._output.unread = self._output.waiting
         self.busy = True
         self._count_held(
             self._buffered + sum(each.held_bytes for each in (self._dispatcher, self._unfinished) if each)

@@ -202,6 +202,17 @@ def test_subscriber_has_limits_of_its_own() -> None:
         assert not other.closed
 
 
+def test_replies_to_a_subscriber_are_not_limited_like_messages() -> None:
+    """Confirmations and other replies wait for their reader."""
+    long = b"x" * (8 * MIB)
+    with Site(pubsub_output_buffer_limit=MIB) as site:
+        subscriber = site.client()
+        subscriber.send(request("SUBSCRIBE", long))
+        subscriber.expect(b"*3\r\n$9\r\nsubscribe\r\n$%d\r\n%b\r\n:1\r\n" % (len(long), long))
+        subscriber.send(request("PING", long))
+        subscriber.expect(request("pong", long))
+
+
 @pytest.mark.parametrize("seed", seeds(4, 12))
 @pytest.mark.parametrize("held", [False, True])
 def test_pipelines_come_in_parts_and_in_order(seed: int, held: bool, monkeypatch: pytest.MonkeyPatch) -> None:
