@@ -4,9 +4,7 @@ Clients that wait for each answer fall into two groups that take turns: while th
 the other waits, and each pays for a batch of its own.  A short wait after an answer joins them: an entry
 costs the same for twice the commands.  The wait is limited by what answering costs the clients, so that a
 single client, or one that does something else first, waits for next to nothing.
-
-Measured on two cores, three nodes, 50 clients, no pipeline: entries of 23 commands became entries of 48, and
-29k SET/s became 39k (docs/performance.md).
+With 50 clients and no pipelines it raises the rate of SET by a third.
 """
 
 from __future__ import annotations
