@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import random
+import resource
 import tempfile
 from pathlib import Path
 
@@ -18,6 +19,8 @@ LIVE = tuple(Path(__file__).parent / name for name in ("cli", "cluster"))
 """Folders of tests that start nodes as processes."""
 SHARED = "cluster"
 """The fixture of a cluster that many tests use: these run in the same worker, one after another."""
+OPEN_FILES_MIN = 8192
+"""Simulated nodes that a test leaves running keep their eventfds."""
 YOUNG_OBJECTS_MAX = 20_000
 """New objects between two runs of the garbage collector; by default they are 700."""
 
@@ -35,6 +38,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Choose how much to do, and tell worker processes and subprocesses."""
     gc.set_threshold(YOUNG_OBJECTS_MAX)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, max(soft, OPEN_FILES_MIN)), hard))
     if PURE_REASON == OUTDATED:
         raise pytest.UsageError(OUTDATED)
     if not hasattr(config, "workerinput"):

@@ -135,14 +135,18 @@ class SimulatedFileSystem:
         self._open: dict[int, _File] = {}
         self._next_fd = DESCRIPTOR_FIRST
 
+    def close_event_fds(self) -> None:
+        """Close the real descriptors of a process that has ended."""
+        while self.event_fds:
+            os.close(self.event_fds.pop())
+
     # ---- faults ----
 
     def crash(self, *, power: bool) -> int:
         """Simulate kill -9 or, with `power`, a power cut; return the number of sectors that reverted."""
         self._open.clear()
         self.writer = None
-        while self.event_fds:
-            os.close(self.event_fds.pop())
+        self.close_event_fds()
         if not power:
             return 0
         choose = self._rng.choice((lambda _count: 0, self._rng.randrange, self._rng.randrange))
@@ -312,9 +316,9 @@ class SimulatedFileSystem:
 
     def start_writer(self, event_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
         """Return a writer that works in steps."""
+        self.event_fds.append(event_fd)
         self.begin("start_writer")
         assert not threaded
-        self.event_fds.append(event_fd)
         self.writer = _Writer(self, event_fd, durable, chain)
         return self.writer
 

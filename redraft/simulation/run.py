@@ -221,7 +221,11 @@ class Run:
         """Run; raises ViolationError, or any exception that a bug causes."""
         # The few clients of a run would seldom make a leader busy enough to be thrifty.
         with capture_logs(self.cluster.trace), replaced(thrifty, JOINED_MIN=1):
-            return self._execute()
+            try:
+                return self._execute()
+            finally:
+                for machine in self.cluster.machines.values():
+                    machine.files.close_event_fds()
 
     def _execute(self) -> Summary:
         started = time.process_time()

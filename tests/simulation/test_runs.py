@@ -6,6 +6,7 @@ import hashlib
 import os
 import subprocess
 import sys
+from pathlib import Path
 from random import SystemRandom
 
 import pytest
@@ -39,6 +40,13 @@ def trace_of(seed: int, steps: int) -> list[str]:
     lines: list[str] = []
     Run(seed, RunOptions(steps=steps), lines.append).execute()
     return lines
+
+
+def test_run_leaves_no_descriptor_open() -> None:
+    """A campaign runs any number of seeds in one process."""
+    before = len(list(Path("/proc/self/fd").iterdir()))
+    check(range(1, 3), RunOptions(steps=1000))
+    assert len(list(Path("/proc/self/fd").iterdir())) <= before
 
 
 def test_simulation_holds_for_fixed_seeds() -> None:
