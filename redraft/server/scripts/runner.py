@@ -58,7 +58,8 @@ class ScriptRunner:
 
         for groups, own in by_groups.items():
             lane = Batch, groups
-            lanes.add(lane, (own, partial(ended, groups)), 0, self._begin)  # a batch limits its own size
+            then: Callable[[], None] = partial(ended, groups)
+            lanes.add(lane, (own, then), 0, self._begin)  # a batch limits its own size
             if not lanes.start_if_idle(lane):  # it is behind a slow batch, for which the others do not wait
                 ended(groups)
 
