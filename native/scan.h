@@ -8,7 +8,9 @@
 #ifndef REDRAFT_SCAN_H
 #define REDRAFT_SCAN_H
 
+#include <stdbool.h>
 #include <stdint.h>
+#include <string.h>
 
 enum { SCAN_SLOTS = 16384, COMMAND_STRIDE = 6 };
 /* What a scan writes to `head`, and `redraft_partition` to each part. */
@@ -36,5 +38,20 @@ int64_t redraft_scan_args(const redraft_commands *table, const char *data, int64
 int64_t redraft_partition(const char *data, int64_t start, const int64_t *commands, int64_t count, char *to,
                           uint16_t *order, int64_t *parts);
 /* cffi: end */
+
+/* The prefixes of keys in other databases than 0, as redraft/base/databases.py defines them. */
+#define DATABASE_MARK "\xff" "redraft"
+enum { DATABASE_PREFIX_BYTES = 12 };
+
+static inline bool has_database_prefix(const char *key, size_t size) {
+    return size >= DATABASE_PREFIX_BYTES && !memcmp(key, DATABASE_MARK, sizeof DATABASE_MARK - 1);
+}
+
+/* By how many times a prefix can make a request longer: an empty key grows from 6 bytes to 19. */
+enum { PREFIX_GROWTH_MAX = 4 };
+
+/* Copy the plain commands of a scan to `to`, with a database's prefix before each key; `commands` then describes `to`. */
+void redraft_add_prefix(const redraft_commands *table, const char *data, int64_t *commands, int64_t count,
+                        const char *prefix, char *to);
 
 #endif

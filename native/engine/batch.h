@@ -67,6 +67,7 @@ bool load_context(batch *b);
 bool save_context(batch *b);
 bool load_random(batch *b);
 void init_context(void);
+void count_in_database(const batch *b, hashed_key key, int keys, int expiring);
 uint64_t random_below(batch *b, uint64_t bound);
 /* Count members that the command visits, as `Keyspace.visit` does; false if they are too many. */
 bool visit(batch *b, uint64_t members);

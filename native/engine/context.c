@@ -3,7 +3,8 @@
 
 #define ATTRIBUTES(EACH)                                                                                  \
     EACH(keyspace) EACH(write) EACH(now_ms) EACH(clock_offset_ms) EACH(random) EACH(state) EACH(index)    \
-    EACH(visits_left) EACH(modified) EACH(modified_keys) EACH(key_count) EACH(expiring_count) EACH(data_bytes)
+    EACH(visits_left) EACH(modified) EACH(modified_keys) EACH(key_count) EACH(expiring_count)              \
+    EACH(data_bytes) EACH(databases)
 
 #define FIELD(name) PyObject *name;
 static struct {
@@ -74,6 +75,13 @@ bool save_context(batch *b) {
     Py_CLEAR(b->random);
     Py_CLEAR(b->keyspace);
     return ok;
+}
+
+void count_in_database(const batch *b, hashed_key key, int keys, int expiring) {
+    if ((!keys && !expiring) || PyErr_Occurred()) return;
+    PyObject *counts = allocated(PyObject_GetAttr(b->keyspace, names.databases));
+    Py_DECREF(allocated(PyObject_CallMethod(counts, "add", "iNii", key.slot, new_bytes(key.name), keys, expiring)));
+    Py_DECREF(counts);
 }
 
 bool load_random(batch *b) {

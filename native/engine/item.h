@@ -16,9 +16,7 @@ typedef struct {
     uint32_t references, name_size;
     uint16_t inline_size;
     uint8_t kind;
-    uint8_t database;   /* reserved: there is one database */
-    uint32_t lru_clock; /* reserved: keys are not evicted */
-    char data[];        /* the name, then the value or an aligned `item_link` */
+    _Alignas(8) char data[]; /* the name, then the value or an aligned `item_link` */
 } item;
 
 typedef union {

@@ -1,4 +1,5 @@
 /* Reads and writes keys as redraft/commands/keyspace.py does: with counts, and with the indexes that WATCH needs. */
+#include "../scan.h"
 #include "collection.h"
 
 static slice body_of(slice record) { return has_deadline(record) ? skip(record, BODY_AT) : record; }
@@ -42,6 +43,8 @@ static uint64_t count_key(batch *b, const item *it, int sign) {
     return h.id;
 }
 
+static int is_expiring(const item *it) { return it && has_deadline(value_of(it)); }
+
 static bool write_key(batch *b, hashed_key key, item *it) {
     item *old = table_write(b->table, key, it);
     if (!old && !it) return false;
@@ -49,6 +52,8 @@ static bool write_key(batch *b, hashed_key key, item *it) {
     uint64_t dropped_id = old_id != id ? old_id : 0;
     if (b->table->cache) cache_key_replaced(b->table->cache, key, old, it, dropped_id);
     else if (dropped_id) table_drop_members(b->table, key.slot, dropped_id);
+    if (has_database_prefix(key.name.data, key.name.size))
+        count_in_database(b, key, !!it - !!old, is_expiring(it) - is_expiring(old));
     item_release(old);
     ((int64_t *)b->modified.buf)[key.slot] = b->index;
     ((int64_t *)b->modified_keys.buf)[key.hash % SLOTS] = b->index;

@@ -6,6 +6,7 @@
 static void free_client(Client *client) {
     client_end_pipeline(client);
     PyBuffer_Release(&client->groups);
+    PyBuffer_Release(&client->prefix);
     Py_XDECREF(client->unread);
     PyMem_Free(client);
 }
@@ -26,9 +27,10 @@ static PyObject *multiplexer_attach(Multiplexer *self, PyObject *args) {
     if (client == NULL) return PyErr_NoMemory();
     client->last_command = -1;
     int fd;
-    if (PyArg_ParseTuple(args, "iLiy*pp", &fd, &client->number, &client->proto, &client->groups, &client->one_slot,
-                         &client->reads_only)) {
-        if (fd < 0 || client_at(self, fd) != NULL || client->groups.len != SCAN_SLOTS * sizeof(uint16_t)) {
+    if (PyArg_ParseTuple(args, "iLiy*pp|y*", &fd, &client->number, &client->proto, &client->groups, &client->one_slot,
+                         &client->reads_only, &client->prefix)) {
+        if (fd < 0 || client_at(self, fd) != NULL || client->groups.len != SCAN_SLOTS * sizeof(uint16_t) ||
+            (client->prefix.len && client->prefix.len != DATABASE_PREFIX_BYTES)) {
             PyErr_SetString(PyExc_ValueError, "the socket can't be attached");
         } else if (!make_room(self, fd)) {
             PyErr_NoMemory();
@@ -65,7 +67,8 @@ static bool allocate(Multiplexer *self, size_t command_ids) {
            (self->reported = PyMem_Calloc(command_ids, sizeof *self->reported)) &&
            (self->newest = PyMem_Calloc(BUNDLE_KINDS, sizeof *self->newest)) &&
            (self->input = PyMem_Malloc((size_t)self->read_bytes)) &&
-           (self->partitioned = PyMem_Malloc((size_t)self->read_bytes)) &&
+           (self->prefixed = PyMem_Malloc((size_t)self->read_bytes * PREFIX_GROWTH_MAX)) &&
+           (self->partitioned = PyMem_Malloc((size_t)self->read_bytes * PREFIX_GROWTH_MAX)) &&
            (self->output = PyMem_Malloc((size_t)self->reply_bytes_max)) &&
            (self->commands = PyMem_Calloc(commands, COMMAND_STRIDE * sizeof *self->commands)) &&
            (self->parts = PyMem_Calloc(commands, PART_STRIDE * sizeof *self->parts)) &&
@@ -117,7 +120,7 @@ static void multiplexer_dealloc(Multiplexer *self) {
     multiplexer_free_bundles(self);
     redraft_commands_free(self->table);
     void *owned[] = {self->clients, self->reported, self->newest, self->input, self->partitioned,
-                     self->output,  self->commands, self->parts,  self->order};
+                     self->output,  self->commands, self->parts,  self->order, self->prefixed};
     for (size_t i = 0; i < sizeof owned / sizeof *owned; i++) PyMem_Free(owned[i]);
     PyObject *type = (PyObject *)Py_TYPE((PyObject *)self);
     PyObject_Free(self);

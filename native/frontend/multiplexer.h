@@ -21,6 +21,7 @@ typedef struct {
     long long number;
     int proto, one_slot, reads_only;
     Py_buffer groups; /* of each slot */
+    Py_buffer prefix; /* of its database */
     int last_command;
     double active_ms;
     PyObject *unread;          /* read, and left to Python */
@@ -57,7 +58,7 @@ typedef struct {
     Bundle *first, *last;
     Bundle **newest; /* of each kind */
     /* Scratch space for one client at a time. */
-    char *input, *partitioned, *output;
+    char *input, *prefixed, *partitioned, *output;
     int64_t *commands, *parts;
     uint16_t *order;
 } Multiplexer;

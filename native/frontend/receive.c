@@ -50,8 +50,10 @@ static int add_part(Multiplexer *self, int fd, const Client *client, const int64
 
 /* Put the `count` commands of the last scan in flight. */
 static int begin_pipeline(Multiplexer *self, int fd, Client *client, int64_t count) {
-    int64_t parts =
-        redraft_partition(self->input, 0, self->commands, count, self->partitioned, self->order, self->parts);
+    const char *data = client->prefix.len ? self->prefixed : self->input;
+    if (client->prefix.len)
+        redraft_add_prefix(self->table, self->input, self->commands, count, client->prefix.buf, self->prefixed);
+    int64_t parts = redraft_partition(data, 0, self->commands, count, self->partitioned, self->order, self->parts);
     client->inflight = PyMem_Calloc((size_t)count, sizeof *client->inflight);
     if (client->inflight == NULL) return no_memory();
     client->count = client->unanswered = count;

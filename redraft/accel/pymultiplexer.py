@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from select import EPOLLIN, EPOLLOUT
 from typing import Final
 
-from redraft.accel.pyscan import CommandSpec, GroupCommands, Scanner
+from redraft.accel.pyscan import CommandSpec, GroupCommands, Scanner, add_prefix
 
 MEMBER: Final = struct.Struct("=4q")
 """One client's share of a bundle: its number, its descriptor, how many commands, and their bytes."""
@@ -39,6 +39,7 @@ class _Client:
     groups: array[int]
     one_slot: bool
     reads_only: bool
+    prefix: bytes
     last_command: int = -1
     active_ms: float = 0.0
     unread: bytes = b""
@@ -85,12 +86,23 @@ class Multiplexer:
         self._newest: dict[tuple[int, int, bool], _Bundle] = {}
 
     def attach(
-        self, fd: int, number: int, proto: int, groups: array[int], one_slot: bool, reads_only: bool, /
+        self,
+        fd: int,
+        number: int,
+        proto: int,
+        groups: array[int],
+        one_slot: bool,
+        reads_only: bool,
+        prefix: bytes = b"",
+        /,
     ) -> None:
-        """Serve a non-blocking socket; `groups`, which may change, and `one_slot` are a scanner's."""
+        """Serve a non-blocking socket; `groups`, which may change, and `one_slot` are a scanner's.
+
+        `prefix` is that of the client's database, which its keys get.
+        """
         if fd < 0 or fd in self._clients:
             raise ValueError("the socket can't be attached")
-        self._clients[fd] = _Client(number, proto, groups, one_slot, reads_only)
+        self._clients[fd] = _Client(number, proto, groups, one_slot, reads_only, prefix)
 
     def detach(self, fd: int, /) -> Detached:
         """Serve a socket no longer; its commands stay in their bundles.  Raises KeyError."""
@@ -120,6 +132,9 @@ class Multiplexer:
         if not is_whole or group < 0 or (writes and client.reads_only) or last in self._reported:
             client.unread = data
             return False
+        if client.prefix:
+            data = add_prefix(data, client.prefix)
+            scanner.scan(data)
         parts, order = scanner.partition(data, 0)
         for part in parts:
             self._add(fd, client, part)

@@ -15,7 +15,11 @@ from __future__ import annotations
 
 from array import array
 from binascii import crc_hqx
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from redraft.base.databases import has_prefix
+from redraft.base.resp import encode_request
 
 KIND_SLOW, KIND_READ, KIND_WRITE = 0, 1, 2
 """How a command can be routed: on the slow path; to its keys' group as a read; or as a write."""
@@ -181,7 +185,7 @@ class Scanner:
         - `count`: the number of commands; `writes`: whether one is a write; `last_id`: the id of the last
           one.
         - `group`: the group of all commands; 0 if they belong to several groups; -1 if one has to take the
-          slow path (it is slow, unknown, has the wrong arity, no key, or keys in several groups).
+          slow path (it is slow, unknown, has the wrong arity, no key, a reserved one, or several groups).
         """
         groups = self.groups
         found: list[int] = []
@@ -205,7 +209,7 @@ class Scanner:
             if argc <= 0:
                 continue
             slots: list[int] = []
-            command, kind, keys = -1, KIND_SLOW, range(0)
+            command, kind, keys, is_reserved = -1, KIND_SLOW, range(0), False
             try:
                 for position in range(argc):
                     cursor, left = at, argc - position
@@ -214,13 +218,14 @@ class Scanner:
                         command, kind, keys = _keys(data[body:end], argc)
                     elif position in keys:
                         slots.append(key_slot(data[body:end]))
+                        is_reserved |= has_prefix(data[body:end])
             except _StoppedError as stopped:
                 status, needed = stopped.status, stopped.needed
                 break
             group = _common([groups[slot] for slot in slots])
             if self.one_slot and _common(slots) == SEVERAL:
                 group = SEVERAL
-            if kind == KIND_SLOW or group <= 0:
+            if kind == KIND_SLOW or group <= 0 or is_reserved:
                 all_group = -1
             elif all_group >= 0:
                 all_group = group if not kinds or all_group == group else 0
@@ -317,3 +322,21 @@ def scan_args(data: bytes) -> tuple[list[int], list[int]]:
     except _StoppedError as stopped:
         raise ValueError("not whole, valid requests") from stopped
     return commands, args
+
+
+def words_and_keys(data: bytes) -> Iterator[tuple[int, list[bytes], range]]:
+    """Yield for each complete, valid request the id of its command, its words, and the positions of keys."""
+    commands, spans = scan_args(data)
+    bounds = zip(spans[::2], spans[1::2], strict=True)
+    for argc in commands[2::3]:
+        words = [data[begin:end] for begin, end in islice(bounds, argc)]
+        command, _kind, keys = _keys(words[0], argc)
+        yield command, words, keys
+
+
+def add_prefix(data: bytes, prefix: bytes) -> bytes:
+    """Return plain commands with the prefix of a database before each key."""
+    return b"".join(
+        encode_request([prefix + word if at in keys else word for at, word in enumerate(words)])
+        for _command, words, keys in words_and_keys(data)
+    )

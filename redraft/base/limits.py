@@ -67,6 +67,8 @@ SLICES_PER_TURN: Final = 8  # at most
 UNCOPIED_BYTES: Final = 16 * KIB  # from this length on, values are sent from where they are
 LONG_READ_TRIES: Final = 3  # whose collection was replaced meanwhile; then it is made in one go
 
+REWRITTEN_BYTES_MAX = GIB
+"""The keys that a SWAPDB, or a FLUSHDB in slots with other databases, writes one by one in a group."""
 VISITED_MEMBERS_MAX: Final = 100_000_000  # by the commands of an entry or a batch of reads: minutes
 
 COMBINED_KEYS_BYTES_MAX: Final = 64 * MIB  # copied for one command that combines keys of several groups

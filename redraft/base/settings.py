@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Literal
 
 from redraft.base.address import Address, AnnouncedAddress
+from redraft.base.databases import DATABASES_MAX
 from redraft.base.limits import (
     ENTRY_BYTES_MAX,
     GIB,
@@ -472,6 +473,14 @@ class Settings:
         killed. 0: it goes on serving them. CONFIG also knows it as lua-time-limit.""",
         low=0,
         live=True,
+    )
+    databases: int = setting(
+        16,
+        COUNT,
+        CLIENTS,
+        "The number of databases that clients of the client port can `SELECT`. Use the same on all nodes.",
+        low=1,
+        high=DATABASES_MAX,
     )
     maxclients: int = setting(
         10_000,

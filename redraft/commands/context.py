@@ -41,6 +41,7 @@ class Context:
         "copied_keys",
         "deny_oom",
         "in_script",
+        "is_decided",
         "keyspace",
         "long_replies",
         "now_ms",
@@ -62,6 +63,8 @@ class Context:
         self.copied_keys: Collection[bytes] | None = None
         """The keys that there are copies of; None: the keyspace has the keys themselves."""
         self.in_script = False
+        self.is_decided = False
+        """Whether other groups execute their parts of the command in any case, so that it must not fail."""
         self.bugs: list[BaseException] = []
         self._read_random = SplitMix64(0)
         self._entry_random: SplitMix64 | None = None
@@ -100,6 +103,11 @@ class Context:
         self.reply_bytes_left = reply_bytes_max
         self._entry_random = None
         self.keyspace.visits_left = VISITED_MEMBERS_MAX if version >= semantics.LIMITED_WORK else INT64_MAX
+
+    @property
+    def covered_slots(self) -> Sequence[int]:
+        """The slots that a command on the whole keyspace covers."""
+        return self.requested_slots if self.requested_slots is not None else self.keyspace.served
 
     def from_unix(self, unix_ms: int) -> int:
         """Return the group's time at a Unix time that a command names."""

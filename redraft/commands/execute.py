@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Final
 
 from redraft.accel.scan import LOOSE, configure, scan_args
+from redraft.base.databases import split_database
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import SMALL_REPLY_BYTES
 from redraft.base.resp import encode_request
@@ -178,6 +179,8 @@ def _find_any_command(number: int, words: list[bytes]) -> Command:
     """Return a command like `find_command`, or one of the internal commands that only nodes send."""
     if number == _REDRAFT and len(words) > 3 and words[1] in INTERNAL:
         return _INTERNAL[words[1]]
+    if number >= 0 and COMMANDS[number & (LOOSE - 1)].all_groups:
+        words = split_database(words)[1]
     return find_command(number, words)
 
 

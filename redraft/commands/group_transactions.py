@@ -54,10 +54,12 @@ import msgspec
 from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX, VISITED_MEMBERS_MAX
 from redraft.commands import transaction
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY, error
+from redraft.commands.generic.database_commands import check_size
 from redraft.commands.group_votes import Part, Phase, TransactionId, Vote, locks_of
 from redraft.commands.reply import OK, REFUSED, bulk, simple
 from redraft.commands.transaction import Execute
@@ -143,6 +145,9 @@ def execute_step(ctx: Context, words: list[bytes], execute: Execute, may_grow: M
         parts = _decode_parts(words[6])
         if ctx.deny_oom and any(may_grow(request) for part in parts for request in part.requests):
             return error(OVER_MEMORY)
+        for request in (request for part in parts if part.whole_slots for request in part.requests):
+            if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
+                check_size(ctx, on_slots[3:])
         return _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), parts)
     if step == b"COMMIT":
         return _commit(ctx, transaction_id, set(map(int, words[4:])), execute)
@@ -296,7 +301,7 @@ def _execute_parts(ctx: Context, parts: Sequence[Part], clock_ms: int, execute: 
     """Execute parts as of the vote, which has decided: nothing else in this entry may make them fail."""
     keyspace = ctx.keyspace
     of_entry = ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, keyspace.visits_left
-    ctx.now_ms, ctx.deny_oom = clock_ms, False
+    ctx.now_ms, ctx.deny_oom, ctx.is_decided = clock_ms, False, True
     ctx.reply_bytes_left, keyspace.visits_left = TRANSACTION_REPLIES_BYTES_MAX, VISITED_MEMBERS_MAX
     replies: list[bytes] = []
     try:
@@ -304,7 +309,7 @@ def _execute_parts(ctx: Context, parts: Sequence[Part], clock_ms: int, execute: 
             replies += execute(ctx, b"".join(requests), [(len(requests), proto)])
     finally:
         ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, keyspace.visits_left = of_entry
-        keyspace.now_ms = ctx.now_ms
+        keyspace.now_ms, ctx.is_decided = ctx.now_ms, False
     return bulk(msgspec.msgpack.encode(replies))
 
 

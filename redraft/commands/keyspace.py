@@ -24,11 +24,13 @@ from __future__ import annotations
 
 from array import array
 from binascii import crc32
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final, Protocol
 
+from redraft.base.databases import MARK
 from redraft.base.limits import VISITED_MEMBERS_MAX
+from redraft.commands.database_counts import DatabaseCounts
 from redraft.commands.errors import TOO_MANY_MEMBERS, CommandError
 from redraft.commands.group_votes import GroupVotes
 from redraft.commands.migration.slot_ownership import SlotOwnership
@@ -120,7 +122,8 @@ class Keyspace:
     """The keys of the slots that one group owns, stored in an engine."""
 
     __slots__ = (
-        "collections_made", "data_bytes", "digest_requested", "dropped", "engine", "expiring_count",
+        "collections_made", "data_bytes", "databases", "digest_requested", "dropped", "engine",
+        "expiring_count",
         "expiry_queue", "foreign", "guarded", "importing", "index", "journal", "key_count", "modified",
         "modified_keys", "modified_unnamed", "now_ms", "open_collections", "ownership", "readers", "slots",
         "tracker", "tracks_keys", "transactions", "visits_left", "writing",
@@ -163,6 +166,7 @@ class Keyspace:
         """(slot, id) of collections whose record was replaced or deleted."""
         self.open_collections: dict[bytes, Any] = {}
         """Cache of `commands.collections` objects by key."""
+        self.databases = DatabaseCounts()
         self.expiry_queue = engine.expiry_queue(self._is_current)
         if counts is None:
             self._count()
@@ -175,6 +179,13 @@ class Keyspace:
     def counts(self) -> Counts:
         """The counts, for a new keyspace over the same engine."""
         return self.key_count, self.expiring_count, self.data_bytes
+
+    @property
+    def counts_by_database(self) -> dict[int, tuple[int, int]]:
+        """The keys of the owned slots, and those with a deadline."""
+        others = self.databases.totals(self.importing)
+        keys, expiring = (sum(counts[at] for counts in others.values()) for at in (0, 1))
+        return {0: (self.key_count - keys, self.expiring_count - expiring), **others}
 
     @property
     def used_bytes(self) -> int:
@@ -256,6 +267,7 @@ class Keyspace:
                 self.tracker.on_slot_emptied(slot)
         self.expiry_queue.drop_slots(slots)
         self.engine.delete_slots(nonempty)
+        self.databases.drop_slots(nonempty)
         self.open_collections.clear()
         self.key_count -= keys
         self.expiring_count -= known[1]
@@ -320,6 +332,8 @@ class Keyspace:
         if old is None:
             self.key_count += 1
             self.data_bytes += len(key) + memory_bytes(record)
+            if key.startswith(MARK):
+                self.databases.add(slot, key, 1, 0)
         else:
             self._replaced(slot, key, old, record)
 
@@ -346,16 +360,13 @@ class Keyspace:
             if old is None:
                 made += 1
                 used += len(key) + len(record)
+                if key.startswith(MARK):
+                    self.databases.add(slot, key, 1, 0)
             elif old[0] == STRING:
                 used += len(record) - len(old)
             else:
                 self._replaced(slot, key, old, record)
         self.key_count += made
-        self.data_bytes += used
-
-    def add_to_counts(self, keys: int, used: int) -> None:
-        """Count strings that the executor's loop has stored in or deleted from the engine itself."""
-        self.key_count += keys
         self.data_bytes += used
 
     def remove(self, slot: int, key: bytes) -> bool:
@@ -488,6 +499,18 @@ class Keyspace:
                 self.tracker.on_collection_replaced(to_slot, number, collection_size(record)[0])
         self.put(to_slot, to_key, record)
 
+    def rename_all(self, slot: int, names: Mapping[bytes, bytes]) -> None:
+        """Rename keys of a slot at once, each to a name that is free then; this cannot be undone."""
+        records = {key: record for key in names if (record := self.find(slot, key)) is not None}
+        dropped = len(self.dropped)
+        for key in records:
+            self.remove(slot, key)
+        del self.dropped[dropped:]
+        for key, record in records.items():
+            if self.tracker is not None and (number := collection_id(record)):
+                self.tracker.on_collection_replaced(slot, number, collection_size(record)[0])
+            self.put(slot, names[key], record)
+
     def release(self, slot: int, key: bytes) -> None:
         """Delete a key whose collection another key of the same slot has now."""
         record = self._drop(slot, key)
@@ -588,10 +611,14 @@ class Keyspace:
         if old is None:
             self.key_count += 1
             self.data_bytes += len(key) + memory_bytes(record)
+            if key.startswith(MARK):
+                self.databases.add(slot, key, 1, 0)
         else:
             self._replaced(slot, key, old, record)
         if record[0] == EXPIRING:
             self.expiring_count += 1
+            if key.startswith(MARK):
+                self.databases.add(slot, key, 0, 1)
             deadline_ms = deadline_of(record)
             assert deadline_ms is not None
             self.expiry_queue.add(deadline_ms, slot, key)
@@ -601,6 +628,8 @@ class Keyspace:
         old = self.engine.delete(slot, key)
         if old is not None:
             self.key_count -= 1
+            if key.startswith(MARK):
+                self.databases.add(slot, key, -1, 0)
             self.data_bytes -= len(key) + memory_bytes(old)
             if old[0] == EXPIRING:
                 self._forget_deadline(slot, key, old)
@@ -611,6 +640,8 @@ class Keyspace:
 
     def _forget_deadline(self, slot: int, key: bytes, record: bytes) -> None:
         self.expiring_count -= 1
+        if key.startswith(MARK):
+            self.databases.add(slot, key, 0, -1)
         self.expiry_queue.discard(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
 
     def _replaced(self, slot: int, key: bytes, old: bytes, record: bytes) -> None:
@@ -633,6 +664,7 @@ class Keyspace:
                 self.key_count += 1
                 self.data_bytes += len(key) + memory_bytes(record)
                 deadline_ms = deadline_of(record)
+                self.databases.add(slot, key, 1, deadline_ms is not None)
                 if deadline_ms is not None:
                     self.expiring_count += 1
                     self.expiry_queue.add(deadline_ms, slot, key)

@@ -23,6 +23,8 @@ AVOIDED_NODES: Final = 2
 """The replicas of a removed node go to nodes that answer (`redraft.topology.state.Remove`)."""
 CLOCK_OFFSET: Final = 2
 """A group's clock may have an offset from Unix time (`redraft.replica.group_clock`)."""
+DATABASES: Final = 2
+"""There are other databases than 0 (`redraft.base.databases`)."""
 GEO_EXTREMES: Final = 2
 """Geospatial commands accept any size and any score; COUNT with ANY is sorted by ASC and DESC."""
 LONG_STRINGS: Final = 2

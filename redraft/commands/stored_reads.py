@@ -9,13 +9,14 @@ request is never part of an entry.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
+from redraft.base.databases import prefix_of, split_database
 from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
@@ -24,12 +25,14 @@ from redraft.commands.generic import keyspace_commands
 from redraft.commands.group_transactions import CHANGED
 from redraft.commands.group_votes import GroupVotes
 from redraft.commands.keyspace import Keyspace
-from redraft.commands.reply import NIL, bulk, bulk_array
+from redraft.commands.reply import NIL, bulk, bulk_array, integer
 from redraft.engine.interface import Bounds, MemberMap
 from redraft.engine.value_record import collection_id, deadline_of, payload
 
 NAME: Final = b"FETCH"
 NOW: Final = -1
+ALL_KEYS: Final = b"allkeys"
+"""Like DBSIZE, for all databases."""
 
 
 class ConflictError(Exception):
@@ -140,13 +143,14 @@ class WholeKeyspace(Query):
         keyspace = ctx.keyspace
         votes, keyspace.transactions = keyspace.transactions, GroupVotes()  # or SCAN stops at the own locks
         now_ms, name = ctx.now_ms, self.words[0].lower()
+        prefix = prefix_of(split_database(self.words)[0])
         if self.clock_ms != NOW:
             ctx.now_ms = self.clock_ms
         try:
             reply = _ON_WHOLE_KEYSPACE[name](ctx, self.words)
             if name == b"keys":  # expiry is paused while keys are locked
-                return bulk_array([key for key in split_request(reply) if _is_alive(ctx, key)])
-            if name == b"randomkey" and reply not in NIL and not _is_alive(ctx, payload(reply)):
+                return bulk_array([key for key in split_request(reply) if _is_alive(ctx, prefix + key)])
+            if name == b"randomkey" and reply not in NIL and not _is_alive(ctx, prefix + payload(reply)):
                 return NIL[ctx.proto]
             return reply
         except CommandError as refused:
@@ -160,7 +164,8 @@ def _is_alive(ctx: Context, key: bytes) -> bool:
     return record is not None and ((deadline_ms := deadline_of(record)) is None or deadline_ms > ctx.now_ms)
 
 
-_ON_WHOLE_KEYSPACE: Final = {
+_ON_WHOLE_KEYSPACE: Final[dict[bytes, Callable[[Context, list[bytes]], bytes]]] = {
+    ALL_KEYS: lambda ctx, _words: integer(ctx.keyspace.key_count),
     b"dbsize": keyspace_commands.dbsize,
     b"keys": keyspace_commands.keys,
     b"randomkey": keyspace_commands.randomkey,

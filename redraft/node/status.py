@@ -6,8 +6,11 @@ them.
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
+from redraft.commands.keyspace import Keyspace
 from redraft.raft.core import Role
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -143,9 +146,16 @@ def info_of(node: Node) -> dict[str, dict[str, object]]:
             "maxmemory_policy": "noeviction",
         },
         "stats": {"expired_keys": sum(applier.expired_keys for applier in appliers)},
-        "keyspace": {
-            "keys": sum(keyspace.key_count for keyspace in keyspaces),
-            "expires": sum(keyspace.expiring_count for keyspace in keyspaces),
-        },
+        "keyspace": keyspace_fields(keyspaces),
         "raft": raft,
     }
+
+
+def keyspace_fields(keyspaces: Iterable[Keyspace]) -> dict[str, object]:
+    """Return a field for each database that has keys."""
+    keys, expiring = Counter[int](), Counter[int]()
+    for keyspace in keyspaces:
+        for database, (count, with_deadline) in keyspace.counts_by_database.items():
+            keys[database] += count
+            expiring[database] += with_deadline
+    return {f"db{each}": f"keys={keys[each]},expires={expiring[each]},avg_ttl=0" for each in sorted(+keys)}

@@ -55,6 +55,9 @@ class DigestBuilder:
             self._sum += _hash(b"changes by key", msgspec.msgpack.encode(keyspace.changes_by_key))
         if keyspace.transactions.is_used:
             self._sum += _hash(b"transactions", keyspace.transactions.encode())
+        if keyspace.databases.keys:
+            counts = sorted(keyspace.counts_by_database.items())
+            self._sum += _hash(b"databases", msgspec.msgpack.encode(counts))
         if applier.clock_offset_ms:
             self._sum += _hash(b"clock offset", b"%d" % applier.clock_offset_ms)
 

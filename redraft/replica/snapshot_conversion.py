@@ -19,6 +19,7 @@ from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.snapshot.format import (
     BLOCK_BYTES,
+    DatabaseState,
     Decoder,
     Encoder,
     Footer,
@@ -130,6 +131,10 @@ class SnapshotLoader:
             applier.sessions.load(item)
         elif isinstance(item, ModifiedIndexes):
             _load_modified(applier.keyspace, item)
+        elif isinstance(item, DatabaseState):
+            applier.keyspace.databases.keys[item.database] = item.keys
+            if item.expiring:
+                applier.keyspace.databases.expiring[item.database] = item.expiring
         elif isinstance(item, Header):
             self.header = item
         elif isinstance(item, OwnershipState):
@@ -172,6 +177,9 @@ def _state_without_keys(applier: Applier, group: int, term: int, configuration: 
     transactions = applier.keyspace.transactions
     if transactions.is_used:
         items += map(TransactionsState, transactions.parts())
+    counts = applier.keyspace.databases
+    for database, keys in sorted(counts.keys.items()):
+        items.append(DatabaseState(database, dict(keys), dict(counts.expiring.get(database, {}))))
     items += applier.sessions.copy_states()
     if applier.keyspace.modified:
         items.append(_modified_indexes(applier.keyspace))

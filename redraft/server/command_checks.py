@@ -167,11 +167,11 @@ class _Refusal:
 def _check_queue(connection: Connection, user: User, transaction: multi.Transaction) -> None:
     """Replace the queued commands that the user may not execute now; as in Redis, the others are executed."""
     commands = transaction.commands
-    for at, (request, handler) in enumerate(commands):
+    for at, (_, handler, request, _) in enumerate(commands):
         if not isinstance(handler, _Refusal) and (denial := user.check(split_request(request))):
             _record(connection, user, denial)
             what = _NO_LONGER.get(denial.reason)
             text = _RULES_CHANGED + what if what else denial.error(user.name)
-            commands[at] = multi.QueuedCommand(request, _Refusal(text))
+            commands[at] = commands[at]._replace(handler=_Refusal(text))
     if all(command.handler is not None for command in commands):
         transaction.groups.clear()

@@ -94,6 +94,7 @@ class Connection:
         "closed",
         "closing",
         "connected_ms",
+        "database",
         "front",
         "hung_up",
         "is_restricted",
@@ -167,6 +168,7 @@ class Connection:
     def reset(self) -> None:
         """Return to the state of a new connection (RESET)."""
         self.proto = 2
+        self.database = 0
         self.reply_mode = REPLIES_ON
         self.set_readonly(on=False)
         self.name = b""
@@ -307,7 +309,7 @@ class Connection:
 
     def _start_long(self, data: bytearray) -> bool:
         """Submit a long write for one group without a copy of its bytes; False: it needs `_start`."""
-        if self.readonly or self.transaction is not None or self.subscriber_mode or self.is_restricted:
+        if self.readonly or self.transaction or self.subscriber_mode or self.is_restricted or self.database:
             return False
         consumed, _, _, count, group, writes, last, _, _ = self._scanner.scan_buffer(data)
         if count > 1:  # only the first one is long; those behind it may be local, or for other groups
@@ -448,6 +450,8 @@ class Connection:
         if one_by_one:
             group = -1
         self._plain = group >= 0 and not offset and len(data) < CLIENT_READ_BYTES
+        if self.database:
+            group = -1
         front.commands += count
         if consumed != len(data):
             self._buffer = data

@@ -16,11 +16,22 @@ from typing import TYPE_CHECKING
 
 from redraft.accel.scan import KIND_SLOW, KIND_WRITE, NO_KEY, SEVERAL
 from redraft.accel.words import split_request
+from redraft.base.databases import MARK
+from redraft.base.resp import encode_request
+from redraft.commands.blocking.blocking_commands import is_malformed_pop
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
-from redraft.commands.errors import SLOT_UNSERVED, error, not_upgraded, unknown_command, wrong_arity
+from redraft.commands.errors import (
+    SLOT_UNSERVED,
+    CommandError,
+    error,
+    not_upgraded,
+    unknown_command,
+    wrong_arity,
+)
 from redraft.commands.generic.sort import reads_other_slots
 from redraft.commands.table.all_commands import (
     BLOCKING_COMMANDS,
+    COMMAND_IDS,
     COMMANDS,
     MOVABLE_KEY_COMMANDS,
     NEWER_COMMANDS,
@@ -38,6 +49,7 @@ from redraft.server.logins import Hold
 from redraft.server.node_commands import ANYTIME, AT_ONCE, HANDLERS
 from redraft.server.pipeline import MixedPipeline
 from redraft.server.scripts import client_calls as scripts
+from redraft.server.selected_database import NAMES_DATABASES, Databases, stored_words
 from redraft.server.split_commands import SPLIT_BY_KEY, split_by_key
 
 if TYPE_CHECKING:
@@ -51,7 +63,7 @@ Alone = Callable[[], None]
 HTTP_WORDS = frozenset((b"post", b"host:"))
 """How an HTTP request begins that has a body, and the header that all requests of a browser have."""
 
-_SLOW_IN_SCAN = BLOCKING_COMMANDS | NEWER_COMMANDS
+_SLOW_IN_SCAN = BLOCKING_COMMANDS | NEWER_COMMANDS | {COMMAND_IDS[b"copy"]}
 """Commands for groups that are slow to the scanner, so that they come here."""
 
 COMMAND_FIELDS = 6
@@ -99,11 +111,13 @@ class CommandDispatcher:
         found = self._found
         while self._next < len(found):
             end, number, kind, slot, argc, group = found[self._next : self._next + COMMAND_FIELDS]
-            request = self._data[self._offset : end]
+            request = sent = self._data[self._offset : end]
             if kind != KIND_SLOW:
                 if number in MOVABLE_KEY_COMMANDS:
                     slot, group = self._find_slot(connection, request, number)
-            elif number in _SLOW_IN_SCAN and COMMANDS[number].accepts(argc):
+            elif (
+                number in _SLOW_IN_SCAN and COMMANDS[number].accepts(argc) and not COMMANDS[number].all_groups
+            ):
                 kind = COMMANDS[number].kind
 
             queued = False
@@ -120,6 +134,13 @@ class CommandDispatcher:
                 result = verdict
             if result is None and connection.subscriber_mode and number >= 0:
                 result = subscriptions.subscriber_mode_error(split_request(request), number)
+            if result is None:
+                try:
+                    request = _stored_request(connection, request, number, argc)
+                except CommandError as refused:
+                    result = refused.reply
+                    if connection.transaction is not None:
+                        connection.transaction.failed = True
             if result is None:
                 queued = queued_commands.applies_to(connection, number, argc)
                 if queued:
@@ -153,7 +174,9 @@ class CommandDispatcher:
                     return pipeline
             elif queued:
                 queued_commands.add(
-                    pipeline, connection, queued_commands.ScannedCommand(request, number, slot, argc, group)
+                    pipeline,
+                    connection,
+                    queued_commands.ScannedCommand(request, number, slot, argc, group, sent),
                 )
             elif group > 0:
                 pipeline.add_command(group, request, kind == KIND_WRITE)
@@ -209,7 +232,10 @@ class CommandDispatcher:
             following = self._data[self._offset : end]
             if connection.is_restricted and not command_checks.permits(connection, following):
                 break
-            requests.append(following)
+            try:
+                requests.append(_stored_request(connection, following, number, argc))
+            except CommandError:
+                break
             size += len(requests[-1])
             self._step(end)
         return requests
@@ -237,6 +263,17 @@ class CommandDispatcher:
             self._port.scanner.scan(self._data)
             self._found = self._port.scanner.commands()
         self._slot_map = self._port.slot_map
+
+
+def _stored_request(connection: Connection, request: bytes, number: int, argc: int) -> bytes:
+    """Return a request with the keys of the selected database; raises CommandError."""
+    database = (connection.transaction or connection).database
+    if number < 0 or not (database or COMMANDS[number].name in NAMES_DATABASES or MARK in request):
+        return request
+    if number in scripts.CALLS or not COMMANDS[number].accepts(argc):
+        return request
+    words = split_request(request)
+    return encode_request(stored_words(COMMANDS[number], words, database, Databases.of(connection)))
 
 
 def _is_http(request: bytes) -> bool:
@@ -271,7 +308,7 @@ def _block(connection: Connection, request: bytes, query: RouteQuery) -> Alone |
     """Return how to execute a command that blocks; None for one that does not, like XREAD without BLOCK."""
     args = split_request(request)
     timeout_ms = block_timeout_ms(args)
-    if timeout_ms is None:
+    if timeout_ms is None or is_malformed_pop(args):
         return None
     return partial(connection.front.blocked_clients.begin, connection, args, timeout_ms, query)
 

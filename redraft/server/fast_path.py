@@ -16,6 +16,7 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.multiplexer import MEMBER, Bundled, Events, Multiplexer
+from redraft.base.databases import prefix_of
 from redraft.base.limits import (
     BUNDLE_BYTES,
     CLIENT_READ_BYTES,
@@ -62,7 +63,13 @@ class FastPath:
         """Serve an idle connection, whose commands `scanner` routes."""
         reads_only = scanner is not connection.port.scanner
         self._multiplexer.attach(
-            connection.fd, connection.number, connection.proto, scanner.groups, scanner.one_slot, reads_only
+            connection.fd,
+            connection.number,
+            connection.proto,
+            scanner.groups,
+            scanner.one_slot,
+            reads_only,
+            prefix_of(connection.database),
         )
 
     def detach(self, connection: Connection) -> bytes:

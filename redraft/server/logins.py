@@ -23,6 +23,7 @@ from redraft.commands.errors import CommandError, error
 from redraft.server import subscriptions
 from redraft.server.channels import ChannelKind
 from redraft.server.node_commands.client import describe
+from redraft.server.selected_database import client_words
 from redraft.topology.users import DEFAULT_USER, EVERYTHING, UserRecord
 
 if TYPE_CHECKING:
@@ -205,7 +206,7 @@ class Logins:
             return
         _set_user(connection, user)
         blocked = self._front.blocked_clients.of(connection)
-        if blocked is not None and (denial := user.check(blocked.words)):
+        if blocked is not None and (denial := user.check(client_words(blocked.words))):
             self.record(connection, denial.reason.name.lower(), denial.subject, user.name)
             blocked.end(error(denial.error(user.name)))
 

@@ -33,10 +33,13 @@ QUEUED_COMMAND_COST = 130
 
 
 class QueuedCommand(NamedTuple):
-    """A queued command as the client sent it; a local command has its `handler`, others None."""
+    """A queued command; a local command has its `handler`, others None."""
 
     request: bytes
     handler: Handler | None
+    sent: bytes
+    """The request as the client sent it, without the prefix of its database."""
+    database: int
 
 
 class Transaction:
@@ -48,19 +51,23 @@ class Transaction:
 
     __slots__ = (
         "commands",
+        "database",
         "failed",
         "groups",
         "has_scripts",
         "is_on_whole_keyspace",
         "keyless_group",
+        "sent_size",
         "size",
         "slot_map",
         "slots",
         "write",
     )
 
-    def __init__(self, slot_map: Sequence[int]) -> None:
+    def __init__(self, slot_map: Sequence[int], database: int) -> None:
         self.slot_map = slot_map
+        self.database = database
+        """That of the next command, after any queued SELECT."""
         self.commands: list[QueuedCommand] = []
         self.failed = False
         self.groups: set[int] = set()
@@ -70,12 +77,12 @@ class Transaction:
         self.has_scripts = False
         self.is_on_whole_keyspace = False
         """Whether one of the commands is FLUSHALL, DBSIZE or the like."""
-        self.size = 0
+        self.size = self.sent_size = 0
 
     @property
     def memory(self) -> int:
         """What the queued commands need, estimated."""
-        return self.size + QUEUED_COMMAND_COST * len(self.commands)
+        return self.size + self.sent_size + QUEUED_COMMAND_COST * len(self.commands)
 
     def has_room(self, size: int) -> bool:
         """Return whether one more command of `size` bytes may be queued."""
@@ -110,7 +117,9 @@ def enqueue(connection: Connection, command: QueuedCommand) -> None:
     assert transaction is not None
     transaction.commands.append(command)
     transaction.size += len(command.request)
-    connection.front.buffered_bytes += len(command.request) + QUEUED_COMMAND_COST
+    sent_size = len(command.sent) if command.sent is not command.request else 0
+    transaction.sent_size += sent_size
+    connection.front.buffered_bytes += len(command.request) + sent_size + QUEUED_COMMAND_COST
 
 
 def _add_watched(connection: Connection, group: int, keys: Sequence[bytes], index: int) -> None:
@@ -146,7 +155,7 @@ def multi(connection: Connection, _args: list[bytes]) -> Value:
     """MULTI: queue the following commands."""
     if connection.transaction is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    connection.transaction = Transaction(connection.port.slot_map)
+    connection.transaction = Transaction(connection.port.slot_map, connection.database)
     return OK
 
 

@@ -277,7 +277,7 @@ class Node(Groups, Protocol):
     def info(self) -> Mapping[str, Mapping[str, object]]:
         """Return the node's fields for INFO, by section (memory, keyspace, raft, ...).
 
-        `memory` has at least `used_memory` in bytes; `keyspace` has `keys` and `expires` of the groups
+        `memory` has at least `used_memory` in bytes; `keyspace` has the databases of the groups
         that this node has replicas of; `raft` is shown as it is.
         """
         ...

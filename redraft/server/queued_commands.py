@@ -10,6 +10,7 @@ has changed.  Their replies are inserted between those of the group.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from redraft.accel.scan import NO_KEY, SEVERAL
@@ -49,9 +50,10 @@ from redraft.server.multi import QueuedCommand
 from redraft.server.multi_group_reads import MultiGroupRead
 from redraft.server.node_commands import HANDLERS
 from redraft.server.node_commands.config import sets_password
-from redraft.server.node_commands.connection import hello, login_name, parse_hello
+from redraft.server.node_commands.connection import hello, login_name, parse_hello, select
 from redraft.server.scripts import client_calls as scripts
 from redraft.server.scripts.calls import Call
+from redraft.server.selected_database import Databases
 from redraft.topology.users import DEFAULT_USER
 
 if TYPE_CHECKING:
@@ -89,6 +91,8 @@ class ScannedCommand(NamedTuple):
     slot: int
     argc: int
     group: int
+    sent: bytes
+    """As in `QueuedCommand`."""
 
 
 def applies_to(connection: Connection, number: int, argc: int) -> bool:
@@ -166,7 +170,10 @@ def _queue(connection: Connection, command: ScannedCommand) -> bytes:
         transaction.failed = True
         return error(TRANSACTION_TOO_LARGE)
     if not isinstance(where, int):
-        multi.enqueue(connection, QueuedCommand(request, where))
+        multi.enqueue(connection, QueuedCommand(request, where, command.sent, transaction.database))
+        if where is select:
+            with suppress(CommandError):
+                transaction.database = Databases.of(connection).select(split_request(request)[1])
         return QUEUED
     if slot == NO_KEY and where != SEVERAL:
         transaction.keyless_group = where
@@ -176,7 +183,7 @@ def _queue(connection: Connection, command: ScannedCommand) -> bytes:
     transaction.is_on_whole_keyspace |= COMMANDS[number].all_groups
     transaction.has_scripts |= number in scripts.CALLS
     transaction.write |= COMMANDS[number].kind is CommandKind.WRITE
-    multi.enqueue(connection, QueuedCommand(request, None))
+    multi.enqueue(connection, QueuedCommand(request, None, command.sent, transaction.database))
     return QUEUED
 
 
@@ -291,7 +298,7 @@ def _request(connection: Connection, transaction: Transaction, watched: WatchedK
     """Return the EXEC for the group: a segment for each run of commands without a local one between."""
     segments: list[group_transaction.Segment] = []
     proto, run_of_requests = connection.proto, list[bytes]()
-    for request, handler in transaction.commands:
+    for request, handler, *_ in transaction.commands:
         if handler is None:
             run_of_requests.append(request)
             continue
@@ -311,7 +318,7 @@ def _execute_in_several_groups(connection: Connection, execution: _Execution) ->
     """Execute a transaction whose keys are in several groups."""
     group_commands: list[ClientCommand] = []
     proto, commands, node = connection.proto, execution.commands, connection.front.node
-    for request, handler in commands:
+    for request, handler, *_ in commands:
         if handler is None:
             group_commands.append(ClientCommand(request, proto))
         elif handler is hello:
@@ -333,7 +340,8 @@ def _execute_in_several_groups(connection: Connection, execution: _Execution) ->
     connection.busy = True
     watched = execution.watched.keys.values() if execution.watched is not None else ()
     if execution.has_scripts:
-        scripts.execute_transaction(connection, group_commands, list(watched), then)
+        databases = [command.database for command in commands if command.handler is None]
+        scripts.execute_transaction(connection, group_commands, databases, list(watched), then)
     elif execution.write:
         multi_group_writes.execute(node, group_commands, list(watched), then)
     else:
@@ -345,7 +353,7 @@ def _execute_in_several_groups(connection: Connection, execution: _Execution) ->
 def _run_local(connection: Connection, commands: list[QueuedCommand]) -> Iterator[bytes]:
     """Execute the local commands, each when its reply is taken; beyond the limit they get an error."""
     size = 0
-    for request, handler in commands:
+    for request, handler, *_ in commands:
         if handler is None:
             continue
         if size > TRANSACTION_REPLIES_BYTES_MAX:

@@ -24,7 +24,7 @@ GroupRequest = tuple[int, bytes]
 SPLIT_BY_KEY = frozenset((b"del", b"unlink", b"exists", b"touch"))
 """Commands that can be executed for each key by itself: the reply is the sum."""
 
-_WRITES = frozenset((b"del", b"unlink", b"flushall", b"flushdb"))
+_WRITES = frozenset((b"del", b"unlink", b"flushall", b"flushdb", b"swapdb"))
 
 
 def split_by_key(words: Sequence[bytes], group_of_slot: Sequence[int]) -> list[GroupRequest]:
@@ -98,4 +98,5 @@ _MERGED: dict[bytes, Callable[[Sequence[bytes]], bytes]] = {
     b"flushdb": _first,
     b"keys": _concatenate,
     b"randomkey": _any_key,
+    b"swapdb": _first,
 }

@@ -17,6 +17,7 @@ from redraft.server.divided_writes import Then, WatchedKey
 from redraft.server.scripts.batch import Job
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.runner import ScriptRunner
+from redraft.server.selected_database import Databases
 from redraft.simulation.machine import Process
 
 SCRIPT = rb"""
@@ -41,6 +42,8 @@ class _Client:
     """Implements `redraft.server.scripts.calls.Caller`."""
 
     is_on_cluster_port = is_on_replica_port = may_debug = False
+
+    databases = Databases(16)
 
     def denial(self, words: list[bytes], *, record: bool) -> None:
         """It may do everything."""

@@ -9,6 +9,7 @@
     MODIFIED  = msgpack of `ModifiedIndexes`; missing if nothing was ever written
     OWNERSHIP = `OwnershipState.state`; missing if the group never took part in a slot migration
     TRANSACTIONS = `TransactionsState.state`; none if the group votes in none now, or several
+    DATABASE  = msgpack of `DatabaseState`; one for each database with keys, except 0
     FOOTER    = msgpack of `Footer`
 
 Numbers are little-endian.  The crc is the CRC-32C of the rest of the block, continued from the crc of the
@@ -31,7 +32,7 @@ from redraft.accel.record import crc32c
 from redraft.engine.interface import Chunk
 
 MAGIC: Final = b"rdrsnap1"
-HEADER, KEYS, SESSION, FOOTER, MEMBERS, MODIFIED, OWNERSHIP, TRANSACTIONS = 1, 2, 3, 4, 5, 6, 7, 8
+HEADER, KEYS, SESSION, FOOTER, MEMBERS, MODIFIED, OWNERSHIP, TRANSACTIONS, DATABASE = range(1, 10)
 BLOCK_BYTES: Final = 256 * 1024
 """The size of a block, about; a larger record has a block of its own."""
 PIECE_BYTES: Final = 2 << 20
@@ -96,6 +97,14 @@ class TransactionsState(msgspec.Struct, frozen=True, array_like=True):
     state: bytes
 
 
+class DatabaseState(msgspec.Struct, frozen=True, array_like=True):
+    """By slot, the number of a database's keys, and of those with a deadline."""
+
+    database: int
+    keys: dict[int, int]
+    expiring: dict[int, int]
+
+
 class Footer(msgspec.Struct, frozen=True, array_like=True):
     """The numbers of keys and blocks before the footer."""
 
@@ -103,7 +112,16 @@ class Footer(msgspec.Struct, frozen=True, array_like=True):
     blocks: int
 
 
-Item = Header | OwnershipState | TransactionsState | Chunk | SessionState | ModifiedIndexes | Footer
+Item = (
+    Header
+    | OwnershipState
+    | TransactionsState
+    | DatabaseState
+    | Chunk
+    | SessionState
+    | ModifiedIndexes
+    | Footer
+)
 
 
 class Encoder:
@@ -133,6 +151,8 @@ class Encoder:
                 yield self._block(OWNERSHIP, item.state)
             elif isinstance(item, TransactionsState):
                 yield self._block(TRANSACTIONS, item.state)
+            elif isinstance(item, DatabaseState):
+                yield self._block(DATABASE, msgspec.msgpack.encode(item))
 
     def chunk(self, chunk: Chunk) -> Iterator[bytes]:
         """Yield the blocks of a chunk."""
@@ -269,6 +289,8 @@ class Decoder:
                 return OwnershipState(payload)
             if block_type == TRANSACTIONS:
                 return TransactionsState(payload)
+            if block_type == DATABASE:
+                return msgspec.msgpack.decode(payload, type=DatabaseState)
             if block_type == HEADER and not self._blocks:
                 return msgspec.msgpack.decode(payload, type=Header)
             if block_type == FOOTER:

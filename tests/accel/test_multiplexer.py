@@ -13,6 +13,7 @@ import pytest
 from redraft.accel import multiplexer, pymultiplexer
 from redraft.accel.pymultiplexer import MEMBER, Bundled, Multiplexer
 from redraft.accel.scan import SLOTS, configure
+from redraft.base.databases import prefix_of
 from redraft.base.resp import encode_request
 from redraft.commands.table.all_commands import COMMAND_IDS, scan_table
 
@@ -35,10 +36,19 @@ def with_small_limits(kind: type[Multiplexer]) -> Multiplexer:
 def random_pipeline(rng: random.Random) -> bytes:
     data = b""
     for _ in range(rng.choice((1, 1, 1, 2, 3, 6))):
-        key = b"%d" % rng.randrange(50)
+        key = prefix_of(rng.random() < 0.01) + b"%d" % rng.randrange(50)
         usual = [[b"GET", key], [b"set", key, b"v" * rng.randrange(30)]]
         data += encode_request(
-            rng.choice([*usual * 12, [b"PING"], [b"STRLEN", key], [b"DEL", key, b"b"], []])
+            rng.choice(
+                [
+                    *usual * 12,
+                    [b"PING"],
+                    [b"STRLEN", key],
+                    [b"DEL", key, b"b"],
+                    [b"MSET", b"", key, b"", key],
+                    [],
+                ]
+            )
         )
     if rng.random() < 0.1:
         at = rng.randrange(len(data))
@@ -71,7 +81,13 @@ def transcript(
             if fd not in attached and rng.random() < 0.9:
                 attached.add(fd)
                 subject.attach(
-                    fd, step, rng.choice((2, 2, 3)), GROUPS, rng.random() < 0.3, rng.random() < 0.1
+                    fd,
+                    step,
+                    rng.choice((2, 2, 3)),
+                    GROUPS,
+                    rng.random() < 0.3,
+                    rng.random() < 0.1,
+                    prefix_of(rng.choice((0, 7))),
                 )
             theirs.send(random_pipeline(rng))
             events.append((fd, rng.choice((*[EPOLLIN | EPOLLOUT] * 20, EPOLLOUT, EPOLLIN | EPOLLRDHUP))))

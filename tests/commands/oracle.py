@@ -54,7 +54,7 @@ def read_reply(stream: BinaryIO) -> bytes:
 class Oracle:
     """A redis-server without persistence, a connection to it, and the executors to compare."""
 
-    def __init__(self, executors: Sequence[Executor] = ()) -> None:
+    def __init__(self, executors: Sequence[Executor] = (), databases: int = 1) -> None:
         self.executors = executors
         self.sequences = 0
         """Sequences compared so far."""
@@ -65,7 +65,8 @@ class Oracle:
             self.port: int = probe.getsockname()[1]
         self._process = subprocess.Popen(
             [redis_server.program(), "--port", str(self.port), "--save", "", "--bind", "127.0.0.1",
-             "--databases", "1", "--dir", "/tmp", "--rdbcompression", "no", "--enable-debug-command", "yes"],
+             "--databases", str(databases), "--dir", "/tmp",
+             "--rdbcompression", "no", "--enable-debug-command", "yes"],
             stdout=subprocess.PIPE,
         )  # fmt: skip
         assert self._process.stdout is not None

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
-from tests.commands.oracle import Oracle, started
+from tests.commands.oracle import Oracle
 from tests.server.harness import Site
 
 
@@ -20,4 +21,5 @@ def site() -> Iterator[Site]:
 @pytest.fixture(scope="session")
 def redis_server() -> Iterator[Oracle]:
     """A redis-server to compare words with."""
-    yield from started()
+    with closing(Oracle(databases=16)) as oracle:
+        yield oracle

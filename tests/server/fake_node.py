@@ -23,6 +23,7 @@ from redraft.node.blocked_keys import BlockedRequest
 from redraft.node.cluster_users import Edit
 from redraft.node.context import Clients, NoClients, NodeContext
 from redraft.node.heartbeat import Contact
+from redraft.node.status import keyspace_fields
 from redraft.node.transaction_driver import Transactions
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
@@ -353,6 +354,6 @@ class FakeNode:
         keyspaces = [context.keyspace for context in self.contexts.values()]
         return {
             "memory": {"used_memory": sum(keyspace.used_bytes for keyspace in keyspaces)},
-            "keyspace": {"keys": sum(keyspace.key_count for keyspace in keyspaces), "expires": 0},
+            "keyspace": keyspace_fields(keyspaces),
             "raft": {"raft_groups": len(self.map.groups)},
         }

@@ -291,3 +291,8 @@ def test_wrong_blocking_command_does_not_block(site: Site, words: str, wrong: by
     client = site.client()
     client.ask("SET", "string", "1")
     assert client.ask(*words.split()) == wrong
+
+
+def test_a_pop_whose_keys_include_its_direction_is_a_syntax_error(site):
+    for name, direction in (("BZMPOP", "MIN"), ("BLMPOP", "LEFT")):
+        assert site.client().ask(name, "0", "3", "a", "c", direction) == b"-ERR syntax error\r\n"

@@ -306,7 +306,7 @@ def test_redis_py_cluster_client_works_from_a_client_port(three: Trio, protocol:
         assert len(set(cluster.scan_iter(target_nodes=RedisCluster.PRIMARIES))) == 100
         assert cluster.delete("key:1", "key:2", "key:3") == 3
         assert cluster.flushall()
-        assert three.fronts[0].node.info()["keyspace"]["keys"] == 0
+        assert three.fronts[0].node.info()["keyspace"] == {}
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

@@ -390,7 +390,8 @@ def test_any_command_over_any_keys_does_what_redis_does(
     redis_server: Oracle, engines: list[Ours], family: str, data: st.DataObject, proto: int
 ) -> None:
     """All replies and the contents afterwards, with keys that other clients change between WATCH and EXEC."""
-    steps = data.draw(scripts(family))
+    database = data.draw(st.sampled_from([b"9", b"0"]))
+    steps = [(1, [b"SELECT", database]), (2, [b"SELECT", database]), *data.draw(scripts(family))]
     requests = untied([words for _, words in steps])
     steps = [(number, words) for (number, _), words in zip(steps, requests, strict=True)]
     theirs, began_ms = Theirs(redis_server, proto), now_ms()

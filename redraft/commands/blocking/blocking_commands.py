@@ -7,8 +7,10 @@ Outside, the client's node waits and repeats the request when there may be an el
 
 from __future__ import annotations
 
+from redraft.base.databases import name_of
 from redraft.commands import arguments
 from redraft.commands.context import Context
+from redraft.commands.errors import CommandError
 from redraft.commands.lists import list_commands
 from redraft.commands.reply import NIL, NULL_ARRAY, array, bulk, bulk_array, double
 from redraft.commands.sorted_sets import sorted_set_commands
@@ -27,7 +29,7 @@ def brpop(ctx: Context, args: list[bytes]) -> bytes:
 def _pop(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
     arguments.timeout_in_seconds(args[-1], ctx.now_ms)
     popped = list_commands.pop_first(ctx, args[1:-1], 1, left=left)
-    return bulk_array([popped[0], *popped[1]]) if popped is not None else NULL_ARRAY[ctx.proto]
+    return bulk_array([name_of(popped[0]), *popped[1]]) if popped is not None else NULL_ARRAY[ctx.proto]
 
 
 def blmpop(ctx: Context, args: list[bytes]) -> bytes:
@@ -68,7 +70,7 @@ def _zpop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
     if popped is None:
         return NULL_ARRAY[ctx.proto]
     key, ((member, score),) = popped
-    return array([bulk(key), bulk(member), double(ctx.proto, score)])
+    return array([bulk(name_of(key)), bulk(member), double(ctx.proto, score)])
 
 
 def bzmpop(ctx: Context, args: list[bytes]) -> bytes:
@@ -76,3 +78,16 @@ def bzmpop(ctx: Context, args: list[bytes]) -> bytes:
     sorted_set_commands.parse_zmpop(args[1:])
     arguments.timeout_in_seconds(args[1], ctx.now_ms)
     return sorted_set_commands.zmpop(ctx, args[1:])
+
+
+def is_malformed_pop(args: list[bytes]) -> bool:
+    """Whether a BLMPOP or BZMPOP has an error that must be found before its keys are divided by group."""
+    try:
+        match args[0].lower():
+            case b"blmpop":
+                list_commands.parse_lmpop(args[2:])
+            case b"bzmpop":
+                sorted_set_commands.parse_zmpop(args[1:])
+    except CommandError:
+        return True
+    return False

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from redraft.base.databases import database_of
 from redraft.commands import arguments
 from redraft.commands.context import Context
-from redraft.commands.errors import NO_SUCH_KEY, SYNTAX, CommandError
+from redraft.commands.errors import DB_OUT_OF_RANGE, NO_SUCH_KEY, SAME_OBJECTS, SYNTAX, CommandError
 from redraft.commands.reply import OK, ONE, ZERO, integer, simple
 from redraft.engine.value_record import type_name
 
@@ -52,12 +53,20 @@ def rename(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def renamenx(ctx: Context, args: list[bytes]) -> bytes:
-    """RENAMENX key newkey."""
+    """RENAMENX key newkey; between databases it is what a node makes of MOVE."""
+    is_move = database_of(args[1]) != database_of(args[2])
+    if is_move and ctx.keyspace.find(ctx.slot_of(args[1]), args[1]) is None:
+        return ZERO
     return ONE if _rename(ctx, args, overwrite=False) else ZERO
 
 
+def move(_ctx: Context, args: list[bytes]) -> bytes:
+    """MOVE key db: only an invalid one comes here, so that its error has its place in a transaction."""
+    raise CommandError(SAME_OBJECTS if arguments.int32(args[2]) == database_of(args[1]) else DB_OUT_OF_RANGE)
+
+
 def copy(ctx: Context, args: list[bytes]) -> bytes:
-    """COPY source destination [DB destination-db] [REPLACE]: there is one database, 0."""
+    """COPY source destination [DB destination-db] [REPLACE]: the node has replaced a valid DB by a prefix."""
     replace = False
     rest = iter(args[3:])
     for word in rest:
@@ -66,11 +75,11 @@ def copy(ctx: Context, args: list[bytes]) -> bytes:
             replace = True
         elif option == b"db" and (argument := next(rest, None)) is not None:
             if arguments.int32(argument) != 0:
-                raise CommandError(b"ERR DB index is out of range")
+                raise CommandError(DB_OUT_OF_RANGE)
         else:
             raise CommandError(SYNTAX)
     if args[1] == args[2]:
-        raise CommandError(b"ERR source and destination objects are the same")
+        raise CommandError(SAME_OBJECTS)
     slot, destination_slot = ctx.slot_of(args[1]), ctx.slot_of(args[2])
     if ctx.keyspace.find(slot, args[1]) is None:
         return ZERO

@@ -1,7 +1,8 @@
 """Commands on the whole keyspace, executed by one group for the slots that it serves.
 
 Nodes send them as REDRAFT SLOTS, which says for which slots, and ask other groups for the rest.  In a
-transaction they cover all slots that the group serves.
+transaction they cover all slots that the group serves.  For another database than 0 they have its prefix as
+an additional last word (`redraft.base.databases`).
 
 A SCAN cursor is slot << 48 | position.  It is the same on every engine and replica, so it survives a
 failover. A group continues through the slots that it owns.  At the first slot of another group the cursor
@@ -11,18 +12,26 @@ goes back to the client, whose next call goes to that group.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable
 from itertools import chain, islice
 from typing import Final
 
 from redraft.accel.glob import compile_pattern, matching_texts
+from redraft.base.databases import PREFIX_BYTES, name_of, split_database
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.member_scan import scan_count
 from redraft.commands.collections.random_members import SMALL_MAX, WINDOW
 from redraft.commands.context import Context
 from redraft.commands.errors import INVALID_CURSOR, SYNTAX, CommandError
-from redraft.commands.reply import NIL, OK, REFUSED, array, bulk, bulk_array, integer
-from redraft.commands.strings.uploads import is_upload
+from redraft.commands.generic.database_commands import (
+    flushall,
+    flushdb,
+    keys_in,
+    keys_of_slot,
+    slots_with_keys,
+    swapdb,
+)
+from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
 from redraft.engine.interface import POSITION_END
 from redraft.engine.value_record import deadline_of, type_name
 from redraft.topology.slots import SLOTS, decode_slots
@@ -51,6 +60,7 @@ def format_cursor(slot: int, position: int) -> bytes:
 
 def scan(ctx: Context, args: list[bytes]) -> bytes:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]: expired keys are skipped."""
+    database, args = split_database(args)
     slot, position = parse_cursor(args[1])
     pattern, type_wanted, limit = None, None, 10
     rest = iter(args[2:])
@@ -74,20 +84,20 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
     while index < len(owned) and owned[index] == slot and keyspace.serves(slot) and seen < limit:
         if slot in keyspace.transactions.locked:
             break  # the next call waits for the transaction
-        if not engine.slot_size(slot):
+        if not (size := engine.slot_size(slot)) or not keyspace.databases.in_slot(database, slot, size):
             slot, position, index = slot + 1, 0, index + 1
             continue
         keys, position = engine.scan(slot, position, limit - seen)
         seen += len(keys)
-        for key in keys:
+        for key in keys_in(database, keys):
             record = engine.get(slot, key)
             assert record is not None
-            if (pattern is None or pattern.match(key)) and (
+            if (pattern is None or pattern.match(name_of(key))) and (
                 type_wanted is None or type_name(record) == type_wanted
             ):
                 deadline_ms = deadline_of(record)
-                if (deadline_ms is None or deadline_ms > ctx.now_ms) and not is_upload(key):
-                    found.append(bulk(key))
+                if deadline_ms is None or deadline_ms > ctx.now_ms:
+                    found.append(bulk(name_of(key)))
         if position == POSITION_END:
             slot, position, index = slot + 1, 0, index + 1
     return array([bulk(format_cursor(slot, position)), array(found)])
@@ -102,7 +112,7 @@ def slots(ctx: Context, args: list[bytes]) -> bytes:
     if handler is None:
         raise CommandError(SYNTAX)
     requested = decode_slots(args[2])
-    assert ctx.write or handler is not flush, "only entries delete keys"
+    assert ctx.write or handler not in (flushall, flushdb, swapdb), "only entries change keys"
     owned = ctx.keyspace.slots
     if list(requested) != owned and not set(requested) <= set(owned):
         return REFUSED
@@ -113,54 +123,44 @@ def slots(ctx: Context, args: list[bytes]) -> bytes:
         ctx.requested_slots = None
 
 
-def _requested_slots(ctx: Context) -> Sequence[int]:
-    """Return the slots that the command covers."""
-    return ctx.requested_slots if ctx.requested_slots is not None else ctx.keyspace.served
-
-
-def _nonempty_slots(ctx: Context) -> Iterator[tuple[int, int]]:
-    """Return those of them that have keys, ascending, with their number of keys."""
-    size = ctx.keyspace.engine.slot_size
-    return ((slot, count) for slot in _requested_slots(ctx) if (count := size(slot)))
-
-
 def keys(ctx: Context, args: list[bytes]) -> bytes:
     """KEYS pattern."""
+    database, args = split_database(args)
     ctx.keyspace.expire_all()
     ctx.keyspace.visit(ctx.keyspace.key_count)
     names: list[bytes] = []
-    for slot, _ in _nonempty_slots(ctx):
-        names += _names(ctx, slot)
+    for slot, _ in slots_with_keys(ctx, database):
+        names += _stored_keys(ctx, database, slot)
+    if database:
+        names = [key[PREFIX_BYTES:] for key in names]
     return bulk_array(names if args[1] == b"*" else matching_texts(args[1], names))
 
 
-def _names(ctx: Context, slot: int) -> list[bytes]:
+def _stored_keys(ctx: Context, database: int, slot: int) -> Iterable[bytes]:
     """Return the keys of a slot; sorted in an entry (EXEC), as all replicas must reply the same."""
-    names = [key for key, _ in ctx.keyspace.engine.items(slot) if key[:1] != b"\0" or not is_upload(key)]
-    if ctx.write:
-        names.sort()
-    return names
+    found = keys_of_slot(ctx.keyspace, database, slot)
+    return sorted(found) if ctx.write else found
 
 
-def randomkey(ctx: Context, _args: list[bytes]) -> bytes:
+def randomkey(ctx: Context, args: list[bytes]) -> bytes:
     """RANDOMKEY: where the choice is an upload, which is counted, the key that follows it, in a circle."""
+    database, args = split_database(args)
     ctx.keyspace.expire_all()
-    count = _count(ctx)
+    count = _count(ctx, database)
     if not count:
         return NIL[ctx.proto]
     chosen = ctx.random.below(count)
-    for slot, size in chain(_nonempty_slots(ctx), _nonempty_slots(ctx)):
+    for slot, size in chain(slots_with_keys(ctx, database), slots_with_keys(ctx, database)):
         if chosen < size:
             if (
                 size > SMALL_MAX
                 and ctx.semantics >= semantics.LIMITED_WORK
-                and (near := _keys_near(ctx, slot))
+                and (near := list(keys_in(database, _keys_near(ctx, slot))))
             ):
-                return bulk(near[ctx.random.below(len(near))])
-            names = _names(ctx, slot) if ctx.write else (key for key, _ in ctx.keyspace.engine.items(slot))
-            name = next((key for key in islice(names, chosen, None) if not is_upload(key)), None)
-            if name is not None:
-                return bulk(name)
+                return bulk(name_of(near[ctx.random.below(len(near))]))
+            key = next(islice(_stored_keys(ctx, database, slot), chosen, None), None)
+            if key is not None:
+                return bulk(name_of(key))
         chosen = max(0, chosen - size)
     return NIL[ctx.proto]  # there are only uploads
 
@@ -171,25 +171,18 @@ def _keys_near(ctx: Context, slot: int) -> list[bytes]:
     keys = scan(slot, ctx.random.below(POSITION_END), WINDOW)[0]
     if len(keys) < WINDOW:
         keys += scan(slot, 0, WINDOW)[0]
-    return [key for key in keys[:WINDOW] if not is_upload(key)]
+    return keys[:WINDOW]
 
 
-def dbsize(ctx: Context, _args: list[bytes]) -> bytes:
+def dbsize(ctx: Context, args: list[bytes]) -> bytes:
     """DBSIZE: expired keys count until they are removed, as in Redis."""
-    return integer(_count(ctx))
+    return integer(_count(ctx, split_database(args)[0]))
 
 
-def _count(ctx: Context) -> int:
-    requested, keyspace = _requested_slots(ctx), ctx.keyspace
-    return keyspace.key_count if len(requested) == len(keyspace.slots) else keyspace.count(requested)
-
-
-def flush(ctx: Context, args: list[bytes]) -> bytes:
-    """FLUSHALL and FLUSHDB [ASYNC|SYNC]."""
-    if len(args) > 2 or (len(args) == 2 and args[1].lower() not in {b"async", b"sync"}):
-        raise CommandError(SYNTAX)
-    ctx.keyspace.clear(ctx.requested_slots)
-    return OK
+def _count(ctx: Context, database: int) -> int:
+    if len(ctx.covered_slots) == len(ctx.keyspace.slots):
+        return ctx.keyspace.counts_by_database.get(database, (0, 0))[0]
+    return sum(count for _, count in slots_with_keys(ctx, database))
 
 
 def cluster(ctx: Context, args: list[bytes]) -> bytes:
@@ -202,8 +195,8 @@ def cluster(ctx: Context, args: list[bytes]) -> bytes:
     if slot in ctx.keyspace.importing:
         return integer(0) if count is None else array([])
     if count is None:
-        return integer(engine.slot_size(slot))
-    names = (key for key, _ in engine.items(slot) if not is_upload(key))
+        return integer(ctx.keyspace.databases.in_slot(0, slot, engine.slot_size(slot)))
+    names = keys_of_slot(ctx.keyspace, 0, slot)
     return array([bulk(name) for name in islice(names, count)])
 
 
@@ -221,8 +214,9 @@ def commits(ctx: Context, _args: list[bytes]) -> bytes:
 _HANDLERS: Final[dict[bytes, Callable[[Context, list[bytes]], bytes]]] = {
     COMMITS: commits,
     b"dbsize": dbsize,
-    b"flushall": flush,
-    b"flushdb": flush,
+    b"flushall": flushall,
+    b"flushdb": flushdb,
+    b"swapdb": swapdb,
     b"keys": keys,
     b"randomkey": randomkey,
 }

@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Any, Final, cast
 
 from redraft.accel.scan import key_slot
+from redraft.base.databases import database_of, has_prefix, prefix_of
 from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import SLOT_LOCKED, SYNTAX, WRONG_TYPE, CommandError
@@ -53,6 +54,7 @@ class _Options:
     count: int = -1
     descending: bool = False
     alpha: bool = False
+    database: int = 0
     by: bytes | None = None
     gets: list[bytes] = field(default_factory=list)
     store: bytes | None = None
@@ -197,7 +199,7 @@ def _sorted(ctx: Context, elements: list[bytes], options: _Options) -> list[byte
         return sorted(elements, reverse=options.descending)
     if by is None and _are_plain_numbers(elements):
         return sorted(elements, key=float, reverse=options.descending)
-    weights = elements if by is None else _resolve_pattern(ctx, by, elements, b"BY")
+    weights = elements if by is None else _resolve_pattern(ctx, by, elements, b"BY", options.database)
     keys: list[Any]
     if options.alpha:
         keys = [(weight is not None, weight or b"") for weight in weights]
@@ -232,7 +234,7 @@ def _score(weight: bytes | None) -> float:
 
 
 def _resolve_pattern(
-    ctx: Context, pattern: bytes, elements: list[bytes], option: bytes
+    ctx: Context, pattern: bytes, elements: list[bytes], option: bytes, database: int
 ) -> Sequence[bytes | None]:
     """Return the value that a pattern leads to for each element, None if there is none."""
     if pattern == _ITSELF:
@@ -245,6 +247,7 @@ def _resolve_pattern(
     field_name = suffix[at + 2 :] if is_field else b""
     if is_field:
         suffix = suffix[:at]
+    prefix = prefix_of(database) + prefix
     ctx.need_keys([prefix + element + suffix for element in elements])
     keyspace, slots = ctx.keyspace, ctx.keyspace.slots
     served: set[int] = set()
@@ -263,7 +266,7 @@ def _resolve_pattern(
             if slot in keyspace.transactions.locked:
                 raise CommandError(SLOT_LOCKED)
             served.add(slot)
-        record = keyspace.find(slot, key)
+        record = keyspace.find(slot, key) if database or not has_prefix(key) else None
         value = None
         if record is None:
             pass
@@ -285,10 +288,11 @@ def _resolve_pattern(
 
 
 def _values(ctx: Context, args: list[bytes], options: _Options) -> list[bytes | None]:
+    options.database = database_of(args[1])
     elements = _select_elements(ctx, args[1], options)
     if not options.gets:
         return list(elements)
-    columns = [_resolve_pattern(ctx, get, elements, b"GET") for get in options.gets]
+    columns = [_resolve_pattern(ctx, get, elements, b"GET", options.database) for get in options.gets]
     return list(chain.from_iterable(zip(*columns, strict=True)))
 
 

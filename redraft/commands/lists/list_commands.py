@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
+from redraft.base.databases import name_of
 from redraft.base.limits import LONG_READ_BYTES
 from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX, INT64_MIN
@@ -126,7 +127,7 @@ def lmpop(ctx: Context, args: list[bytes]) -> bytes:
     popped = pop_first(ctx, keys, count, left=left)
     if popped is None:
         return NULL_ARRAY[ctx.proto]
-    return array([bulk(popped[0]), bulk_array(popped[1])])
+    return array([bulk(name_of(popped[0])), bulk_array(popped[1])])
 
 
 def parse_lmpop(words: list[bytes]) -> tuple[list[bytes], int, bool]:

@@ -131,6 +131,7 @@ def _put(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, record: b
     if old is not None:
         _uncount(keyspace, counts, slot, key, old)
     size = len(key) + memory_bytes(record)
+    keyspace.databases.add(slot, key, 1, record[0] == EXPIRING)
     counts[1] += size
     keyspace.data_bytes += size
     if record[0] == EXPIRING:
@@ -141,6 +142,7 @@ def _put(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, record: b
 def _uncount(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, old: bytes) -> None:
     """Remove a replaced or deleted record from the counts."""
     size = len(key) + memory_bytes(old)
+    keyspace.databases.add(slot, key, -1, -(old[0] == EXPIRING))
     counts[1] -= size
     keyspace.data_bytes -= size
     if old[0] == EXPIRING:
@@ -152,4 +154,5 @@ def _empty(keyspace: Keyspace, incoming: IncomingMigration, slots: Sequence[int]
     """Delete the imported keys of slots that have counts."""
     keyspace.data_bytes -= sum([incoming.counts.pop(slot)[1] for slot in slots])
     keyspace.expiry_queue.drop_slots(slots)
+    keyspace.databases.drop_slots(slots)
     keyspace.engine.delete_slots(slots, even_if_empty=True)

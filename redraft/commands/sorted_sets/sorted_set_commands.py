@@ -12,6 +12,7 @@ from math import isnan
 from typing import Final
 
 from redraft.accel.replies import encode_scored
+from redraft.base.databases import name_of
 from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.collections.collection import TOGETHER_MIN, Collection, hashed_name
@@ -241,7 +242,7 @@ def zmpop(ctx: Context, args: list[bytes]) -> bytes:
     if popped is None:
         return NULL_ARRAY[ctx.proto]
     pairs = [array([bulk(member), double(ctx.proto, score)]) for member, score in popped[1]]
-    return array([bulk(popped[0]), array(pairs)])
+    return array([bulk(name_of(popped[0])), array(pairs)])
 
 
 def parse_zmpop(args: list[bytes]) -> tuple[list[bytes], int, bool]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.base.databases import name_of
 from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError, subcommand_syntax
@@ -140,7 +141,9 @@ def _existing_group(ctx: Context, args: list[bytes]) -> tuple[Stream, ConsumerGr
     stream = _stream_of_group(ctx, args[2])
     group = find_group(stream, args[3])
     if group is None:
-        raise CommandError(b"NOGROUP No such consumer group '%b' for key name '%b'" % (args[3], args[2]))
+        raise CommandError(
+            b"NOGROUP No such consumer group '%b' for key name '%b'" % (args[3], name_of(args[2]))
+        )
     return stream, group
 
 
@@ -174,7 +177,7 @@ def _open_groups(ctx: Context, request: ReadRequest) -> dict[bytes, tuple[Stream
             if stream is None or group is None:
                 raise CommandError(
                     b"NOGROUP No such key '%b' or consumer group '%b' in XREADGROUP with GROUP option"
-                    % (key, request.group)
+                    % (name_of(key), request.group)
                 )
             opened[key] = stream, group
         _history_start(text)

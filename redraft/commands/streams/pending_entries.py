@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
+from redraft.base.databases import name_of
 from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
@@ -32,7 +33,7 @@ def _open(ctx: Context, key: bytes, name: bytes) -> tuple[Stream, ConsumerGroup]
     stream = Stream.find(ctx, key)
     group = find_group(stream, name) if stream is not None else None
     if stream is None or group is None:
-        raise CommandError(b"NOGROUP No such key '%b' or consumer group '%b'" % (key, name))
+        raise CommandError(b"NOGROUP No such key '%b' or consumer group '%b'" % (name_of(key), name))
     return stream, group
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
+from redraft.base.databases import name_of
 from redraft.commands import arguments
 from redraft.commands.errors import SYNTAX, CommandError
 from redraft.commands.reply import NULL_ARRAY, array, bulk, mapping
@@ -93,5 +94,5 @@ def streams_reply(proto: int, found: list[tuple[bytes, bytes]]) -> bytes:
     if not found:
         return NULL_ARRAY[proto]
     if proto == 2:
-        return array([array([bulk(key), entries]) for key, entries in found])
-    return mapping(proto, [(bulk(key), entries) for key, entries in found])
+        return array([array([bulk(name_of(key)), entries]) for key, entries in found])
+    return mapping(proto, [(bulk(name_of(key)), entries) for key, entries in found])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.base.databases import name_of
 from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import NO_SUCH_KEY, CommandError, subcommand_syntax
@@ -167,7 +168,9 @@ def xinfo_consumers(ctx: Context, args: list[bytes]) -> bytes:
     """XINFO CONSUMERS key group."""
     group = find_group(_existing_stream(ctx, args[2]), args[3])
     if group is None:
-        raise CommandError(b"NOGROUP No such consumer group '%b' for key name '%b'" % (args[3], args[2]))
+        raise CommandError(
+            b"NOGROUP No such consumer group '%b' for key name '%b'" % (args[3], name_of(args[2]))
+        )
     now_ms = ctx.now_ms
     return array([
         _map(ctx, [

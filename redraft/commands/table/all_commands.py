@@ -95,4 +95,5 @@ def scan_table() -> list[tuple[bytes, int, int, int, int, int]]:
 
 def _scan_kind(command: Command) -> CommandKind:
     node_first = command.all_groups or (command.is_blocking and not command.has_movable_keys)
+    node_first |= command.name == b"copy"  # for its option DB
     return CommandKind.LOCAL if node_first or command.semantics > OLDEST else command.kind

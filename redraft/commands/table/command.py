@@ -116,7 +116,9 @@ class Command:
     @property
     def may_be_slow(self) -> bool:
         """Whether a write can take long, as its work depends on the size of stored values."""
-        return self.kind is CommandKind.WRITE and "fast" not in self.flags and self.complexity != "O(1)"
+        return self.kind is CommandKind.WRITE and (
+            self.all_groups or ("fast" not in self.flags and self.complexity != "O(1)")
+        )
 
     def accepts(self, argc: int) -> bool:
         """Whether a request may have `argc` words, including the name."""
@@ -142,6 +144,7 @@ _SUBJECT_OF_NAME = {
     b"dbsize": "keyspace",
     b"flushall": "keyspace",
     b"flushdb": "keyspace",
+    b"swapdb": "keyspace",
     b"command": "connection",
     b"asking": "connection",
     b"readonly": "connection",
@@ -156,7 +159,9 @@ _FLAG_CATEGORY = (
     ("blocking", "blocking"),
     ("pubsub", "pubsub"),
 )
-_DANGEROUS = frozenset((b"keys", b"flushall", b"flushdb", b"restore", b"info", b"sort", b"sort_ro"))
+_DANGEROUS = frozenset(
+    (b"keys", b"flushall", b"flushdb", b"swapdb", b"restore", b"info", b"sort", b"sort_ro")
+)
 
 
 def make_command(

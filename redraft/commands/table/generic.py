@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.commands import semantics
 from redraft.commands.generic import (
+    database_commands,
     expiry,
     key_commands,
     keyspace_commands,
@@ -107,6 +109,11 @@ GENERIC: tuple[Command, ...] = (
         "renamenx", 3, "write fast", _PAIR, "RW access delete/OW insert",
         since="1.0.0", summary="Renames a key, unless the destination exists", usage="key newkey",
         handler=key_commands.renamenx,
+    ),
+    _generic(
+        "move", 3, "write fast", _ONE, "RW access update",
+        since="1.0.0", summary="Moves a key to another database", usage="key db",
+        handler=key_commands.move, semantics=semantics.DATABASES,
     ),
     _generic(
         "copy", -3, "write denyoom", _PAIR, "RO access/OW update",
@@ -219,12 +226,18 @@ GENERIC: tuple[Command, ...] = (
         "flushall", -1, "write",
         since="1.0.0", summary="Deletes all keys", usage="[ASYNC|SYNC]",
         complexity="O(N) where N is the number of keys", all_groups=True, tips=_EVERYWHERE,
-        handler=keyspace_commands.flush,
+        handler=database_commands.flushall,
     ),
     _server(
         "flushdb", -1, "write",
-        since="1.0.0", summary="Deletes all keys of the database, which is the only one",
+        since="1.0.0", summary="Deletes all keys of the database",
         usage="[ASYNC|SYNC]", complexity="O(N) where N is the number of keys", all_groups=True,
-        tips=_EVERYWHERE, handler=keyspace_commands.flush,
+        tips=_EVERYWHERE, handler=database_commands.flushdb,
+    ),
+    _server(
+        "swapdb", 3, "write fast",
+        since="4.0.0", summary="Exchanges the keys of two databases", usage="index1 index2",
+        complexity="O(N) where N is the number of their keys", all_groups=True,
+        handler=database_commands.swapdb, semantics=semantics.DATABASES,
     ),
 )  # fmt: skip

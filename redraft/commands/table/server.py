@@ -161,7 +161,7 @@ LOCAL: tuple[Command, ...] = (
     _connection("quit", -1, _SETUP, since="1.0.0", summary="Closes the connection"),
     _connection("reset", 1, _SETUP, since="6.2.0", summary="Resets the state of the connection"),
     _connection("select", 2, "loading stale fast", since="1.0.0",
-                summary="Selects a database, of which 0 is the only one", usage="index"),
+                summary="Selects a database", usage="index"),
     _server("acl", -2, since="6.0.0", summary="Manages users and their permissions",
             complexity=_BY_SUBCOMMAND, subcommands=_ACL),
     _server("command", -1, _ALWAYS, since="2.8.13", summary="Returns details of all commands",

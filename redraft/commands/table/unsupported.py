@@ -11,7 +11,6 @@ UNSUPPORTED: Final = (
         "there is no client-side caching",
     ),
     ("client|pause client|unpause", "not implemented"),
-    ("move swapdb", "there is one database, as in Redis Cluster"),
     ("migrate restore-asking", "the cluster migrates slots itself: `CLUSTER MIGRATION`"),
     ("wait waitaof", "every acknowledged write is on the disks of a quorum"),
     ("bgrewriteaof bgsave save lastsave", "the log and its snapshots are always written"),

@@ -59,7 +59,7 @@ def describe(connection: Connection) -> str:
         "age": age,
         "idle": idle,
         "flags": flags or "N",
-        "db": 0,
+        "db": connection.database,
         "sub": len(names(connection, ChannelKind.CHANNEL)),
         "psub": len(names(connection, ChannelKind.PATTERN)),
         "ssub": len(names(connection, ChannelKind.SHARD)),

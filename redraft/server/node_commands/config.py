@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 FIXED = {
     "appendfsync": "always",
     "appendonly": "yes",
-    "databases": "1",
     "io-threads": "1",
     "maxmemory-policy": "noeviction",
     "save": "",

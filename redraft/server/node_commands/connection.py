@@ -7,11 +7,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from redraft import REDIS_VERSION
-from redraft.commands.errors import NOT_INTEGER, SYNTAX, CommandError, wrong_arity
+from redraft.commands.errors import SYNTAX, CommandError, wrong_arity
 from redraft.server import subscriptions
 from redraft.server.handler import Handler
 from redraft.server.node_commands.client import check_name
 from redraft.server.resp_encoder import OK, Status, Text, Value
+from redraft.server.selected_database import Databases
 from redraft.topology.users import DEFAULT_USER
 
 if TYPE_CHECKING:
@@ -59,14 +60,9 @@ def lolwut(_connection: Connection, _args: list[bytes]) -> Value:
     return Text(f"{_LOGO}\nRedis ver. {REDIS_VERSION}\n")
 
 
-def select(_connection: Connection, args: list[bytes]) -> Value:
-    """SELECT index: there is only database 0, as in Redis Cluster."""
-    try:
-        index = int(args[1])
-    except ValueError:
-        raise CommandError(NOT_INTEGER) from None
-    if index != 0:
-        raise CommandError("ERR DB index is out of range")
+def select(connection: Connection, args: list[bytes]) -> Value:
+    """SELECT index."""
+    connection.database = Databases.of(connection).select(args[1])
     return OK
 
 

@@ -191,10 +191,7 @@ def _cluster(_connection: Connection) -> Fields:
 
 
 def _keyspace(connection: Connection) -> Fields:
-    counts = connection.front.node.info().get("keyspace", {})
-    if not counts.get("keys"):
-        return {}
-    return {"db0": f"keys={counts['keys']},expires={counts.get('expires', 0)},avg_ttl=0"}
+    return dict(connection.front.node.info().get("keyspace", {}))
 
 
 def _raft(_connection: Connection) -> Fields:

@@ -63,7 +63,7 @@ def _read(connection: Connection, args: list[bytes]) -> Reply | None:
 
 
 def flush(connection: Connection, args: list[bytes]) -> Reply:
-    """FLUSHALL and FLUSHDB: one transaction if there are several groups."""
+    """FLUSHALL, FLUSHDB and SWAPDB: one transaction if there are several groups."""
     if connection.writes_several_groups and len(_scope(connection, write=True)) > 1:
         execute_command(connection, encode_request(args))
         return Reply.LATER
@@ -91,7 +91,7 @@ def randomkey(connection: Connection, args: list[bytes]) -> Reply | None:
 
     Others are asked if it has none, but only uploads (`redraft.commands.strings.uploads`), or none any more.
     """
-    sizes = _requests(connection, [b"DBSIZE"], write=False)
+    sizes = _requests(connection, [b"DBSIZE", *args[1:]], write=False)
     if not sizes:
         return None
     requests = _requests(connection, args, write=False)
@@ -188,4 +188,5 @@ HANDLERS: dict[bytes, Handler] = {
     b"keys": keys,
     b"randomkey": randomkey,
     b"scan": scan,
+    b"swapdb": flush,
 }

@@ -15,7 +15,6 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from redraft.accel.words import split_request
-from redraft.acl.permissions import command_of
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import (
     SCRIPT_BATCH_BYTES,
@@ -26,10 +25,11 @@ from redraft.base.limits import (
 from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_CHANGING, OVER_MEMORY, CommandError, error
 from redraft.commands.group_transactions import CHANGED
 from redraft.commands.stored_reads import ConflictError
+from redraft.commands.table.command import Command
 from redraft.scripting.interpreter import AbortError
 from redraft.server.key_division import ClientCommand, words_of
 from redraft.server.scripts.attempt import Attempt
-from redraft.server.scripts.calls import Call, Caller, ScriptHost
+from redraft.server.scripts.calls import Call, Caller, ScriptHost, find_row
 from redraft.server.scripts.fiber import Fiber
 from redraft.server.scripts.read_set import ReadSet
 from redraft.server.scripts.running import RunningScript
@@ -189,7 +189,7 @@ class Batch:
             reply = command.failure or self._run_script(caller, command)
         else:
             words = split_request(command.request)
-            reply = self._workspace.execute(command_of(words), words, command.proto, in_script=False)
+            reply = self._workspace.execute(_row_of(words), words, command.proto, in_script=False)
         self._reply_bytes += len(reply)
         if self._reply_bytes > TRANSACTION_REPLIES_BYTES_MAX:
             raise AbortError(TOO_LARGE)
@@ -214,4 +214,10 @@ class Batch:
 
 
 def _may_grow(command: Call | ClientCommand) -> bool:
-    return not isinstance(command, Call) and command_of(split_request(command.request)).denied_on_oom
+    return not isinstance(command, Call) and _row_of(split_request(command.request)).denied_on_oom
+
+
+def _row_of(words: list[bytes]) -> Command:
+    command = find_row(words)
+    assert command is not None, "it was checked when it was queued"
+    return command

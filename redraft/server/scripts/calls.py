@@ -7,12 +7,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.accel.words import split_request
 from redraft.acl.categories import ROWS
+from redraft.base.databases import MARK, prefix_of
 from redraft.commands.arguments import parse_integer
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.errors import OVER_MEMORY, READ_ONLY, CommandError, error, not_upgraded
-from redraft.commands.reply import ONE, ZERO, bulk_array
+from redraft.commands.reply import OK, ONE, ZERO, bulk_array
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, Command, CommandKind
 from redraft.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES, Program
+from redraft.server.selected_database import NAMES_DATABASES, Databases, stored_words
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,6 +41,10 @@ class Caller(Protocol):
     is_on_replica_port: bool
     may_debug: bool
 
+    @property
+    def databases(self) -> Databases:
+        """Those that it may select."""
+
     def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
         """Return the text of the error if its user may not execute a command; `record`: for ACL LOG."""
 
@@ -52,9 +58,20 @@ class Caller(Protocol):
 class Call:
     """An EVAL, EVALSHA or FCALL; `failure` is its reply if it can't be run."""
 
-    __slots__ = ("failure", "is_unavailable", "keys", "name", "program", "proto", "request", "words")
+    __slots__ = (
+        "database",
+        "failure",
+        "is_unavailable",
+        "keys",
+        "name",
+        "program",
+        "proto",
+        "request",
+        "words",
+    )
 
-    def __init__(self, request: bytes, proto: int) -> None:
+    def __init__(self, request: bytes, proto: int, database: int = 0) -> None:
+        self.database = database
         self.request = request
         self.proto = proto
         self.words = words = split_request(request)
@@ -76,6 +93,8 @@ class Call:
             self.failure = error("ERR Number of keys can't be negative")
         else:
             self.keys = words[3 : 3 + count]
+            if database:
+                self.keys = [prefix_of(database) + key for key in self.keys]
 
     @property
     def is_function(self) -> bool:
@@ -91,7 +110,16 @@ class Call:
 class ScriptHost:
     """Implements `redraft.scripting.interpreter.Host` for one run of a call."""
 
-    __slots__ = ("_caller", "_checkpoint", "_deny_oom", "_may_write", "_node", "_time", "_workspace")
+    __slots__ = (
+        "_caller",
+        "_checkpoint",
+        "_database",
+        "_deny_oom",
+        "_may_write",
+        "_node",
+        "_time",
+        "_workspace",
+    )
 
     def __init__(
         self,
@@ -109,6 +137,7 @@ class ScriptHost:
         self._caller = caller
         self._checkpoint = checkpoint
         self._time = b""
+        self._database = call.database
         flags = call.program.flags
         self._deny_oom = is_over_memory and ALLOW_OOM not in (flags or ())
         self._may_write = not call.is_read_only and NO_WRITES not in (flags or ())
@@ -124,13 +153,22 @@ class ScriptHost:
     def call(self, proto: int, words: list[bytes]) -> bytes:
         """See `Host.call`."""
         self._checkpoint()
-        command = _find(words)
+        command = find_row(words)
         if command is None:
             return error("ERR Unknown Redis command called from script")
         if complaint := self._objection(command, words):
             return error(complaint)
         if command.kind is CommandKind.WRITE:
             self._deny_oom = False  # as in Redis, a script that has begun to write may finish
+        try:
+            if command.name == b"select":
+                self._database = self._caller.databases.select(words[1])
+                return OK
+            if self._database or command.name in NAMES_DATABASES or MARK in b"".join(words):
+                words = stored_words(command, words, self._database, self._caller.databases)
+                command = find_row(words) or command
+        except CommandError as refused:
+            return refused.reply
         if command.kind is not CommandKind.LOCAL:
             return self._workspace.execute(command, words, proto, in_script=True)
         if command.name == b"time":
@@ -165,7 +203,7 @@ class ScriptHost:
 
     def is_allowed(self, words: list[bytes]) -> bytes:
         """See `Host.is_allowed`."""
-        command = _find(words)
+        command = find_row(words)
         if command is None:
             return error("ERR Invalid command passed to redis.acl_check_cmd()")
         if not command.accepts(len(words)):
@@ -173,7 +211,8 @@ class ScriptHost:
         return ZERO if self._caller.denial(words, record=False) else ONE
 
 
-def _find(words: list[bytes]) -> Command | None:
+def find_row(words: list[bytes]) -> Command | None:
+    """Return the command or subcommand that words call, however many they are."""
     command = COMMANDS_BY_NAME.get(words[0].lower())
     if command is not None and command.subcommands and len(words) > 1:
         return ROWS.get(b"%b|%b" % (command.name, words[1].lower()))

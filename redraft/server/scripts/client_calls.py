@@ -17,6 +17,7 @@ from redraft.server.handler import run
 from redraft.server.node_commands import HANDLERS
 from redraft.server.scripts.batch import Job
 from redraft.server.scripts.calls import Call
+from redraft.server.selected_database import Databases
 from redraft.transport.node_messages import Published
 
 if TYPE_CHECKING:
@@ -39,6 +40,10 @@ class _Caller:
         self.may_debug = connection.front.scripts.allows_debug
         self.is_on_cluster_port = connection.port.cluster_enabled
         self.is_on_replica_port = connection.port.role != "master"
+
+    @property
+    def databases(self) -> Databases:
+        return Databases.of(self._connection)
 
     def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
         user, connection = self._user, self._connection
@@ -98,7 +103,7 @@ def execute_calls(connection: Connection, requests: Sequence[bytes]) -> None:
 
     caller, jobs = _Caller(connection), []
     for at, request in enumerate(requests):
-        call = Call(request, connection.proto)
+        call = Call(request, connection.proto, connection.database)
         if elsewhere := redirect(connection, call):
             call.failure, call.keys = elsewhere, []
         jobs.append(Job(caller, [call], partial(then, at)))
@@ -107,11 +112,15 @@ def execute_calls(connection: Connection, requests: Sequence[bytes]) -> None:
 
 
 def execute_transaction(
-    connection: Connection, commands: Sequence[ClientCommand], watched: Sequence[WatchedKey], then: Then
+    connection: Connection,
+    commands: Sequence[ClientCommand],
+    databases: Sequence[int],
+    watched: Sequence[WatchedKey],
+    then: Then,
 ) -> None:
     """Execute the commands of a transaction that has scripts."""
     steps = [
-        Call(*command) if scan_args(command.request)[0][0] & (LOOSE - 1) in CALLS else command
-        for command in commands
+        Call(*command, database) if scan_args(command.request)[0][0] & (LOOSE - 1) in CALLS else command
+        for command, database in zip(commands, databases, strict=True)
     ]
     connection.front.scripts.submit([Job(_Caller(connection), steps, then, watched)])

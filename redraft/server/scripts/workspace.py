@@ -6,18 +6,21 @@ dropping a workspace undoes everything.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.glob import matching_texts
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.accel.words import split_request
+from redraft.base.databases import name_of, prefix_of, split_database
 from redraft.base.limits import TRANSACTION_BYTES_MAX, VISITED_MEMBERS_MAX
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, CommandError, error
+from redraft.commands.errors import CommandError, error
+from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.keyspace import Keyspace
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
-from redraft.commands.stored_reads import NOW, WholeKeyspace
+from redraft.commands.stored_reads import ALL_KEYS, NOW, WholeKeyspace
 from redraft.commands.write_sets import KeyWrite
 from redraft.engine.overlay import WRITE_BYTES, OverlayEngine
 from redraft.engine.value_record import collection_id, collection_size, payload, type_name
@@ -137,24 +140,55 @@ class Workspace:
     def _on_all_keys(self, name: bytes, words: list[bytes]) -> bytes:
         if self.reads.locked is not None:
             raise AllKeysNeededError
-        engine = self.engine
+        engine, (database, args) = self.engine, split_database(words)
         if name == b"keys":
-            return bulk_array(self._keys(words[1]))
+            return bulk_array(self._keys(database, args[1]))
         if name == b"scan":
             return self._scan(words)
         if name == b"randomkey":
             stored = [payload(reply) for reply in self._ask_all(words) if reply not in NIL]
-            keys = self._corrected(stored, b"*") or self._keys(b"*")
+            keys = self._corrected(database, stored, b"*") or self._keys(database, b"*")
             return bulk(keys[self.random.below(len(keys))]) if keys else NIL[self._context.proto]
         if name == b"dbsize":
-            added = sum(bool(record) - bool(engine.stored[key]) for key, record in engine.written.items())
-            return integer(added + sum(int(reply[1:]) for reply in self._ask_all(words)))
-        assert name in {b"flushall", b"flushdb"}
-        if [word.lower() for word in words[1:]] not in ([], [b"sync"], [b"async"]):
-            raise CommandError(SYNTAX)
-        engine.clear()
-        self._keyspace.open_collections.clear()
+            return integer(self._count(words, keys_in(database, engine.written)))
+        if name == b"swapdb":
+            self._swap(swapped_databases(args))
+        else:
+            check_flush_mode(args)
+            self._flush(database if name == b"flushdb" else None)
         return OK
+
+    def _count(self, words: list[bytes], written: Iterable[bytes]) -> int:
+        added = sum(bool(self.engine.written[key]) - bool(self.engine.stored[key]) for key in written)
+        return added + sum(int(reply[1:]) for reply in self._ask_all(words))
+
+    def _flush(self, database: int | None) -> None:
+        written = self.engine.written
+        if database is None or self._count([ALL_KEYS], written) == self._count(
+            _in_database(database, b"DBSIZE"), keys_in(database, written)
+        ):
+            self.engine.clear()
+            self._keyspace.open_collections.clear()
+            return
+        for key in self._fetched_keys(database):
+            self._keyspace.remove(key_slot(key), key)
+
+    def _swap(self, others: dict[int, int]) -> None:
+        names: dict[int, dict[bytes, bytes]] = {}
+        for database, other in others.items():
+            for key in self._fetched_keys(database):
+                names.setdefault(key_slot(key), {})[key] = prefix_of(other) + name_of(key)
+        for slot, of_slot in names.items():
+            self._use_clock_of(slot)
+            self._keyspace.rename_all(slot, of_slot)
+
+    def _fetched_keys(self, database: int) -> Iterator[bytes]:
+        for name in self._keys(database, b"*"):
+            key = prefix_of(database) + name
+            self.engine.get(key_slot(key), key)
+            if self.size > TRANSACTION_BYTES_MAX:
+                raise AbortError(TOO_LARGE)
+            yield key
 
     def _ask(self, groups: Sequence[int], words: list[bytes]) -> list[bytes]:
         views = self.reads.views
@@ -172,35 +206,43 @@ class Workspace:
     def _ask_all(self, words: list[bytes]) -> list[bytes]:
         return [] if self.engine.is_cleared else self._ask(sorted(set(self.reads.slot_map)), words)
 
-    def _corrected(self, stored: list[bytes], pattern: bytes) -> list[bytes]:
-        written = self.engine.written
-        own = [key for key, record in written.items() if record is not None]
-        return [key for key in stored if key not in written] + _matching(pattern, own)
+    def _corrected(self, database: int, stored: list[bytes], pattern: bytes) -> list[bytes]:
+        written, prefix = self.engine.written, prefix_of(database)
+        own = [name_of(key) for key in keys_in(database, written) if written[key] is not None]
+        return [name for name in stored if prefix + name not in written] + _matching(pattern, own)
 
-    def _keys(self, pattern: bytes) -> list[bytes]:
-        replies = self._ask_all([b"KEYS", pattern])
-        return self._corrected([key for reply in replies for key in split_request(reply)], pattern)
+    def _keys(self, database: int, pattern: bytes) -> list[bytes]:
+        replies = self._ask_all(_in_database(database, b"KEYS", pattern))
+        return self._corrected(
+            database, [name for reply in replies for name in split_request(reply)], pattern
+        )
 
     def _scan(self, words: list[bytes]) -> bytes:
         """New keys come with the last page."""
         engine = self.engine
         group = self.reads.slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]
         _count, _length, cursor, page = self._ask([group], words)[0].split(b"\r\n", 3)
+        database, words = split_database(words)
+        written, prefix = engine.written, prefix_of(database)
         options = {name.lower(): value for name, value in zip(words[2::2], words[3::2], strict=True)}
 
         def is_shown(record: bytes | None) -> bool:
             return record is not None and options.get(b"type", type_name(record)).lower() == type_name(record)
 
         keys = [] if engine.is_cleared else split_request(page)
-        keys = [key for key in keys if key not in engine.written or is_shown(engine.written[key])]
+        keys = [key for key in keys if prefix + key not in written or is_shown(written[prefix + key])]
         if cursor == b"0":
             new = [
-                key
-                for key, record in engine.written.items()
-                if is_shown(record) and not is_shown(engine.stored[key])
+                name_of(key)
+                for key in keys_in(database, written)
+                if is_shown(written[key]) and not is_shown(engine.stored[key])
             ]
             keys += _matching(options.get(b"match", b"*"), new)
         return array([bulk(cursor), bulk_array(keys)])
+
+
+def _in_database(database: int, *words: bytes) -> list[bytes]:
+    return [*words, prefix_of(database)] if database else list(words)
 
 
 def _matching(pattern: bytes, keys: list[bytes]) -> list[bytes]:

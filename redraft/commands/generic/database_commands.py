@@ -1,0 +1,133 @@
+"""The keys of one database, and the commands that change all of them: FLUSHALL, FLUSHDB and SWAPDB.
+
+A slot is emptied in constant time.  Where databases share a slot, and for SWAPDB, each key is written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+from operator import itemgetter
+from typing import Final
+
+from redraft.base.databases import (
+    DATABASES_MAX,
+    MARK,
+    database_of,
+    has_prefix,
+    name_of,
+    prefix_of,
+    split_database,
+)
+from redraft.base.limits import REWRITTEN_BYTES_MAX
+from redraft.commands.arguments import parse_integer
+from redraft.commands.context import Context
+from redraft.commands.errors import DB_OUT_OF_RANGE, SYNTAX, CommandError
+from redraft.commands.keyspace import KEY_BYTES, Keyspace
+from redraft.commands.reply import OK
+from redraft.commands.strings.uploads import is_upload
+
+_HIDDEN_STARTS: Final = frozenset((b"\0", MARK[:1]))
+"""The first bytes of uploads and of prefixes."""
+
+
+def keys_in(database: int, keys: Iterable[bytes]) -> Iterator[bytes]:
+    """Return those of some stored keys that clients see in a database."""
+    if prefix := prefix_of(database):
+        return (key for key in keys if key.startswith(prefix))
+    return (key for key in keys if key[:1] not in _HIDDEN_STARTS or not (is_upload(key) or has_prefix(key)))
+
+
+def keys_of_slot(keyspace: Keyspace, database: int, slot: int) -> Iterator[bytes]:
+    """Return a database's stored keys in a slot, which must not change meanwhile."""
+    return keys_in(database, map(itemgetter(0), keyspace.engine.items(slot)))
+
+
+def slots_with_keys(ctx: Context, database: int) -> Iterator[tuple[int, int]]:
+    """Return the covered slots in which a database has keys, ascending, with their number."""
+    size_of, counts = ctx.keyspace.engine.slot_size, ctx.keyspace.databases
+    sizes = ((slot, size) for slot in ctx.covered_slots if (size := size_of(slot)))
+    if not database and not counts.keys:
+        return sizes
+    return ((slot, count) for slot, size in sizes if (count := counts.in_slot(database, slot, size)))
+
+
+def check_flush_mode(args: list[bytes]) -> None:
+    """Raise CommandError unless there is ASYNC, SYNC or nothing."""
+    if len(args) > 2 or (len(args) == 2 and args[1].lower() not in {b"async", b"sync"}):
+        raise CommandError(SYNTAX)
+
+
+def flushall(ctx: Context, args: list[bytes]) -> bytes:
+    """FLUSHALL [ASYNC|SYNC]."""
+    check_flush_mode(args)
+    ctx.keyspace.clear(ctx.requested_slots)
+    return OK
+
+
+def flushdb(ctx: Context, words: list[bytes]) -> bytes:
+    """FLUSHDB [ASYNC|SYNC]."""
+    (database, args), keyspace = split_database(words), ctx.keyspace
+    if not database and not keyspace.databases.keys:
+        return flushall(ctx, args)
+    check_flush_mode(args)
+    check_size(ctx, words)
+    unshared = []
+    for slot, count in list(slots_with_keys(ctx, database)):
+        if count == keyspace.engine.slot_size(slot):
+            unshared.append(slot)
+            continue
+        for key in list(keys_of_slot(keyspace, database, slot)):
+            keyspace.remove(slot, key)
+        keyspace.commit_command()
+    keyspace.clear(unshared)
+    return OK
+
+
+def swapped_databases(args: list[bytes]) -> dict[int, int]:
+    """Return for each database of a SWAPDB the other one; raises CommandError."""
+    first, second = map(parse_integer, args[1:])
+    if first is None or second is None:
+        raise CommandError(b"ERR invalid %b DB index" % (b"first" if first is None else b"second"))
+    if not (0 <= first < DATABASES_MAX and 0 <= second < DATABASES_MAX):
+        raise CommandError(DB_OUT_OF_RANGE)
+    return {first: second, second: first} if first != second else {}
+
+
+def swapdb(ctx: Context, args: list[bytes]) -> bytes:
+    """SWAPDB index1 index2."""
+    keyspace, others = ctx.keyspace, swapped_databases(args)
+    check_size(ctx, args)
+
+    def renamed(keys: Iterable[bytes]) -> dict[bytes, bytes]:
+        stored = sorted(keys)
+        return {key: prefix_of(to) + name_of(key) for of, to in others.items() for key in keys_in(of, stored)}
+
+    ctx.need_keys(renamed(ctx.copied_keys or ()).values())
+    for slot in sorted({slot for database in others for slot, _ in slots_with_keys(ctx, database)}):
+        keyspace.rename_all(slot, renamed(key for key, _ in keyspace.engine.items(slot)))
+        keyspace.commit_command()
+    return OK
+
+
+def check_size(ctx: Context, words: list[bytes]) -> None:
+    """Raise CommandError for a FLUSHDB or SWAPDB that writes more than an engine on disk can hold at once."""
+    if not ctx.is_decided and any(size > REWRITTEN_BYTES_MAX for size in accumulate(_sizes(ctx, words))):
+        raise CommandError(
+            b"ERR %b would rewrite more than %d bytes in one group: use SCAN with UNLINK or MOVE. "
+            b"Not executed" % (words[0].upper(), REWRITTEN_BYTES_MAX)
+        )
+
+
+def _sizes(ctx: Context, words: list[bytes]) -> Iterator[int]:
+    keyspace, name = ctx.keyspace, words[0].lower()
+    if keyspace.data_bytes + keyspace.key_count * KEY_BYTES <= REWRITTEN_BYTES_MAX:
+        return
+    if name == b"flushdb":
+        for slot, count in slots_with_keys(ctx, split_database(words)[0]):
+            yield count * KEY_BYTES if count < keyspace.engine.slot_size(slot) else 0
+    elif name == b"swapdb":
+        for database in {parse_integer(word) for word in words[1:]}:
+            for slot, _ in slots_with_keys(ctx, database) if database is not None else ():
+                for key, record in keyspace.engine.items(slot):
+                    yield KEY_BYTES + len(key) + len(record) if database_of(key) == database else 0
