@@ -135,6 +135,14 @@ static PyObject *call_handler(batch *b, const request *r, Py_ssize_t position, P
     return words ? PyObject_CallFunction(handler, "niN", position, b->proto, words) : NULL;
 }
 
+/* A read that takes any number of words, as MGET does, has only keys. */
+static void count_lookups(batch *b, const request *r, const value *first) {
+    int64_t keys = r->command->count_max == MANY ? r->word_count - 1 : 1, hits = first->item != NULL;
+    for (int64_t i = 2; i <= keys; i++) hits += table_get(b->table, hash_key(r->words[i])) != NULL;
+    b->changes.hits += hits;
+    b->changes.misses += keys - hits;
+}
+
 static PyObject *execute_request(batch *b, const request *r, Py_ssize_t position, PyObject *handler) {
     const command *c = r->command;
     if (!c) return call_handler(b, r, position, handler);
@@ -145,6 +153,7 @@ static PyObject *execute_request(batch *b, const request *r, Py_ssize_t position
         (!*c->types || (strchr(c->types, v.type) && has_whole_value(b, &v)))) {
         PyObject *reply = c->function(b, &v, r->words + 2, (int)r->word_count - 2);
         if (b->table->cache && PyErr_Occurred()) Py_CLEAR(reply);
+        if (reply != DECLINED && !c->writes) count_lookups(b, r, &v);
         if (reply != DECLINED || PyErr_Occurred()) return reply;
     }
     return call_handler(b, r, position, handler);

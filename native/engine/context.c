@@ -4,7 +4,7 @@
 #define ATTRIBUTES(EACH)                                                                                  \
     EACH(keyspace) EACH(write) EACH(now_ms) EACH(clock_offset_ms) EACH(random) EACH(state) EACH(index)    \
     EACH(visits_left) EACH(modified) EACH(modified_keys) EACH(key_count) EACH(expiring_count)              \
-    EACH(data_bytes) EACH(databases)
+    EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses)
 
 #define FIELD(name) PyObject *name;
 static struct {
@@ -45,6 +45,13 @@ static bool get_indexes(PyObject *object, PyObject *attribute, Py_buffer *view) 
     return false;
 }
 
+static bool get_changed_keys(batch *b) {
+    PyObject *recorder = PyObject_GetAttr(b->keyspace, names.changes);
+    bool ok = recorder && (recorder == Py_None || (b->changed_keys = PyObject_GetAttr(recorder, names.keys)));
+    Py_XDECREF(recorder);
+    return ok;
+}
+
 bool load_context(batch *b) {
     int64_t write;
     b->is_loaded = true;
@@ -56,7 +63,7 @@ bool load_context(batch *b) {
     }
     b->may_write = write;
     return !write || (get_integer(b->context, names.clock_offset_ms, &b->clock_offset_ms) &&
-                      get_integer(b->keyspace, names.index, &b->index) &&
+                      get_integer(b->keyspace, names.index, &b->index) && get_changed_keys(b) &&
                       get_indexes(b->keyspace, names.modified, &b->modified) &&
                       get_indexes(b->keyspace, names.modified_keys, &b->modified_keys));
 }
@@ -67,11 +74,14 @@ bool save_context(batch *b) {
               add_integer(b->keyspace, names.expiring_count, b->changes.expiring_count) &&
               add_integer(b->keyspace, names.data_bytes, b->changes.data_bytes) &&
               add_integer(b->keyspace, names.visits_left, b->changes.visits_left) &&
+              add_integer(b->keyspace, names.hits, b->changes.hits) &&
+              add_integer(b->keyspace, names.misses, b->changes.misses) &&
               (!b->random || set_attribute(b->random, names.state, PyLong_FromUnsignedLongLong(b->random_state)));
     b->is_loaded = false;
     memset(&b->changes, 0, sizeof b->changes);
     PyBuffer_Release(&b->modified);
     PyBuffer_Release(&b->modified_keys);
+    Py_CLEAR(b->changed_keys);
     Py_CLEAR(b->random);
     Py_CLEAR(b->keyspace);
     return ok;

@@ -54,6 +54,7 @@ static bool write_key(batch *b, hashed_key key, item *it) {
     else if (dropped_id) table_drop_members(b->table, key.slot, dropped_id);
     if (has_database_prefix(key.name.data, key.name.size))
         count_in_database(b, key, !!it - !!old, is_expiring(it) - is_expiring(old));
+    if (b->changed_keys) append_object(b->changed_keys, new_bytes(key.name));
     item_release(old);
     ((int64_t *)b->modified.buf)[key.slot] = b->index;
     ((int64_t *)b->modified_keys.buf)[key.hash % SLOTS] = b->index;

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import dataclasses
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Self
 
 from redraft.base.address import Address, AnnouncedAddress, TlsPorts
+from redraft.base.entry_settings import EntrySettings, published_classes
 from redraft.base.errors import ConfigError
 from redraft.base.limits import (
     NODES_MAX,
@@ -30,6 +32,9 @@ class Config(Settings):
 
     groups_given: bool = False
     """Whether `groups` was given: somebody has chosen the number, even if it is the default."""
+    file: Path | None = dataclasses.field(default=None, compare=False)
+    """The configuration file, if there is one."""
+    entry_settings: EntrySettings = dataclasses.field(init=False)
 
     def __post_init__(self) -> None:
         for each in SETTINGS:
@@ -48,6 +53,12 @@ class Config(Settings):
 
     def _fill_in(self) -> None:
         fill = object.__setattr__
+        limits = [getattr(self, name) for name in EntrySettings._fields[:-1]]
+        fill(
+            self,
+            "entry_settings",
+            EntrySettings._make([*limits, published_classes(self.notify_keyspace_events)]),
+        )
         if self.advertise is None:
             fill(self, "advertise", self.listen)
         if not self.cluster:
@@ -109,6 +120,7 @@ class Config(Settings):
             **(plain if self.plain_ports else {}),
             "peer_port": self.peer_port,
             **(tls if self.tls_port else {}),
+            **({"sentinel_port": self.sentinel_port} if self.sentinel_port else {}),
         }
 
     @property

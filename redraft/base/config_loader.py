@@ -41,7 +41,7 @@ def load_config(
         secret_file = read.get(f"{name}_file")
         if secret_file is not None and not read.get(name):
             read[name] = read_secret(secret_file)
-    return Config(**read, groups_given="groups" in read)
+    return Config(**read, groups_given="groups" in read, file=file.absolute() if file else None)
 
 
 def read_secret(path: Path) -> str:

@@ -67,6 +67,12 @@ SLICES_PER_TURN: Final = 8  # at most
 UNCOPIED_BYTES: Final = 16 * KIB  # from this length on, values are sent from where they are
 LONG_READ_TRIES: Final = 3  # whose collection was replaced meanwhile; then it is made in one go
 
+CHANGES_BYTES_MAX = 16 * MIB
+"""The changed keys and events that a replica keeps for listeners."""
+TRACKED_BYTES_MAX = 256 * MIB
+"""A node's tracking table, whatever `tracking_table_max_keys` says."""
+TRACKED_PREFIXES_BYTES_MAX = 64 * KIB
+"""Those of one client together, with 32 more for each."""
 REWRITTEN_BYTES_MAX = GIB
 """The keys that a SWAPDB, or a FLUSHDB in slots with other databases, writes one by one in a group."""
 VISITED_MEMBERS_MAX: Final = 100_000_000  # by the commands of an entry or a batch of reads: minutes

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 from redraft.base.address import Address, AnnouncedAddress, parse_address, parse_addresses, parse_announced
+from redraft.base.entry_settings import parse_event_classes
 from redraft.base.errors import ConfigError
 
 SIZE_UNITS = {
@@ -39,6 +40,7 @@ class Setting(NamedTuple):
     """The declaration of a setting; `name` is its field in `Settings`.
 
     `live`: it can be changed by CONFIG SET.  `secret`: it has no flag and is never shown.
+    `cluster_wide`: CONFIG SET stores it in the topology, and that value overrides every node's own.
     """
 
     name: str
@@ -51,6 +53,7 @@ class Setting(NamedTuple):
     high: int | None = None
     live: bool = False
     secret: bool = False
+    cluster_wide: bool = False
 
     @property
     def flag(self) -> str:
@@ -122,6 +125,11 @@ def _lower_case(value: str) -> str:
     return value.strip().lower()
 
 
+def _log_level(value: str) -> str:
+    word = _lower_case(value)
+    return {"verbose": "info", "notice": "info", "nothing": "error"}.get(word, word)  # Redis's names
+
+
 def _optional_path(text: str) -> Path | None:
     try:
         return Path(text).expanduser() if text.strip() else None
@@ -154,14 +162,28 @@ def _words(text: str) -> tuple[str, ...]:
     return tuple(word.strip().lower() for word in text.split(",") if word.strip())
 
 
+def _percentiles(text: str) -> tuple[float, ...]:
+    found = tuple(map(float, text.replace(",", " ").split()))
+    if not all(0 <= each <= 100 for each in found):
+        raise ValueError(text)
+    return found
+
+
 COUNT = SettingType("a whole number", "N", int)
 MILLISECONDS = SettingType("a whole number of milliseconds", "MS", int)
 SECONDS = SettingType("a whole number of seconds", "SECONDS", int)
 PERCENT = SettingType("a whole number of percent", "PERCENT", int)
 PORT = SettingType("a port number", "PORT", int)
 SIZE = SettingType("a size such as 64mb", "SIZE", parse_size, show_size)
+MICROSECONDS = SettingType("a whole number of microseconds", "US", int)
+OCTAL = SettingType("an octal number", "MODE", lambda text: int(text, 8), "{:o}".format)
+EVENT_LETTERS = SettingType("some of the letters Ag$lshzxeKEtmdn", "LETTERS", parse_event_classes)
+PERCENTILES = SettingType(
+    "numbers from 0 to 100", "P ...", _percentiles, lambda value: " ".join(f"{each:g}" for each in value)
+)
 TEXT = SettingType("a text", "TEXT", _text)
 WORD = SettingType("a word", "WORD", _lower_case)
+LOG_LEVEL = WORD._replace(parse=_log_level)
 YES_OR_NO = SettingType("yes or no", "yes|no", _yes_or_no, lambda value: "yes" if value else "no")
 WORDS = SettingType("a list of words separated by commas", "WORD,...", _words, ",".join)
 NAMES = SettingType(

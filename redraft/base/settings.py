@@ -12,6 +12,7 @@ from typing import Literal
 
 from redraft.base.address import Address, AnnouncedAddress
 from redraft.base.databases import DATABASES_MAX
+from redraft.base.keyspace_settings import KeyspaceSettings
 from redraft.base.limits import (
     ENTRY_BYTES_MAX,
     GIB,
@@ -27,8 +28,10 @@ from redraft.base.setting_types import (
     ADDRESS,
     ADDRESSES,
     COUNT,
+    LOG_LEVEL,
     MILLISECONDS,
     NAMES,
+    OCTAL,
     OPTIONAL_ADDRESS,
     OPTIONAL_ANNOUNCED,
     OPTIONAL_DIRECTORY,
@@ -64,7 +67,7 @@ CONTROLLER_KINDS = ("restore", "drain", "replicas", "leaders", "slots", "split")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
+class Settings(KeyspaceSettings):
     """The settings as given; `redraft.base.config.Config` is this with missing values filled in."""
 
     listen: Address = setting(
@@ -120,12 +123,19 @@ class Settings:
         low=0,
         high=PORT_MAX,
     )
+    sentinel_port: int = setting(
+        0, PORT, NODE, "The port for clients that use Sentinel. 0: none.", low=0, high=PORT_MAX
+    )
+    sentinel_master_name: str = setting("mymaster", TEXT, NODE, "The name that they ask for.")
+    unixsocket: Path | None = setting(None, OPTIONAL_PATH, NODE, "A Unix socket like the client port.")
+    unixsocketperm: int = setting(0, OCTAL, NODE, "Its mode, such as 770. 0: by umask.", low=0, high=0o777)
     log_level: str = setting(
         "info",
-        WORD,
+        LOG_LEVEL,
         NODE,
         "The level of log messages on stderr.",
         choices=("debug", "info", "warning", "error"),
+        live=True,
     )
 
     cluster: tuple[Address, ...] = setting(
@@ -577,8 +587,8 @@ class Settings:
         0,
         SIZE,
         MEMORY,
-        """Memory for keys and values, as each node estimates it. Beyond it, writes that add data get the
-        error -OOM; no keys are evicted. 0: no limit.""",
+        """Memory for keys and values, as each node estimates it. Beyond it keys are evicted by
+        `maxmemory_policy`, or writes that add data get the error -OOM. 0: no limit.""",
         low=0,
         live=True,
     )
@@ -782,5 +792,6 @@ class Settings:
     )
 
 
-SETTINGS: tuple[Setting, ...] = settings_of(Settings)
+_INHERITED = settings_of(KeyspaceSettings)
+SETTINGS: tuple[Setting, ...] = (*settings_of(Settings)[len(_INHERITED) :], *_INHERITED)
 SETTING_BY_NAME: dict[str, Setting] = {each.name: each for each in SETTINGS}

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 
+from redraft.base.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE
 from redraft.base.setting_types import NAMES, WORDS, Setting
 from redraft.base.settings import SETTINGS
 
@@ -39,6 +40,14 @@ def configuration_page() -> str:
         rows = [_row(each) for each in SETTINGS if each.section == section]
         table = ["| setting | default | meaning |", "| --- | --- | --- |", *rows]
         parts.append(f"## {section}\n\n" + "\n".join(table) + "\n")
+    parts.append("## Other settings of Redis\n\n`CONFIG` knows every name of Redis 7.2.\n")
+    for text, names in (
+        ("Accepted without effect; the node logs that, and `CONFIG GET` shows the value", IGNORED),
+        ("Accepted without effect; `CONFIG GET` goes on showing what is true", FIXED),
+        ("Shown, but not to be changed", IMMUTABLE),
+        ("Other names", ALIASES),
+    ):
+        parts.append(f"**{text}:** " + ", ".join(f"`{name}`" for name in names) + ".\n")
     return "\n".join(parts)
 
 
@@ -49,7 +58,7 @@ def _row(setting: Setting) -> str:
         count = "Any" if setting.kind in (WORDS, NAMES) else "One"
         facts.append(f"{count} of " + ", ".join(f"`{choice}`" for choice in setting.choices) + ".")
     if setting.live:
-        facts.append("*Live.*")
+        facts.append("*Live, for the cluster.*" if setting.cluster_wide else "*Live.*")
     default = f"`{shown}`" if shown and "Default:" not in setting.doc else ""
     return f"| `{setting.name}` | {default} | {' '.join([setting.doc, *facts])} |"
 

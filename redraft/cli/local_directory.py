@@ -146,12 +146,23 @@ class LocalDirectory:
         )  # the controller may split groups
         return {
             **extra,
+            **_own_listeners(number, extra),
             "listen": addresses[number - 1].client,
             "cluster": ",".join(each.client for each in addresses),
             "dir": str(self.data_of(number).absolute()),
             "engine": self.shape.engine,
             **groups,
         }
+
+
+def _own_listeners(number: int, extra: Mapping[str, object]) -> dict[str, object]:
+    """The nodes get Sentinel ports one after the other, and only the first gets the Unix socket."""
+    own: dict[str, object] = {}
+    for name in ("sentinel_port", "unixsocket"):
+        setting = SETTING_BY_NAME[name]
+        if (given := os.environ.get(setting.variable, extra.get(name))) and (value := setting.read(given)):
+            own[name] = value + number - 1 if isinstance(value, int) else str(value) * (number == 1)
+    return own
 
 
 def _contents(path: Path) -> set[str]:

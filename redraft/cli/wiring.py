@@ -251,6 +251,7 @@ async def _run(
 ) -> None:
     front = FrontEnd(node.api, reactor, security)
     security.watch(lambda: front.reconfigure(security.applied_to(front.config)))
+    front.stop_node = stop.set
     peers.on_tls_ports = front.leaders.set_tls_ports
     driver.add_tick(front.tick)
     driver.add_tick(lambda: peers.tick(node.liveness.claims_version))

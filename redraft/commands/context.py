@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, Protocol
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
@@ -22,6 +22,16 @@ from redraft.commands.keyspace import Keyspace
 from redraft.commands.splitmix import SplitMix64
 
 REPLY_BYTES_UNLIMITED: Final = 1 << 62
+
+
+class Usage(Protocol):
+    """What a node knows of the use of keys (`redraft.node.key_usage`); it is no replicated state."""
+
+    def idle_seconds(self, key: bytes) -> int | None:
+        """Return the time since the last use; None with a policy by frequency."""
+
+    def frequency(self, key: bytes) -> int | None:
+        """Return the logarithmic counter of uses; None with any other policy."""
 
 
 class Context:
@@ -51,6 +61,7 @@ class Context:
         "seed",
         "semantics",
         "slot",
+        "usage",
         "write",
     )
 
@@ -101,6 +112,8 @@ class Context:
         self.allows_long_reads = False
         """Whether a reply may be a `redraft.commands.collections.long_read.LongRead`."""
         self.reply_bytes_left = reply_bytes_max
+        self.usage: Usage | None = None
+        """Set for reads only: the replies of an entry are the same on all replicas."""
         self._entry_random = None
         self.keyspace.visits_left = VISITED_MEMBERS_MAX if version >= semantics.LIMITED_WORK else INT64_MAX
 

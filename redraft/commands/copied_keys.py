@@ -8,19 +8,27 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from redraft.accel.scan import key_slot
+from redraft.base.databases import MARK
+from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.limits import COMBINED_KEYS_BYTES_MAX, COMBINED_KEYS_MAX
 from redraft.base.resp import encode_request
+from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context
 from redraft.commands.errors import KEYS_TOO_LARGE, error
 from redraft.commands.execute import execute_batch
 from redraft.commands.keyspace import Keyspace
-from redraft.commands.reply import NIL
+from redraft.commands.rdb.payload import add_footer
+from redraft.commands.reply import NIL, bulk, integer
 from redraft.engine.hash_engine import HashEngine
 
 log = logging.getLogger("redraft.commands")
+
+
+_EXPIRED_COPY: Final = bulk(add_footer(b"\0\0")), integer(1)
+"""An empty string that has long expired: to restore it deletes a key."""
 
 
 class Command(Protocol):
@@ -61,6 +69,7 @@ def execute_on_copies(
     now_ms: int,
     write: bool,
     seed: int = 0,
+    settings: EntrySettings = DEFAULT_SETTINGS,
 ) -> Result:
     """Execute commands in order, given the replies to the `copy_requests` of all their keys, key by key.
 
@@ -73,7 +82,7 @@ def execute_on_copies(
         if dump not in NIL
     }
     keyspace = Keyspace(HashEngine(), {key_slot(key) for key in keys} or {0}, (0, 0, 0))
-    keyspace.tracks_keys = True
+    keyspace.tracks_keys, keyspace.settings = True, settings
     context = Context(keyspace)
     context.copied_keys = frozenset(keys)
     context.begin(now_ms=now_ms, write=True, seed=seed)
@@ -84,25 +93,33 @@ def execute_on_copies(
     if not write:
         context.begin(now_ms=now_ms, write=False)
     keyspace.index = 1  # what has changed since 0 was written by the commands
+    recorder = keyspace.changes = ChangeRecorder(keyspace)
     replies = [execute_batch(context, each.request, [(1, each.proto)])[0] for each in commands]
+    keyspace.changes = None  # no cycle: the copies are freed at once
     if context.bugs:
         log.error("a command in several groups failed by a bug:", exc_info=context.bugs[0])
     changes: dict[bytes, bytes] = {}
     if write:
+        events: dict[bytes, list[bytes]] = {key: [] for key in keys} if settings.event_classes else {}
+        for event, key in recorder.take_events():
+            events[key].append(event)
         context.begin(now_ms=now_ms, write=True)
         requests = b"".join([request for key in keys for request in copy_requests(key)])
         copies = execute_batch(context, requests, [(2 * len(keys), 2)])
         for key, dump, deadline in zip(keys, copies[::2], copies[1::2], strict=True):
             if dump in NIL:
-                if key in before:
+                if events and (key in before or set(events[key]) - {b"keymiss"}):
+                    changes[key] = _restore(key, *_EXPIRED_COPY, events[key])
+                elif key in before:
                     changes[key] = encode_request([b"DEL", key])
             elif keyspace.has_changed(key_slot(key), key, 0):  # WATCH also counts a write of the same value
-                changes[key] = _restore(key, dump, deadline)
+                changes[key] = _restore(key, dump, deadline, events.get(key))
     return Result(replies, changes, copies)
 
 
-def _restore(key: bytes, dump: bytes, deadline: bytes) -> bytes:
+def _restore(key: bytes, dump: bytes, deadline: bytes, events: list[bytes] | None = None) -> bytes:
     """Return the request that stores a copy; `dump` and `deadline` are the replies to `copy_requests`."""
     payload = dump[dump.index(b"\n") + 1 : -2]
     deadline_ms = max(0, int(deadline[1:-2]))
-    return encode_request([b"RESTORE", key, b"%d" % deadline_ms, payload, b"REPLACE", b"ABSTTL"])
+    named = () if events is None else (MARK, b" ".join(events))
+    return encode_request([b"RESTORE", key, b"%d" % deadline_ms, payload, b"REPLACE", b"ABSTTL", *named])

@@ -82,6 +82,9 @@ def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -
     engine = keyspace.engine
     is_observed = keyspace.tracker is not None or bool(keyspace.readers)
     needs_handlers = (ctx.write and (ctx.deny_oom or is_observed)) or ctx.reply_bytes_left < 0
+    if keyspace.changes is not None:  # C has no events
+        has_events = bool(keyspace.settings.event_classes.strip("xed"))
+        needs_handlers |= has_events if ctx.write else keyspace.changes.missed is not None
     if isinstance(engine, NativeHashEngine) and not needs_handlers:
         return execute_native(ctx, engine, data, runs, _execute)
     if isinstance(engine, CachedDiskEngine) and not needs_handlers:
@@ -148,11 +151,27 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         keyspace.undo_command()
         ctx.bugs.append(bug)
         return error(INTERNAL_ERROR)
-    if keyspace.journal:
-        keyspace.commit_command()
+    if command.kind is CommandKind.READ and command.key_specs:
+        count_lookups(ctx, command, words)
+    if keyspace.journal or (keyspace.changes is not None and keyspace.changes.noted):
+        keyspace.commit_command(command.name, words)
     if keyspace.dropped:
         keyspace.free_dropped()
     return reply
+
+
+def count_lookups(ctx: Context, command: Command, words: list[bytes]) -> None:
+    """Count the keys of a read as hits and misses."""
+    keyspace = ctx.keyspace
+    for at in (1,) if command.keys == (1, 1, 1) else command.key_positions(words):
+        if keyspace.engine.get(ctx.slot_of(words[at]), words[at]) is not None:
+            keyspace.hits += 1
+            continue
+        keyspace.misses += 1
+        if ctx.write:
+            keyspace.notify(b"keymiss", words[at])
+        elif keyspace.changes is not None and keyspace.changes.missed is not None:
+            keyspace.changes.missed.append(words[at])
 
 
 def find_command(number: int, words: list[bytes]) -> Command:

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from redraft.accel.scan import scan_args
 from redraft.accel.table import Table
+from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.limits import LONG_READ_BYTES, LONG_READ_MEMBERS, REPEATED_BYTES_MAX, SMALL_REPLY_BYTES
 from redraft.commands import semantics
 from redraft.commands.collections import random_members
+from redraft.commands.collections.packed import PACKED_MEMBERS_MAX, PACKED_STRING_BYTES_MAX
 from redraft.commands.context import Context
-from redraft.commands.hashes import fields
 from redraft.commands.lists import elements
-from redraft.commands.sets import members
-from redraft.commands.sorted_sets import sorted_set
 from redraft.engine.value_record import MEMBER_BYTES
 
 
@@ -29,13 +29,13 @@ class Limits(NamedTuple):
     random_window: int = random_members.WINDOW
     random_small_members: int = random_members.SMALL_MAX
     # of packed collections:
-    hash_fields: int = fields.COMPACT_FIELDS_MAX
-    hash_bytes: int = fields.COMPACT_BYTES_MAX
-    set_members: int = members.LISTPACK_MAX
-    set_bytes: int = members.LISTPACK_BYTES_MAX
-    set_integers: int = members.INTSET_MAX
-    zset_members: int = sorted_set.COMPACT_MEMBERS_MAX
-    zset_bytes: int = sorted_set.COMPACT_BYTES_MAX
+    hash_fields: int = DEFAULT_SETTINGS.hash_max_listpack_entries
+    hash_bytes: int = DEFAULT_SETTINGS.hash_max_listpack_value
+    set_members: int = DEFAULT_SETTINGS.set_max_listpack_entries
+    set_bytes: int = DEFAULT_SETTINGS.set_max_listpack_value
+    set_integers: int = DEFAULT_SETTINGS.set_max_intset_entries
+    zset_members: int = DEFAULT_SETTINGS.zset_max_listpack_entries
+    zset_bytes: int = DEFAULT_SETTINGS.zset_max_listpack_value
     list_elements: int = elements.PACKED_ELEMENTS_MAX
     list_bytes: int = elements.PACKED_BYTES_MAX
 
@@ -50,6 +50,19 @@ class Limits(NamedTuple):
 
 LIMITS: Final = Limits().pack()
 UNPACKED_LIMITS: Final = Limits().unpacked().pack()
+
+
+@lru_cache(maxsize=4)
+def _limits_of(settings: EntrySettings) -> bytes:
+    return Limits(
+        hash_fields=min(settings.hash_max_listpack_entries, PACKED_MEMBERS_MAX),
+        hash_bytes=min(settings.hash_max_listpack_value, PACKED_STRING_BYTES_MAX),
+        set_members=min(settings.set_max_listpack_entries, PACKED_MEMBERS_MAX),
+        set_bytes=min(settings.set_max_listpack_value, PACKED_STRING_BYTES_MAX),
+        set_integers=min(settings.set_max_intset_entries, PACKED_MEMBERS_MAX),
+        zset_members=min(settings.zset_max_listpack_entries, PACKED_MEMBERS_MAX),
+        zset_bytes=min(settings.zset_max_listpack_value, PACKED_STRING_BYTES_MAX),
+    ).pack()
 
 
 def execute_native(
@@ -73,4 +86,6 @@ def execute_native(
         return execute(ctx, commands[3 * position], words)
 
     limits = LIMITS if ctx.semantics >= semantics.PACKED_COLLECTIONS else UNPACKED_LIMITS
+    if ctx.keyspace.settings is not DEFAULT_SETTINGS:
+        limits = _limits_of(ctx.keyspace.settings)
     return table.execute(ctx, data, runs, limits, declined)

@@ -26,9 +26,10 @@ from array import array
 from binascii import crc32
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from redraft.base.databases import MARK
+from redraft.base.entry_settings import DEFAULT_SETTINGS
 from redraft.base.limits import VISITED_MEMBERS_MAX
 from redraft.commands.database_counts import DatabaseCounts
 from redraft.commands.errors import TOO_MANY_MEMBERS, CommandError
@@ -47,6 +48,9 @@ from redraft.engine.value_record import (
     with_id,
 )
 from redraft.topology.slots import SLOTS
+
+if TYPE_CHECKING:
+    from redraft.commands.change_recorder import ChangeRecorder
 
 KEY_BYTES: Final = 136
 """Memory per key besides the bytes of key and record: two bytes objects and a dict entry (measured)."""
@@ -122,11 +126,11 @@ class Keyspace:
     """The keys of the slots that one group owns, stored in an engine."""
 
     __slots__ = (
-        "collections_made", "data_bytes", "databases", "digest_requested", "dropped", "engine",
-        "expiring_count",
-        "expiry_queue", "foreign", "guarded", "importing", "index", "journal", "key_count", "modified",
-        "modified_keys", "modified_unnamed", "now_ms", "open_collections", "ownership", "readers", "slots",
-        "tracker", "tracks_keys", "transactions", "visits_left", "writing",
+        "changes", "collections_made", "data_bytes", "databases", "digest_requested", "dropped", "engine",
+        "expiring_count", "expiry_queue", "foreign", "guarded", "hits", "importing", "index", "journal",
+        "key_count", "misses", "modified", "modified_keys", "modified_unnamed", "now_ms", "open_collections",
+        "ownership", "readers", "settings", "slots", "tracker", "tracks_keys", "transactions", "visits_left",
+        "writing",
     )  # fmt: skip
 
     def __init__(self, engine: Engine, slots: Iterable[int], counts: Counts | None = None) -> None:
@@ -147,6 +151,11 @@ class Keyspace:
         self.tracker: WriteObserver | None = None
         self.readers: list[MemberObserver] = []
         """Long reads that are under way (`redraft.commands.collections.member_reader`)."""
+        self.changes: ChangeRecorder | None = None
+        self.settings = DEFAULT_SETTINGS
+        """Those of the last entry with commands."""
+        self.hits = self.misses = 0
+        """Keys that reads have found here, and not found."""
         self.now_ms = 0
         self.writing = False
         self.visits_left = VISITED_MEMBERS_MAX
@@ -190,8 +199,11 @@ class Keyspace:
     @property
     def used_bytes(self) -> int:
         """The estimated memory that the keys take; for a disk engine, what is not on disk yet."""
-        if self.engine.on_disk:
-            return self.engine.dirty_bytes
+        return self.engine.dirty_bytes if self.engine.on_disk else self.stored_bytes
+
+    @property
+    def stored_bytes(self) -> int:
+        """The estimated size of the keys, the same on every engine."""
         return self.data_bytes + self.key_count * KEY_BYTES + self.expiring_count * DEADLINE_BYTES
 
     def visit(self, members: int) -> None:
@@ -409,16 +421,28 @@ class Keyspace:
             or self.modified_keys[key_bucket(key)] > index
         )
 
-    def commit_command(self) -> None:
+    def notify(self, event: bytes, key: bytes) -> None:
+        """Add an event to those that follow from what the command writes."""
+        if self.changes is not None:
+            self.changes.noted.append((event, key))
+
+    def notify_flush(self) -> None:
+        """Let listeners take all keys for changed."""
+        if self.changes is not None:
+            self.changes.on_flush()
+
+    def commit_command(self, name: bytes = b"", words: Sequence[bytes] = ()) -> None:
         """End a command: keep what it has written."""
+        if self.changes is not None:
+            self.changes.on_commit(name, words)
         if self.tracker is not None:
             self.tracker.on_write(self.journal)
         for reader in self.readers:
             reader.on_write(self.journal)
         modified, keys, index = self.open_modified(), self.modified_keys, self.index
-        for target, name, _old in self.journal:
+        for target, key, _old in self.journal:
             if type(target) is int:  # each changed collection has such an entry for its key
-                modified[target] = keys[crc32(name) & KEY_BUCKETS_MASK] = index
+                modified[target] = keys[crc32(key) & KEY_BUCKETS_MASK] = index
         self.journal.clear()
 
     def commit_unseen(self) -> None:
@@ -429,6 +453,8 @@ class Keyspace:
 
     def undo_command(self) -> None:
         """End a command: undo what it has written."""
+        if self.changes is not None:
+            self.changes.noted.clear()
         self.dropped.clear()
         self.open_collections.clear()
         for target, name, old in reversed(self.journal):
@@ -460,6 +486,7 @@ class Keyspace:
     def clear(self, slots: Sequence[int] | None = None) -> None:
         """Delete all keys, or those of some slots; as this cannot be undone, a command does it last."""
         self.free_dropped()
+        self.notify_flush()
         self.drop_slots(self.served if slots is None else slots)
         self.journal.clear()
 
@@ -583,18 +610,24 @@ class Keyspace:
         """
         assert not self.journal
         removed = 0
-        modified = self.open_modified()
+        self.open_modified()
         while removed < limit:
             first = self.expiry_queue.first()
             if first is None or first[0] > cutoff_ms:
                 break
-            self._drop(first[1], first[2])
-            if self.tracker is not None:
-                self.tracker.on_key_deleted(first[1], first[2])
-            modified[first[1]] = self.modified_keys[key_bucket(first[2])] = self.index
+            self.discard(first[1], first[2], b"expired")
             removed += 1
         self.free_dropped()
         return removed
+
+    def discard(self, slot: int, key: bytes, event: bytes) -> None:
+        """Delete an existing key outside of any command; `free_dropped` must follow."""
+        self._drop(slot, key)
+        if self.tracker is not None:
+            self.tracker.on_key_deleted(slot, key)
+        if self.changes is not None:
+            self.changes.on_removed(event, key)
+        self._mark_key(slot, key)
 
     def next_deadline_ms(self) -> int | None:
         """Return the earliest deadline, None if no key expires."""

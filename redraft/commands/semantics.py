@@ -23,6 +23,10 @@ AVOIDED_NODES: Final = 2
 """The replicas of a removed node go to nodes that answer (`redraft.topology.state.Remove`)."""
 CLOCK_OFFSET: Final = 2
 """A group's clock may have an offset from Unix time (`redraft.replica.group_clock`)."""
+CLUSTER_SETTINGS: Final = 2
+"""The topology has settings, and so may entries (`redraft.base.entry_settings`)."""
+CACHING: Final = 2
+"""Eviction, and the messages of `redraft.transport.keyspace_messages`."""
 DATABASES: Final = 2
 """There are other databases than 0 (`redraft.base.databases`)."""
 GEO_EXTREMES: Final = 2

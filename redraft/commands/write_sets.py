@@ -1,8 +1,8 @@
 """Write sets: what scripts have changed in one group, as records and members.
 
-    REDRAFT WRITESET index keys writes    -> OK; or CHANGED, and nothing is written
+    REDRAFT WRITESET index keys writes [events]   -> OK; or CHANGED, and nothing is written
 
-`keys` and `writes` (`KeyWrite`) are lists in MessagePack.  The keys are all that the scripts have read or
+`keys`, `writes` and `events` are lists in MessagePack.  The keys are all that the scripts have read or
 written: none may have changed after `index`.  In a transaction over several groups there are none, as its
 vote has checked them.  No replica runs Lua, so replicas can't differ by their interpreters.
 """
@@ -14,6 +14,7 @@ from typing import Final, cast
 
 import msgspec
 
+from redraft.base.changes import KeyEvent
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.group_transactions import CHANGED
@@ -42,10 +43,13 @@ _decode_keys: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 _decode_writes: Final = msgspec.msgpack.Decoder(list[KeyWrite]).decode
 
 
-def encode_write_set(index: int, keys: Sequence[bytes], writes: Sequence[KeyWrite]) -> bytes:
+def encode_write_set(
+    index: int, keys: Sequence[bytes], writes: Sequence[KeyWrite], events: Sequence[KeyEvent] = ()
+) -> bytes:
     """Return the request."""
     encode = msgspec.msgpack.encode
-    return encode_request([b"REDRAFT", NAME, b"%d" % index, encode(keys), encode(writes)])
+    lists = (keys, writes, events) if events else (keys, writes)
+    return encode_request([b"REDRAFT", NAME, b"%d" % index, *map(encode, lists)])
 
 
 def write_set(ctx: Context, words: list[bytes]) -> bytes:
@@ -64,6 +68,8 @@ def write_set(ctx: Context, words: list[bytes]) -> bytes:
             _write_collection(keyspace, slot, write, write.record)
         else:
             keyspace.put(slot, write.key, write.record)
+    for event, key in msgspec.msgpack.decode(words[5]) if len(words) > 5 else ():
+        keyspace.notify(event, key)
     return OK
 
 

@@ -18,8 +18,11 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.words import split_request
-from redraft.commands.blocking.wait_conditions import conditions_of
+from redraft.commands.blocking.wait_conditions import DESTINATION, conditions_of
 from redraft.commands.request_slots import slots_of_requests
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.commands.table.command import CommandKind
+from redraft.node.served_keys import ServedKeys
 from redraft.replica.wait_queue import WaitQueue
 from redraft.transport.node_messages import CancelWait, Wait, Wake
 
@@ -58,7 +61,7 @@ class BlockedKeys:
 
     __slots__ = (
         "_by_group", "_by_ticket", "_context", "_due", "_gateways", "_last_ticket", "_leaders", "_links",
-        "_replicas", "_routes", "wait_queues",
+        "_replicas", "_routes", "served", "wait_queues",
     )  # fmt: skip
 
     def __init__(
@@ -76,6 +79,7 @@ class BlockedKeys:
         self._leaders = leaders
         self._links = links
         self._last_ticket = context.incarnation << INCARNATION_SHIFT
+        self.served = ServedKeys(context, links)
         self._by_ticket: dict[int, BlockedRequest] = {}
         self._by_group: dict[int, dict[int, BlockedRequest]] = {}
         self._routes: dict[int, Route | None] = {}
@@ -172,11 +176,14 @@ class BlockedKeys:
         queue = self.wait_queues.setdefault(group, WaitQueue())
         since_ms = self._context.now_ms() - message.waited_ms
         slots = frozenset(slots_of_requests(message.request))
-        queue.add((peer, message.ticket), since_ms, conditions_of(split_request(message.request)), slots)
+        words = split_request(message.request)
+        queue.add((peer, message.ticket), since_ms, conditions_of(words), slots, _written_keys(words))
+        self.served.end((peer, message.ticket))
         self._due[group] = None
 
     def on_cancel_wait(self, peer: int, group: int, message: CancelWait) -> None:
         """A request does not wait any more."""
+        self.served.end((peer, message.ticket))
         if group in self.wait_queues:
             self.wait_queues[group].drop((peer, message.ticket))
             self._due[group] = None
@@ -193,7 +200,10 @@ class BlockedKeys:
                 queue = self.wait_queues.get(group)
                 if queue is None or not self._leaders.leads(group):
                     continue
-                for node_id, ticket in queue.take_woken(self._replicas[group].applier):
+                woken = queue.take_woken(self._replicas[group].applier)
+                if woken:
+                    self.served.begin(queue.written_by(woken))
+                for node_id, ticket in woken:
                     if node_id == self._context.node_id:
                         self.on_wake(node_id, group, Wake(ticket))
                     else:
@@ -209,9 +219,16 @@ class BlockedKeys:
 
     def tick(self) -> None:
         """Send requests to new leaders, and drop the queues of groups that this node does not lead now."""
+        self.served.tick(self._context.now_ms())
         for group in [group for group in self.wait_queues if not self._leaders.leads(group)]:
             del self.wait_queues[group]
         for group, known in self._routes.items():
             route = self._route(group)
             if route != known:
                 self._send_all(group, route)
+
+
+def _written_keys(words: list[bytes]) -> list[bytes]:
+    command = COMMANDS_BY_NAME[words[0].lower()]
+    keys = [words[at] for at in command.key_positions(words)] if command.kind is CommandKind.WRITE else []
+    return [*keys, words[-1].removeprefix(DESTINATION)] if words[-1].startswith(DESTINATION) else keys

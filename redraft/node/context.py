@@ -89,6 +89,11 @@ class NodeContext:
         self.stopping = False
         self.clients: Clients = NoClients()
 
+    @property
+    def evicts(self) -> bool:
+        """Whether a policy is in force that evicts keys."""
+        return self.config.maxmemory_policy != "noeviction" and self.semantics >= semantics.CACHING
+
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Give back a request whose group does not serve the slots of its last commands."""
         self.clients.refused(request, replies)

@@ -168,6 +168,7 @@ class FlushCycle:
             for peer, message in output.messages_after_sync:
                 self._links.send(peer, group, message)
             if output.wrote:
+                replica.synced = output.stable[:2]
                 replica.raft.durable(*output.stable)
                 self._work.stepped(replica)
 

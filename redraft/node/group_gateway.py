@@ -15,9 +15,12 @@ from redraft.node.write_path import WritePath
 from redraft.replica.request import Request, refuse_all
 
 if TYPE_CHECKING:
+    from redraft.node.change_feed import ChangeFeed
     from redraft.node.context import NodeContext
+    from redraft.node.eviction import Eviction
     from redraft.node.health import Health
     from redraft.node.heartbeat import Heartbeat
+    from redraft.node.key_usage import KeyUsage
     from redraft.node.leader_balance import LeaderBalance
     from redraft.node.long_read_scheduler import LongReads
     from redraft.node.peer_links import Links
@@ -48,6 +51,9 @@ class GatewayServices:
     leader_balance: LeaderBalance
     snapshots: SnapshotScheduler
     steady_wall_clock: SteadyWallClock
+    change_feed: ChangeFeed
+    eviction: Eviction
+    key_usage: KeyUsage
 
 
 class GroupGateway:
@@ -140,7 +146,7 @@ class GroupGateway:
         if engine.write_stalled:
             return False  # until a checkpoint has made room (`node.checkpoints`)
         if applier.applied_index < replica.raft.commit_index:
-            self.writes.applied(replica.apply(APPLY_SLICE_BYTES), leads=replica.leads)
+            self._apply_slice(replica)
             wall_ms, now_ms = services.heartbeat.wall_ms(), services.context.now_ms()
             replica.observe_time(wall_ms, now_ms)
             if replica.clock is None and replica.leads:
@@ -157,8 +163,22 @@ class GroupGateway:
         if applier.keyspace.digest_requested:
             applier.keyspace.digest_requested = False
             services.snapshots.digests.begin(replica)
+        if self.group_id in services.eviction.shrinking:
+            services.eviction.advance(self.group_id)
         self._work.to_free.add(self)
         return applier.applied_index < replica.raft.commit_index
+
+    def _apply_slice(self, replica: Replica) -> None:
+        feed, keyspace, leads = self._services.change_feed, replica.applier.keyspace, replica.leads
+        if feed.is_recording and keyspace.changes is None:
+            feed.publish(replica)
+        lookups = keyspace.hits, keyspace.misses
+        results = replica.apply(APPLY_SLICE_BYTES)
+        if not leads:  # reads in entries count once
+            keyspace.hits, keyspace.misses = lookups
+        if feed.is_recording:
+            feed.publish(replica)
+        self.writes.applied(results, leads=leads)
 
     def lazy_free(self) -> bool:
         """Free some of the memory that the replica does not use any more; True if there is more."""

@@ -9,8 +9,10 @@ import logging
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from redraft.commands.eviction import has_evictable_keys
 from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, STOPPING
 from redraft.replica.request_batch import uses_reserve
+from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.context import NodeContext
@@ -33,7 +35,7 @@ class Health:
         self._disk_full = False
         self._log = node_log
         self.over_memory = False
-        """Whether the keys take more than `maxmemory`."""
+        """Whether the keys take more than `maxmemory`, and none can be evicted."""
         self.is_lagging = True
         """Whether a replica has not applied what was committed at the measurement before the last one."""
         self._committed: dict[int, int] | None = None
@@ -60,7 +62,7 @@ class Health:
             else:
                 log.info("the disk of %s has space again: this node takes writes", config.dir)
         limit = config.maxmemory
-        self.over_memory = bool(limit) and limit < self.used_bytes()
+        self.over_memory = bool(limit) and limit < self.used_bytes() and not self.evictable_sizes()
 
     def measure_lag(self) -> None:
         """See whether the replicas apply what is committed; after a start that may take long."""
@@ -71,8 +73,20 @@ class Health:
         )
 
     def used_bytes(self) -> int:
-        """Return the bytes that the keys of all replicas take."""
-        return sum(replica.applier.keyspace.used_bytes for replica in self._replicas.values())
+        """Return the bytes that the keys of all replicas take; for eviction, those on disk count too."""
+        keyspaces = [replica.applier.keyspace for replica in self._replicas.values()]
+        return sum(each.stored_bytes if self._context.evicts else each.used_bytes for each in keyspaces)
+
+    def evictable_sizes(self) -> dict[int, int]:
+        """Return the size of each group here that has keys which may be evicted."""
+        policy = self._context.config.maxmemory_policy
+        return {
+            group: replica.applier.keyspace.stored_bytes
+            for group, replica in self._replicas.items()
+            if self._context.evicts
+            and group != TOPOLOGY_GROUP
+            and has_evictable_keys(replica.applier.keyspace, policy)
+        }
 
     @property
     def flags(self) -> int:

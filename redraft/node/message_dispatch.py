@@ -20,6 +20,15 @@ from redraft.raft.messages import (
     VoteReply,
     WithdrawSupport,
 )
+from redraft.transport.keyspace_messages import (
+    EvictRequest,
+    KeysChanged,
+    KeysUsed,
+    Listen,
+    ProgressReply,
+    ProgressRequest,
+    Serving,
+)
 from redraft.transport.node_messages import (
     AclVersion,
     BatchReply,
@@ -76,6 +85,13 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         Wait: blocked_keys.on_wait,
         Wake: blocked_keys.on_wake,
         CancelWait: blocked_keys.on_cancel_wait,
+        Serving: blocked_keys.served.on_serving,
+        Listen: node.change_feed.on_listen,
+        KeysChanged: node.change_feed.on_changes,
+        KeysUsed: node.key_usage.on_used,
+        EvictRequest: node.eviction.on_request,
+        ProgressRequest: node.progress.on_request,
+        ProgressReply: node.progress.on_reply,
         AclVersion: node.users.on_version,
         Published: node.publisher.on_published,
         LoadReport: lambda peer, _group, message: node.controller.on_report(peer, message),

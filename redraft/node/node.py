@@ -14,10 +14,12 @@ import random
 from redraft.base.config import Config
 from redraft.base.limits import TICK_MS
 from redraft.node.blocked_keys import BlockedKeys
+from redraft.node.change_feed import ChangeFeed
 from redraft.node.clock import Clock
 from redraft.node.cluster_users import ClusterUsers
 from redraft.node.context import NodeContext
 from redraft.node.controller import Controller
+from redraft.node.eviction import Eviction
 from redraft.node.flush_cycle import FlushCycle, NextFlush, NodeLog
 from redraft.node.group_gateway import GatewayServices, GroupGateway
 from redraft.node.group_leaders import GroupLeaders
@@ -25,12 +27,14 @@ from redraft.node.group_lifecycle import GroupLifecycle
 from redraft.node.health import Health
 from redraft.node.heartbeat import Heartbeat
 from redraft.node.hosted_replicas import HostedReplicas
+from redraft.node.key_usage import KeyUsage
 from redraft.node.leader_balance import LeaderBalance
 from redraft.node.long_read_scheduler import LongReads
 from redraft.node.message_dispatch import message_handlers
 from redraft.node.migration_scheduler import MigrationScheduler
 from redraft.node.node_api import NodeApi
 from redraft.node.peer_links import Links, PeerLink
+from redraft.node.peer_progress import PeerProgress
 from redraft.node.pending_work import PendingWork
 from redraft.node.publisher import Publisher
 from redraft.node.read_rounds import ReadRounds
@@ -123,6 +127,17 @@ class Node:
         self.hosted.before_release = self.snapshots.cancel
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
         long_reads = LongReads(context.now_ms)
+        self.change_feed = ChangeFeed(context, gateways, links, heartbeat)
+        self.key_usage = KeyUsage(context, replicas, links)
+        self.eviction = Eviction(
+            context,
+            gateways,
+            links=links,
+            heartbeat=heartbeat,
+            health=health,
+            work=work,
+            usage=self.key_usage,
+        )
         services = GatewayServices(
             context=context,
             links=links,
@@ -135,6 +150,9 @@ class Node:
             leader_balance=self.leader_balance,
             snapshots=self.snapshots,
             steady_wall_clock=self._steady_wall_clock,
+            change_feed=self.change_feed,
+            eviction=self.eviction,
+            key_usage=self.key_usage,
         )
         lifecycle = GroupLifecycle(gateways, services, hosted=self.hosted, loader=loader, client=client)
         self.topology = TopologyFollower(
@@ -146,6 +164,7 @@ class Node:
             links=links,
             work=work,
         )
+        self.topology.settings_changed = self.settings_changed
         self.topology.users_changed = self.users.changed
         self.topology.users_unsaved = self.users.enforce_unsaved
         self.hosted.topology_installed = self.topology.applied
@@ -155,6 +174,7 @@ class Node:
         node_log.flush()  # what was repaired when replicas were opened
 
         # What a node does by itself, and for its clients.
+        self.progress = PeerProgress(context, replicas, links)
         self.publisher = Publisher(context, links)
         self.blocked_keys = BlockedKeys(
             context, gateways=gateways, replicas=replicas, leaders=leaders, links=links
@@ -235,6 +255,7 @@ class Node:
             self.work.to_pump.add(self.gateways[group])
         self.snapshots.sender.on_link_up(peer)
         self.users.report_to(peer)
+        self.change_feed.link_up(peer)
 
     def on_link_down(self, peer: int) -> None:
         """The link to `peer` broke: its process is gone, or the network is."""
@@ -245,12 +266,20 @@ class Node:
             replica.raft.consult_liveness()  # what it promised on this link, it promised
         self.liveness.link_down(peer, now_ms)
         self.blocked_keys.link_down(peer)
+        self.change_feed.link_down(peer)
+        self.progress.link_down(peer)
         for replica in self.replicas.values():
             replica.raft.peer_lost(peer)
             if replica.raft.leader_id == peer:
                 replica.raft.leader_lost(now_ms)
                 self.work.stepped(replica)
         self.work.to_pump.update(self.gateways.values())
+
+    def settings_changed(self) -> None:
+        """Let the next command go by the new settings."""
+        self.health.measure()
+        self.key_usage.resize()
+        self.change_feed.refresh()
 
     def on_durable(self) -> None:
         """The log's writer reports progress; raises StorageFailedError when a write or sync failed."""
@@ -273,6 +302,7 @@ class Node:
         if now_ms - self._expired_ms >= EXPIRE_KEYS_MS:
             self._expired_ms = now_ms
             self.health.measure()
+            self.key_usage.resize()
             for group in self.leaders.led:
                 self.gateways[group].expire_keys()
                 self.gateways[group].follow_wall_clocks()
@@ -283,6 +313,9 @@ class Node:
             self._steady_wall_clock.tick(self.heartbeat.wall_ms(), now_ms, lambda: self.ready)
             self.leader_balance.balance()
         self.blocked_keys.tick()
+        self.key_usage.flush()
+        self.eviction.tick()
+        self.change_feed.tick(now_ms)
         self.migrations.tick(now_ms)
         self.transactions.tick(now_ms)
         self.topology.tick(now_ms)

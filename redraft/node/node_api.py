@@ -35,6 +35,12 @@ class NodeApi:
         self.users = node.users
         self.publisher = node.publisher
         self.blocked_keys = node.blocked_keys
+        self.served_keys = node.blocked_keys.served
+        self.change_feed = node.change_feed
+        self.keys_used = node.key_usage.used
+        self.used_bytes = node.health.used_bytes
+        self.progress = node.progress
+        self.saves = node.snapshots.saves
         self.controller = node.controller
         self.transactions = node.transactions
         self.wall_ms = node.heartbeat.wall_ms
@@ -48,6 +54,11 @@ class NodeApi:
     def is_over_memory(self) -> bool:
         """Whether any node is over `maxmemory`."""
         return self.heartbeat.is_any_over_memory(member.node_id for member in self.members)
+
+    @property
+    def quorum_size(self) -> int:
+        """How many disks have every acknowledged write, at least."""
+        return 1 if self._topology.reconfiguring else min(len(group.voters) for group in self.groups) // 2 + 1
 
     def applied_index(self, group: int) -> int:
         """Return the last entry that this node's replica of a group has applied, 0 without a replica."""
@@ -71,7 +82,8 @@ class NodeApi:
     def reconfigure(self, config: Config) -> None:
         """Put changed settings in force; only live ones may differ."""
         self._context.config = config
-        self._node.health.measure()  # the next command is judged by the new `maxmemory`
+        self._node.settings_changed()
+        self._node.eviction.tick()
 
     @property
     def semantics(self) -> int:

@@ -82,6 +82,7 @@ class ReadPath:
         "_rounds",
         "_sorting_turns",
         "_thrifty",
+        "_usage",
         "_was_refused",
         "_work",
         "queue",
@@ -94,6 +95,7 @@ class ReadPath:
         self._work = services.work
         self._health = services.health
         self._heartbeat = services.heartbeat
+        self._usage = services.key_usage
         self._rounds = services.read_rounds
         self._long_reads = services.long_reads
         self.queue = ReadIndexQueue(unconfirmed_max=context.config.inflight_reads_max)
@@ -287,6 +289,7 @@ class ReadPath:
     def execute(self, replica: Replica) -> None:
         """Execute every batch whose read index is applied here, then some of the reads with large replies."""
         queue, applier = self.queue, replica.applier
+        applier.usage = self._usage
         expired = len(queue.expired)
         while (batch := queue.take_ready(applier.applied_index)) is not None:
             if queue.large or self._context.clients.over_memory:

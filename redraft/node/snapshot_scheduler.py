@@ -7,7 +7,8 @@ One snapshot is made at a time on a node, a slice in each tick:
   so that every byte is written twice at most.  A group's replicas take turns, so that they are seldom busy
   at once;
 - of the group with the largest log, when all logs together exceed `log_bytes_max`;
-- of a group whose last snapshot is older than `snapshot_interval`.
+- of a group whose last snapshot is older than `snapshot_interval`;
+- of every group, when a client asks for it (`saves`).
 
 After a snapshot is durable its group's log is cut (`log_compactor`).  An engine on disk writes checkpoints
 instead (`checkpoints`), and needs a snapshot only for followers.
@@ -23,6 +24,7 @@ from redraft.engine.interface import is_durable
 from redraft.node.checkpoints import Checkpoints
 from redraft.node.digest_scheduler import Digests
 from redraft.node.log_compactor import LogCompactor
+from redraft.node.saves import Saves
 from redraft.node.snapshot_receiver import SnapshotReceiver
 from redraft.node.snapshot_sender import SnapshotSender
 from redraft.replica.snapshot_conversion import SnapshotBuilder
@@ -60,7 +62,7 @@ class SnapshotScheduler:
         "_budget", "_builder", "_compactor", "_context", "_failure", "_followers", "_last_made_ms",
         "_next_check_ms",
         "_refilled_ms", "_replica", "_replicas", "_store", "_writer", "checkpoints", "digests", "receiver",
-        "sender",
+        "saves", "sender",
     )  # fmt: skip
 
     def __init__(
@@ -79,6 +81,7 @@ class SnapshotScheduler:
         self.sender = SnapshotSender(context, hosted.replicas, store=store, links=links, work=work)
         self.receiver = SnapshotReceiver(context, hosted, store=store, loader=loader, links=links)
         self.checkpoints = Checkpoints(context, hosted.replicas, store.worker, work, self._checkpoint_written)
+        self.saves = Saves(context)
         self.digests = Digests(self)
         self._compactor = LogCompactor(context, hosted.replicas, store, self.sender)
         self._builder: SnapshotBuilder | None = None
@@ -122,6 +125,16 @@ class SnapshotScheduler:
             due = self._find_due()
             if due is not None:
                 self.make(due)
+        elif self.saves.began_ms is not None and self._writer is None:
+            self._continue_save()
+
+    def _continue_save(self) -> None:
+        if self._context.checkpoints_fail:
+            self.saves.end(has_failed=True)
+        elif self.checkpoints.may_begin:
+            unsaved = self.saves.unsaved(self._replicas, self._compactor.durable_index)
+            if (replica := next(filter(self._has_news, unsaved), None)) is not None:
+                self.make(replica)
 
     @property
     def idle(self) -> bool:
@@ -226,6 +239,7 @@ class SnapshotScheduler:
         now_ms = self._context.now_ms()
         if error is not None:
             self._log_failure(group, error.strerror or str(error))
+            self.saves.end(has_failed=True)
             self._next_check_ms = now_ms + RETRY_MS
             return
         self._last_made_ms[group] = now_ms

@@ -141,11 +141,20 @@ def info_of(node: Node) -> dict[str, dict[str, object]]:
         )
     return {
         "memory": {
-            "used_memory": sum(keyspace.used_bytes for keyspace in keyspaces),
-            "maxmemory": node.context.config.maxmemory,
-            "maxmemory_policy": "noeviction",
+            "used_memory": node.health.used_bytes(),
+            "mem_cluster_links": sum(map(node.links.queued_bytes, node.links.by_peer)),
+            "lazyfree_pending_objects": len(node.work.to_free),
         },
-        "stats": {"expired_keys": sum(applier.expired_keys for applier in appliers)},
+        "persistence": {
+            "aof_current_size": sum(replica.raft.log.bytes for replica in node.replicas.values()),
+            "aof_last_write_status": "ok" if node.health.has_room(0) else "err",
+        },
+        "stats": {
+            "expired_keys": sum(applier.expired_keys for applier in appliers),
+            "evicted_keys": sum(applier.evicted_keys for applier in appliers),
+            "keyspace_hits": sum(keyspace.hits for keyspace in keyspaces),
+            "keyspace_misses": sum(keyspace.misses for keyspace in keyspaces),
+        },
         "keyspace": keyspace_fields(keyspaces),
         "raft": raft,
     }

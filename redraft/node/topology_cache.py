@@ -68,6 +68,7 @@ def differs_in_slots_only(before: Topology, after: Topology) -> bool:
     return (
         before.nodes == after.nodes
         and before.acl == after.acl
+        and before.settings == after.settings
         and before.replication_factor == after.replication_factor
         and before.next_node_id == after.next_node_id
         and before.next_group_id == after.next_group_id

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.errors import DirectoryError
+from redraft.base.settings import SETTING_BY_NAME
 from redraft.node.topology_cache import TopologyCache
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.topology.change_checks import objection
@@ -42,7 +43,7 @@ class TopologyFollower:
         "_cache", "_context", "_gateways", "_lifecycle", "_links", "_metadata", "_replicas",
         "_retry_ms", "_work",
         "changed", "cluster", "group_of_slot", "known_members", "reconfiguring", "records", "removed",
-        "users_changed", "users_unsaved",
+        "settings_changed", "users_changed", "users_unsaved",
     )  # fmt: skip
 
     def __init__(
@@ -78,6 +79,7 @@ class TopologyFollower:
         """Whether this node was removed from the cluster."""
         self.changed: Callable[[], None] = _nothing
         """Called when the members may be others than before."""
+        self.settings_changed: Callable[[], None] = _nothing
         self.users_unsaved: Callable[[AclRecord], None] = lambda _acl: None
         self.users_changed: Callable[[], None] = _nothing
         """Called when other users are in force."""
@@ -95,6 +97,7 @@ class TopologyFollower:
         if applier.semantics > self._context.semantics:
             self._context.semantics = self.known_members.semantics = applier.semantics
             self._metadata.save_semantics(applier.semantics)
+            self.settings_changed()  # some have waited for it
         topology = applier.topology
         if not self.known_members.is_newer(topology):
             return
@@ -102,13 +105,16 @@ class TopologyFollower:
             self.users_unsaved(topology.acl)
         else:
             has_other_users = topology.acl != self.current.acl
+            has_other_settings = topology.settings != self.current.settings
             self.known_members.update(topology)
-            if topology.migrations or has_other_users:
+            if topology.migrations or has_other_users or has_other_settings:
                 self._hurry_followers()
             log.info("topology of epoch %d: %d nodes", topology.epoch, len(topology.nodes))
             self._index(topology)
             self._update_map(topology)
             self.changed()
+            if has_other_settings:
+                self.settings_changed()
             if has_other_users:
                 self.users_changed()
 
@@ -143,6 +149,11 @@ class TopologyFollower:
         self.records = {record.group_id: record for record in topology.groups}
         self.reconfiguring = [record.group_id for record in topology.groups if record.reconfiguring]
         self.removed = topology.was_removed(self._context.node_id)
+        for name, text in (topology.settings or {}).items():
+            config, setting = self._context.config, SETTING_BY_NAME.get(name)
+            if setting is not None and setting.read(text) != getattr(config, name):
+                log.info('%s is "%s", as CONFIG SET has stored it for the cluster', name, text)
+                self._context.config = config.changed(**{name: text})
 
     def _update_map(self, topology: Topology) -> None:
         cluster = self.known_members.map()

@@ -91,7 +91,9 @@ class WritePath:
                 break
             heartbeat = self._heartbeat
             deny_oom = heartbeat.is_over_memory(replica.group)
-            replica.propose(heartbeat.group_clock_ms(replica), deny_oom, config.entry_bytes_max)
+            replica.propose(
+                heartbeat.group_clock_ms(replica), deny_oom, config.entry_bytes_max, config.entry_settings
+            )
         return True
 
     def _may_propose(self, replica: Replica) -> bool:
@@ -100,6 +102,8 @@ class WritePath:
         Measured on two cores, three nodes, 50 clients: one at a time 24k SET/s, four 20k; with pipelines
         of 16 174k against 128k.
         """
+        if replica.holds_writes:
+            return False
         inflight = replica.inflight_entries
         config = self._context.config
         waiting = replica.batches_bytes + self.proposals.pending_bytes

@@ -21,6 +21,7 @@ class EntryKind(IntEnum):
     EXPIRE = 3
     END_SESSIONS = 4
     CLOCK_OFFSET = 5
+    EVICT = 6
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

@@ -9,14 +9,18 @@ clock and randomness its seed.  That time is never earlier than what imported sl
 from __future__ import annotations
 
 import logging
+from itertools import accumulate
 from typing import NamedTuple
 
+from redraft.accel.scan import scan_args
 from redraft.base.limits import ENTRY_REPLIES_BYTES_MAX, EXPIRE_KEYS_MAX, REPLIES_BYTES_MAX
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
-from redraft.commands.context import Context
+from redraft.commands.change_recorder import ChangeRecorder
+from redraft.commands.context import Context, Usage
+from redraft.commands.eviction import evict
 from redraft.commands.execute import execute_batch
-from redraft.commands.keyspace import Keyspace
+from redraft.commands.keyspace import ExpiredKeyError, Keyspace
 from redraft.raft.entry import EntryKind
 from redraft.raft.log_view import LogView
 from redraft.replica.request import postpone_rest
@@ -26,6 +30,7 @@ from redraft.replica.request_batch import (
     decode_batches,
     decode_clock_offset,
     decode_ended_sessions,
+    decode_evicted,
     decode_header,
 )
 from redraft.replica.sessions import ENDED, Sessions
@@ -51,11 +56,13 @@ class Applier:
         "applied_index",
         "clock_ms",
         "clock_offset_ms",
+        "evicted_keys",
         "expired_keys",
         "keyspace",
         "reads",
         "semantics",
         "sessions",
+        "usage",
         "writes",
     )
 
@@ -70,7 +77,9 @@ class Applier:
         """The group's clock minus Unix time (`redraft.replica.group_clock`)."""
         self.semantics = semantics.OLDEST
         """The newest semantics version of the entries applied so far (`redraft.commands.semantics`)."""
-        self.expired_keys = 0
+        self.expired_keys = self.evicted_keys = 0
+        self.usage: Usage | None = None
+        """What this node knows of the use of keys, for reads."""
         self.reads = self.writes = 0
         """Commands executed on this state: reads of this node's clients, and all writes."""
         self._context = Context(keyspace)
@@ -85,11 +94,16 @@ class Applier:
                 self._apply_batches(entry.data, results)
             elif entry.kind == EntryKind.EXPIRE:
                 self._apply_expire(entry.data)
+            elif entry.kind == EntryKind.EVICT:
+                self._advance(decode_header(entry.data))
+                self.evicted_keys += evict(self.keyspace, *decode_evicted(entry.data))
             elif entry.kind == EntryKind.END_SESSIONS:
                 self._end_sessions(entry.data)
             elif entry.kind == EntryKind.CLOCK_OFFSET:
                 self._advance(decode_header(entry.data))
                 self.clock_offset_ms = decode_clock_offset(entry.data)
+            if self.keyspace.changes is not None:
+                self.keyspace.changes.end_part(entry.index)
             self.applied_index = entry.index
             self.keyspace.engine.commit(entry.index)
             if self.keyspace.digest_requested:
@@ -119,12 +133,17 @@ class Applier:
             clock_offset_ms=self.clock_offset_ms,
             reply_bytes_max=reply_bytes_max,
         )
+        context.usage, keyspace = self.usage, self.keyspace
+        lookups = keyspace.hits, keyspace.misses
         if in_pieces:
             context.long_replies, context.allows_long_reads = 0, True
         try:
             replies = execute_batch(context, data, marks)
             self.reads += len(replies)
             return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, marks)
+        except ExpiredKeyError:
+            keyspace.hits, keyspace.misses = lookups  # the reads are repeated
+            raise
         finally:
             if context.bugs:
                 self._log_bugs("a read")
@@ -153,6 +172,7 @@ class Applier:
     def _apply_batches(self, payload: bytes, results: list[BatchResult]) -> None:
         header = decode_header(payload)
         self._advance(header)
+        self.keyspace.settings = header.settings
         context = self._context
         context.begin(
             now_ms=self.clock_ms,
@@ -184,8 +204,25 @@ class Applier:
         if context.semantics < semantics.REPLY_LIMITS:
             return execute_batch(context, batch.commands, batch.marks)
         context.reply_bytes_left, context.long_replies = ENTRY_REPLIES_BYTES_MAX, 0
-        replies = execute_batch(context, batch.commands, batch.marks)
+        if batch.has_authors:
+            replies = self._execute_by_author(batch, self.keyspace.changes or ChangeRecorder(self.keyspace))
+        else:
+            replies = execute_batch(context, batch.commands, batch.marks)
         return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, batch.marks)
+
+    def _execute_by_author(self, batch: RequestBatch, changes: ChangeRecorder) -> list[bytes]:
+        """Execute the commands of one connection after the other, and record their changes apart."""
+        (commands, spans), index = scan_args(batch.commands), self.keyspace.index
+        ends = [0, *(spans[2 * words - 1] + 2 for words in accumulate(commands[2::3]))]
+        replies: list[bytes] = []
+        changes.end_part(index)
+        for position, (count, proto) in enumerate(batch.marks):
+            data = batch.commands[ends[len(replies)] : ends[len(replies) + count]]
+            replies += execute_batch(self._context, data, [(count, proto)])
+            changes.end_part(index, (batch.origin, batch.incarnation, batch.sequence, position))
+            if self._context.reply_bytes_left < 0:
+                break
+        return replies
 
     def _apply_expire(self, payload: bytes) -> None:
         self._advance(decode_header(payload))

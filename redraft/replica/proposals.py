@@ -100,7 +100,7 @@ class Proposals:
         """
         pending = self.pending
         requests: list[Request] = []
-        size = commands = 0
+        size = commands = authors = 0
         uses_reserve = bool(pending) and pending[0].uses_reserve
         while pending and size < self._bytes_max and commands < self._commands_max:
             if pending[0].uses_reserve != uses_reserve:
@@ -109,6 +109,7 @@ class Proposals:
             requests.append(request)
             size += len(request.data)
             commands += request.count
+            authors |= request.author
         self.pending_bytes -= size
         self.owes_acknowledgement = False
         self._acknowledged_below = self._advance_lowest_open()
@@ -122,6 +123,7 @@ class Proposals:
             [mark(request.count, request.proto) for request in requests],
             [request.data for request in requests],
             uses_reserve=uses_reserve,
+            has_authors=authors != 0,
         )
         since_ms = requests[0].submitted_ms if requests else now_ms
         batch = self.inflight[sequence] = InflightBatch(sequence, data, requests, since_ms)

@@ -12,13 +12,19 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from redraft.base.entry_settings import EntrySettings
 from redraft.commands import semantics
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.raft.core import Raft, Role
 from redraft.raft.entry import EntryKind
 from redraft.replica.apply import Applier, BatchResult
 from redraft.replica.group_clock import STEP_MS, GroupClock
-from redraft.replica.request_batch import encode_clock_offset, encode_ended_sessions, encode_payload
+from redraft.replica.request_batch import (
+    encode_clock_offset,
+    encode_ended_sessions,
+    encode_evicted,
+    encode_payload,
+)
 from redraft.topology.cluster_map import Group
 
 SLOW_BYTES_MIN: Final = 1024 * 1024
@@ -40,7 +46,8 @@ class Replica:
 
     __slots__ = (
         "_known_leadership", "_known_time", "_random_seed", "_semantics", "_started_index", "applier",
-        "batches", "batches_bytes", "clock", "group", "quorum_checked", "raft", "wake_ms",
+        "batches", "batches_bytes", "clock", "group", "holds_writes", "quorum_checked", "raft", "synced",
+        "wake_ms",
     )  # fmt: skip
 
     def __init__(
@@ -61,6 +68,10 @@ class Replica:
         """(liveness changes, configuration index) as of which a quorum was seen to support this leader."""
         self.wake_ms = 0.0
         """Until then the core has nothing to do by itself, unless it takes an input."""
+        self.synced = raft.last_index, raft.log.term(raft.last_index)
+        """The index and term of the last entry on this node's disk."""
+        self.holds_writes = False
+        """Whether request batches wait for eviction to make room (`redraft.node.eviction`)."""
         self.batches: deque[bytes] = deque()
         self.batches_bytes = 0
         self._random_seed = random_seed
@@ -93,6 +104,13 @@ class Replica:
     def inflight_entries(self) -> int:
         """Entries proposed and not yet committed."""
         return self.raft.last_index - self.raft.commit_index
+
+    @property
+    def synced_index(self) -> int:
+        """The entry through which this node has the log on its disk, or a snapshot."""
+        (index, term), log = self.synced, self.raft.log
+        is_current = log.first_index <= index <= self.raft.last_index and log.term(index) == term
+        return index if is_current else log.first_index - 1
 
     def leadership_changed(self) -> bool:
         """Whether (term, leader) is another than at the last call; then drop what belonged to the old one."""
@@ -132,7 +150,7 @@ class Replica:
         self.batches.append(batch)
         self.batches_bytes += len(batch)
 
-    def propose(self, clock_ms: int, deny_oom: bool, bytes_max: int) -> None:
+    def propose(self, clock_ms: int, deny_oom: bool, bytes_max: int, settings: EntrySettings) -> None:
         """Make one entry of the waiting batches, up to `bytes_max` but at least one."""
         batches = self.batches
         taken: list[bytes] = []
@@ -142,7 +160,7 @@ class Replica:
             taken.append(batch)
             size += len(batch)
         self.batches_bytes -= size
-        payload = encode_payload(clock_ms, self._random_seed(), deny_oom, taken, self._semantics())
+        payload = encode_payload(clock_ms, self._random_seed(), deny_oom, taken, self._semantics(), settings)
         self.raft.propose(EntryKind.BATCHES, payload)
 
     def propose_expiry(self, clock_ms: int, version: int = 0) -> None:
@@ -152,6 +170,11 @@ class Replica:
         """
         payload = encode_payload(clock_ms, 0, False, [], max(version, self._semantics()))
         self.raft.propose(EntryKind.EXPIRE, payload)
+
+    def propose_eviction(self, clock_ms: int, keys: Sequence[bytes]) -> None:
+        """Propose the entry that evicts keys, which were chosen from the applied state."""
+        payload = encode_evicted(clock_ms, self.applier.applied_index, keys, self._semantics())
+        self.raft.propose(EntryKind.EVICT, payload)
 
     def follow_wall_clocks(self, median_wall_ms: float, now_ms: float) -> bool:
         """Propose a new offset of the group's clock if wall clocks have stepped.  Returns whether it did."""

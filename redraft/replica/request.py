@@ -44,6 +44,8 @@ class Request:
     uses_reserve = False
     """Whether the log takes it on a full disk; it shares no batch with other requests."""
 
+    author = 0
+    """The number of its connection, if that has to tell its own changes from others (CLIENT TRACKING)."""
     is_bundle = False
 
     connections = 1

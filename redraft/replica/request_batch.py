@@ -1,6 +1,8 @@
 """Request batches and entry payloads: the bytes that travel from a connection through the log to apply.
 
     payload  = version u8, flags u8, batches u16, clock_ms u64, seed u64, { length u32, batch }
+               with FLAG_SETTINGS then: msgpack of `EntrySettings`, its length u32
+    evicted  = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of [index, [key, ...]]
     ended    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, { origin u32 }
     offset   = version u8, flags u8, 0 u16, clock_ms u64, seed u64, clock_offset_ms i64
     batch    = origin u32, incarnation u64, sequence u64, acknowledged_below u64, flags u8, marks u32,
@@ -19,22 +21,31 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+import msgspec
+
+from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.errors import OutdatedError
 from redraft.commands import semantics
 
 FLAG_DENY_OOM: Final = 1
 """Payload: the leader was over `maxmemory`; commands that may grow memory answer -OOM, on every replica."""
 
+FLAG_SETTINGS: Final = 2
+"""Payload: it ends with settings, as these are not the defaults."""
 FLAG_REGISTERS: Final = 1
 """Batch: it may open its origin's session; set until the group has answered the first batch."""
 
 FLAG_USES_RESERVE: Final = 2
 """Batch: it only ends transactions, so a leader takes it although its disk is full.  Apply ignores it."""
+FLAG_HAS_AUTHORS: Final = 4
+"""Batch: its node wants to know which connection has changed a key."""
 
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 BATCH_HEADER: Final = struct.Struct("<IQQQBI")
 LENGTH: Final = struct.Struct("<I")
 CLOCK_OFFSET: Final = struct.Struct("<q")
+
+_decode_settings: Final = msgspec.msgpack.Decoder(EntrySettings).decode
 
 
 class RequestBatch(NamedTuple):
@@ -47,6 +58,7 @@ class RequestBatch(NamedTuple):
     registers: bool
     marks: list[tuple[int, int]]
     commands: bytes
+    has_authors: bool = False
 
 
 class PayloadHeader(NamedTuple):
@@ -57,6 +69,7 @@ class PayloadHeader(NamedTuple):
     batch_count: int
     clock_ms: int
     seed: int
+    settings: EntrySettings = DEFAULT_SETTINGS
 
 
 def encode_batch(
@@ -69,9 +82,10 @@ def encode_batch(
     commands: Sequence[bytes],
     *,
     uses_reserve: bool = False,
+    has_authors: bool = False,
 ) -> bytes:
     """Return a batch's bytes; `marks` are encoded already (`mark`), one for each item of `commands`."""
-    flags = FLAG_REGISTERS * registers | FLAG_USES_RESERVE * uses_reserve
+    flags = FLAG_REGISTERS * registers | FLAG_USES_RESERVE * uses_reserve | FLAG_HAS_AUTHORS * has_authors
     header = BATCH_HEADER.pack(origin, incarnation, sequence, acknowledged_below, flags, len(marks))
     return b"".join((header, struct.pack(f"<{len(marks)}I", *marks), *commands))
 
@@ -94,14 +108,23 @@ def uses_reserve(batch: bytes) -> bool:
 
 
 def encode_payload(
-    clock_ms: int, seed: int, deny_oom: bool, batches: Sequence[bytes], version: int = semantics.OLDEST
+    clock_ms: int,
+    seed: int,
+    deny_oom: bool,
+    batches: Sequence[bytes],
+    version: int = semantics.OLDEST,
+    settings: EntrySettings = DEFAULT_SETTINGS,
 ) -> bytes:
     """Return an entry's payload of these batches."""
-    flags = FLAG_DENY_OOM if deny_oom else 0
+    has_settings = settings != DEFAULT_SETTINGS and version >= semantics.CLUSTER_SETTINGS
+    flags = FLAG_DENY_OOM * deny_oom | FLAG_SETTINGS * has_settings
     pieces = [PAYLOAD_HEADER.pack(version, flags, len(batches), clock_ms, seed)]
     for batch in batches:
         pieces.append(LENGTH.pack(len(batch)))
         pieces.append(batch)
+    if has_settings:
+        encoded = msgspec.msgpack.encode(settings)
+        pieces += (encoded, LENGTH.pack(len(encoded)))
     return b"".join(pieces)
 
 
@@ -113,7 +136,14 @@ def decode_header(payload: bytes) -> PayloadHeader:
             f"This release is too old for the data: the cluster has switched to semantics version {version}, "
             f"and it knows {semantics.NEWEST}. Install the release that the other nodes run."
         )
-    return PayloadHeader(version, bool(flags & FLAG_DENY_OOM), batch_count, clock_ms, seed)
+    settings = DEFAULT_SETTINGS
+    if flags & FLAG_SETTINGS:
+        settings = _decode_settings(payload[_settings_at(payload) : -LENGTH.size])
+    return PayloadHeader(version, bool(flags & FLAG_DENY_OOM), batch_count, clock_ms, seed, settings)
+
+
+def _settings_at(payload: bytes) -> int:
+    return len(payload) - LENGTH.size - int.from_bytes(payload[-LENGTH.size :], "little")
 
 
 def decode_batches(payload: bytes, count: int) -> Iterator[RequestBatch]:
@@ -130,10 +160,18 @@ def decode_batches(payload: bytes, count: int) -> Iterator[RequestBatch]:
         at += 4 * marks
         pairs = [(item >> 1, 3 if item & 1 else 2) for item in encoded]
         yield RequestBatch(
-            origin, incarnation, sequence, below, bool(flags & FLAG_REGISTERS), pairs, payload[at:end]
+            origin,
+            incarnation,
+            sequence,
+            below,
+            bool(flags & FLAG_REGISTERS),
+            pairs,
+            payload[at:end],
+            bool(flags & FLAG_HAS_AUTHORS),
         )
         at = end
-    assert at == len(payload), "an entry has bytes after its last batch"
+    end = _settings_at(payload) if payload[1] & FLAG_SETTINGS else len(payload)
+    assert at == end, "an entry has bytes after its last batch"
 
 
 def encode_clock_offset(clock_ms: int, offset_ms: int, version: int) -> bytes:
@@ -155,3 +193,13 @@ def encode_ended_sessions(clock_ms: int, origins: Sequence[int], version: int = 
 def decode_ended_sessions(payload: bytes) -> tuple[int, ...]:
     """Return the nodes whose sessions a payload ends."""
     return struct.unpack(f"<{(len(payload) - PAYLOAD_HEADER.size) // 4}I", payload[PAYLOAD_HEADER.size :])
+
+
+def encode_evicted(clock_ms: int, index: int, keys: Sequence[bytes], version: int) -> bytes:
+    """Return the payload that evicts keys, unless they have changed after `index`."""
+    return encode_payload(clock_ms, 0, False, [], version) + msgspec.msgpack.encode((index, keys))
+
+
+def decode_evicted(payload: bytes) -> tuple[int, list[bytes]]:
+    """Return the index and the keys of such a payload."""
+    return msgspec.msgpack.decode(payload[PAYLOAD_HEADER.size :], type=tuple[int, list[bytes]])

@@ -15,7 +15,7 @@ Must not know: links and time.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
 
 from redraft.accel.scan import key_slot
@@ -40,12 +40,13 @@ class _ConditionQueue:
 
 
 class _Waiter:
-    __slots__ = ("conditions", "since_ms", "slots", "woken_for")
+    __slots__ = ("conditions", "since_ms", "slots", "woken_for", "written")
 
     def __init__(self, since_ms: float, conditions: Sequence[WaitCondition], slots: frozenset[int]) -> None:
         self.since_ms = since_ms
         self.conditions = conditions
         self.slots = slots
+        self.written: Sequence[bytes] = ()
         self.woken_for: WaitCondition | None = None
 
 
@@ -69,14 +70,21 @@ class WaitQueue:
         return len(self._waiters)
 
     def add(
-        self, ticket: Ticket, since_ms: float, conditions: Sequence[WaitCondition], slots: frozenset[int]
+        self,
+        ticket: Ticket,
+        since_ms: float,
+        conditions: Sequence[WaitCondition],
+        slots: frozenset[int],
+        written: Sequence[bytes] = (),
     ) -> None:
         """Let a request wait, or wait again, for any of several conditions.
 
         `slots` are those of all its keys: it would be refused while one of them is not served.
+        `written` are the keys that it may change.
         """
         self.drop(ticket)
         self._waiters[ticket] = _Waiter(since_ms, conditions, slots)
+        self._waiters[ticket].written = written
         for condition in conditions:
             queue = self._queues.get(condition)
             if queue is None:
@@ -95,6 +103,10 @@ class WaitQueue:
             return
         self._queues[waiter.woken_for].woken -= 1
         self._due[waiter.woken_for] = None
+
+    def written_by(self, tickets: Iterable[Ticket]) -> dict[Ticket, Sequence[bytes]]:
+        """Return the keys that requests may change, for those that write."""
+        return {ticket: keys for ticket in tickets if (keys := self._waiters[ticket].written)}
 
     def drop_node(self, node_id: int) -> None:
         """The link to a node is gone, and its requests are not known any more."""

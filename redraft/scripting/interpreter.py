@@ -99,6 +99,11 @@ class Interpreter:
         """Whether it is worth keeping: dropping it is how old programs and garbage are freed."""
         return not self._is_spoilt and self._lua.get_memory_used() < IDLE_INTERPRETER_BYTES_MAX
 
+    @property
+    def memory_bytes(self) -> int:
+        """What Lua has allocated."""
+        return int(self._lua.get_memory_used(total=True))
+
     def close(self) -> None:
         """Free the memory now: the callbacks make a cycle of references."""
         del self._lua, self._compile, self._load, self._run

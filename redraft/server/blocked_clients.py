@@ -100,6 +100,7 @@ class BlockedClient:
         "_words",
         "_write",
         "deadline_ms",
+        "has_waited",
         "trying",
     )
 
@@ -124,6 +125,7 @@ class BlockedClient:
         """On the node's clock; None: no timeout."""
         self._registered: dict[int, BlockedRequest] = {}  # by group
         self._pending: dict[int, bytes] = {}  # groups to try next, with the request for each
+        self.has_waited = False
         self.trying = False
         """Whether a try is in flight."""
         self._try: _Try | None = None
@@ -187,7 +189,9 @@ class BlockedClient:
         if len(keys_of_group) == 1:
             return {group: encode_request(args) for group in keys_of_group}
         if wait_conditions.moves(args):  # the source's group must not mind that it has no destination
-            return {self._groups[0]: encode_request([b"BLPOP", args[1], b"0"])}
+            return {
+                self._groups[0]: encode_request([b"BLPOP", args[1], wait_conditions.DESTINATION + args[2]])
+            }
         return {
             group: encode_request(wait_conditions.with_keys(args, numbers))
             for group, numbers in keys_of_group.items()
@@ -269,6 +273,7 @@ class BlockedClient:
         if isinstance(requests, bytes):
             self._reply(requests)
             return
+        self.has_waited = True
         blocked_keys, registered = self._node.blocked_keys, self._registered
         for group in [group for group, place in registered.items() if requests.get(group) != place.request]:
             blocked_keys.cancel(registered.pop(group))
@@ -356,6 +361,19 @@ class BlockedClients:
         """How many have a timeout."""
         return len(self._deadlines)
 
+    @property
+    def key_count(self) -> int:
+        """For how many keys they wait."""
+        requests = (blocked.words for blocked in self._by_number.values() if blocked.has_waited)
+        return len(
+            {condition.key for words in requests for condition in wait_conditions.conditions_of(words)}
+        )
+
+    @property
+    def waiting_count(self) -> int:
+        """How many have found nothing at their first try."""
+        return sum(blocked.has_waited for blocked in self._by_number.values())
+
     def begin(self, connection: Connection, args: list[bytes], timeout_ms: int, query: RouteQuery) -> None:
         """Execute a blocking command, with a timeout of 0 for none, and see to its reply."""
         port = connection.port
@@ -381,6 +399,8 @@ class BlockedClients:
         blocked = self._by_number.pop(connection.number, None)
         if blocked is not None:
             connection.active_ms = connection.front.now_ms  # waiting does not count as idle
+            if connection.calls is not None and blocked.has_waited:  # nor as response time
+                connection.calls.began_ms = connection.front.node.now_ms()
             blocked.leave()
             if blocked.deadline_ms is not None:
                 self._deadlines.discard((blocked.deadline_ms, connection.number))

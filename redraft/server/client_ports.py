@@ -43,6 +43,7 @@ class Port:
     """What the three ports have in common; `name` is for logs and errors."""
 
     name = ""
+    mode = "cluster"
     cluster_enabled = True
     splits_commands = False
     """Whether the keys of DEL and the like may be in several groups."""
@@ -105,6 +106,7 @@ class ClientPort(Port):
     """The cluster as one big Redis."""
 
     name = "client"
+    mode = "standalone"
     cluster_enabled = False
     splits_commands = True
 

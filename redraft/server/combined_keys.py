@@ -65,7 +65,9 @@ def copies_plan(node: Groups, commands: Sequence[ClientCommand], keys: Sequence[
         replies: list[bytes | int] = []  # or the position of the write that has the reply
         for is_whole, each in groupby(commands, is_on_whole_keyspace):
             run, seed = list(each), random.getrandbits(63)
-            result = execute_on_copies(run, keys, copies, now_ms=now_ms, write=True, seed=seed)
+            result = execute_on_copies(
+                run, keys, copies, now_ms=now_ms, write=True, seed=seed, settings=node.config.entry_settings
+            )
             copies = result.copies  # FLUSHALL deletes them too
             if is_whole:
                 replies += range(len(writes), len(writes) + len(run))

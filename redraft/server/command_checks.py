@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from redraft.accel.words import split_request
@@ -19,9 +20,10 @@ from redraft.base.limits import (
 )
 from redraft.commands.errors import CommandError, error, exec_aborted
 from redraft.commands.table.all_commands import COMMAND_IDS
-from redraft.server import multi
+from redraft.server import multi, sentinel
 from redraft.server.logins import NO_LOGIN, Hold
 from redraft.server.node_commands.connection import login_name
+from redraft.server.resp_encoder import encode
 from redraft.topology.users import DEFAULT_USER
 
 if TYPE_CHECKING:
@@ -64,14 +66,25 @@ def check(connection: Connection, request: bytes, number: int) -> bytes | Hold |
     """Return None if a command may go on, else its error reply or what to do instead."""
     if connection.user is None and (text := exceeded_limit(connection, request)):
         return Disconnect(connection, text)
-    words = split_request(request)
+    words, front = split_request(request), connection.front
     try:
+        if connection.port is front.sentinel_port:
+            front.sentinel_port.check(words)
+            if words[0].lower() in sentinel.OWN_COMMANDS:  # any user may ask where to connect
+                instead = _check_login(connection, [b"PING"]) if connection.user is None else None
+                return instead or encode(front.sentinel_port.execute(words), connection.proto)
         if (connection.user is None or number in LOGINS) and (instead := _check_login(connection, words)):
             return instead
         user = connection.user
         if user is not None:
             _check_permissions(connection, user, words)
             _check_not_busy(connection, words)
+            if (
+                front.pause.is_on
+                and connection.port is not front.sentinel_port
+                and front.pause.holds(connection, words)
+            ):
+                return Hold(partial(front.pause.held.update, {connection: None}))
             if number == _EXEC and connection.transaction is not None:
                 _check_queue(connection, user, connection.transaction)
     except CommandError as failure:
@@ -87,7 +100,9 @@ def check(connection: Connection, request: bytes, number: int) -> bytes | Hold |
 def permits(connection: Connection, request: bytes) -> bool:
     """Whether a well-formed command may be executed together with one that has passed `check`."""
     user = connection.user
-    return user is not None and user.check(split_request(request)) is None
+    return (
+        user is not None and not connection.front.pause.is_on and user.check(split_request(request)) is None
+    )
 
 
 def exceeded_limit(connection: Connection, request: bytes | bytearray) -> bytes | None:

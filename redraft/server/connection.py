@@ -1,7 +1,7 @@
 """One client's connection: reads commands, submits them as pipelines, and sends the replies in order.
 
-Owns: the socket, the bytes read that are not executed yet, and the connection's state (protocol, name,
-reply mode).  The reactor reports what the socket is ready for; it is edge-triggered, so a flag remembers
+Owns: the socket, and the bytes read that are not executed yet; `client_state` has what commands have set
+up.  The reactor reports what the socket is ready for; it is edge-triggered, so a flag remembers
 that there is more to read.
 
 The way of a command: `on_event` reads, `_start` scans what was read.  When the scan knows the group of
@@ -42,24 +42,24 @@ from redraft.commands.errors import BIG_INLINE, UNBALANCED_QUOTES, error, protoc
 from redraft.commands.semantics import GROUP_TRANSACTIONS
 from redraft.commands.table.all_commands import CONTAINERS
 from redraft.server import command_checks, inline_commands, multi, subscriptions
+from redraft.server.client_state import ClientState
+from redraft.server.diagnostics import monitor
+from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.dispatch import COMMAND_FIELDS, CommandDispatcher
+from redraft.server.node_commands import client_tracking
 from redraft.server.node_commands.client import REPLIES_OFF, REPLIES_ON
 from redraft.server.output_buffer import OutputBuffer, join_small
 from redraft.server.partial_command import PartialCommand
 from redraft.server.pipeline import FanOut, SingleGroupPipeline, SplitPipeline
-from redraft.topology.users import DEFAULT_USER
 from redraft.transport.tls_socket import AnySocket, TlsSocket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from redraft.acl.permissions import User
     from redraft.server.client_ports import Port
     from redraft.server.frontend import FrontEnd
-    from redraft.server.multi import Transaction, WatchedKeys
     from redraft.server.pipeline import Resumable
     from redraft.server.split_commands import GroupRequest
-    from redraft.server.subscriptions import Subscriptions
 
 log = logging.getLogger("redraft.server")
 
@@ -68,63 +68,20 @@ _HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 _IN = select.EPOLLIN
 
 
-class Connection:
+class Connection(ClientState):
     """A client's connection; `number` is its CLIENT ID."""
 
     __slots__ = (
-        "_ahead",
-        "_buffer",
-        "_dispatcher",
-        "_fd",
-        "_held",
-        "_offset",
-        "_output",
-        "_partial",
-        "_plain",
-        "_pushed",
-        "_readable",
-        "_recv",
-        "_scan",
-        "_scanner",
-        "_submit",
-        "_unfinished",
-        "active_ms",
-        "address",
-        "busy",
-        "closed",
-        "closing",
-        "connected_ms",
-        "database",
-        "front",
-        "hung_up",
-        "is_restricted",
-        "last_command",
-        "last_subcommand",
-        "lib_name",
-        "lib_version",
-        "local_address",
-        "name",
-        "no_evict",
-        "no_touch",
-        "number",
-        "on_fast_path",
-        "over_soft_limit_ms",
-        "port",
-        "proto",
-        "readonly",
-        "reply_mode",
-        "scheduled",
-        "sock",
-        "subscriber_mode",
-        "subscriptions",
-        "tls",
-        "transaction",
-        "user",
-        "watched",
-    )
+        "_ahead", "_buffer", "_dispatcher", "_fd", "_has_waited", "_held", "_offset", "_output", "_partial",
+        "_plain", "_pushed", "_readable", "_recv", "_scan", "_scanner", "_submit", "_unfinished", "active_ms",
+        "address", "busy", "calls", "closed", "closing", "connected_ms", "front", "hung_up", "last_command",
+        "last_subcommand", "local_address", "number", "on_fast_path", "over_soft_limit_ms", "port",
+        "readonly", "scheduled", "sock", "tls",
+    )  # fmt: skip
 
     def __init__(self, front: FrontEnd, port: Port, sock: AnySocket, address: str, number: int) -> None:
-        self.front = front
+        super().__init__()
+        self.front: FrontEnd = front
         self.port = port
         self.sock = sock
         self.tls = isinstance(sock, TlsSocket)
@@ -157,33 +114,22 @@ class Connection:
         self.over_soft_limit_ms = 0.0  # since when, 0 while it is not
         self.last_command = -1  # index in the command table
         self.last_subcommand = b""  # as it was sent, if that command has subcommands
-        self.transaction: Transaction | None = None  # from MULTI to EXEC
-        self.watched: WatchedKeys | None = None
-        self.subscriptions: Subscriptions | None = None
-        self.subscriber_mode = False  # RESP2 with subscriptions: few commands are allowed
-        self.user: User | None = None  # until it has logged in
-        self.is_restricted = True  # each command is checked, so all go through the dispatcher
+        self.calls: Calls | None = None  # the commands in flight
+        self._has_waited = False  # for blocked clients to be served, with the commands in _buffer
         self.reset()
 
     def reset(self) -> None:
         """Return to the state of a new connection (RESET)."""
-        self.proto = 2
-        self.database = 0
-        self.reply_mode = REPLIES_ON
+        super().reset()
         self.set_readonly(on=False)
-        self.name = b""
-        self.lib_name = b""
-        self.lib_version = b""
-        self.no_evict = False
-        self.no_touch = False
-        multi.forget(self)
-        subscriptions.forget(self)
+        self._forget()
         self.front.logins.reset(self)
 
-    @property
-    def user_name(self) -> bytes:
-        """The user that is shown for the connection; as in Redis, the default one before a login."""
-        return DEFAULT_USER if self.user is None else self.user.name
+    def _forget(self) -> None:
+        multi.forget(self)
+        subscriptions.forget(self)
+        client_tracking.forget(self)
+        self.front.monitors.pop(self, None)
 
     def set_readonly(self, *, on: bool) -> None:
         """Let replicas answer reads from now on (READONLY), or not (READWRITE)."""
@@ -204,13 +150,7 @@ class Connection:
 
         Whoever changes that for another connection calls its `leave_fast_path`.
         """
-        return (
-            self.transaction is None
-            and self.subscriptions is None
-            and not self.reply_mode
-            and not self.is_restricted
-            and not self.tls
-        )
+        return not (self.needs_dispatcher or self.subscriptions or self.reply_mode or self.tls)
 
     def leave_fast_path(self) -> None:
         """Serve the connection here again, if it is on the fast path."""
@@ -309,7 +249,7 @@ class Connection:
 
     def _start_long(self, data: bytearray) -> bool:
         """Submit a long write for one group without a copy of its bytes; False: it needs `_start`."""
-        if self.readonly or self.transaction or self.subscriber_mode or self.is_restricted or self.database:
+        if self.readonly or self.needs_dispatcher or self.database:
             return False
         consumed, _, _, count, group, writes, last, _, _ = self._scanner.scan_buffer(data)
         if count > 1:  # only the first one is long; those behind it may be local, or for other groups
@@ -328,6 +268,7 @@ class Connection:
             self._buffer, self._offset = bytes(memoryview(data)[consumed:]), 0
             del data[consumed:]
         self.busy = True
+        self._count(cast("bytes", data)).shorten()  # the bytes are given away
         self._submit(SingleGroupPipeline(self, group, cast("bytes", data), count, self.proto, True))
         return True
 
@@ -432,13 +373,19 @@ class Connection:
     def _start(self, data: bytes, offset: int) -> None:
         """Scan bytes and submit the commands in them, or keep a partial command."""
         front = self.front
+        has_waited, self._has_waited = self._has_waited, False
+        served = front.node.served_keys
+        if served.rounds and not has_waited and (rounds := served.concerning(data)):
+            self._buffer, self._offset, self.busy = data, offset, True
+            served.after(rounds, self._end_wait)
+            return
         consumed, status, needed, count, group, writes, last, cursor, left = self._scan(data, offset)
         if not count:
             self._plain = False
             self._no_command(data, consumed, status, needed, cursor, left)
             return
         scanner = self._scanner
-        one_by_one = self.transaction is not None or self.subscriber_mode or self.is_restricted
+        one_by_one = self.needs_dispatcher
         if self.readonly and (writes or group < 0 or one_by_one):
             # the table of the scanner for READONLY is right for plain reads only
             scanner = self.port.scanner
@@ -462,12 +409,25 @@ class Connection:
             data = data[offset:]
         self.busy = True
         if group > 0:
+            self._count(data)
             self._submit(SingleGroupPipeline(self, group, data, count, self.proto, writes == 1))
         elif group == 0:
+            self._count(data[offset:consumed])
             SplitPipeline(self, *self._scanner.partition(data, offset)).submit(self._submit)
         else:
             self.busy = False
             self._dispatch(CommandDispatcher(data, offset, self.port))
+
+    def _end_wait(self) -> None:
+        self.busy, self._has_waited = False, True
+        self.front.schedule(self)
+
+    def _count(self, data: bytes) -> Calls:
+        """Plain commands are about to be submitted."""
+        self.calls = self.front.stats.begin(data)
+        if self.front.monitors:
+            monitor.show(self.front, data, 0, self.address)
+        return self.calls
 
     def _dispatch(self, dispatcher: CommandDispatcher) -> None:
         """Submit the dispatcher's next pipeline, or let it execute a command alone."""
@@ -548,13 +508,10 @@ class Connection:
         self.busy = False
         if self.closed:
             return
-        if self.reply_mode:
-            replies = self._filter_replies(replies)
-            if not replies:
-                self._schedule_rest()
-                return
-        if self._pushed:
-            self._pushed, replies = [], [*self._pushed, *replies]
+        replies = self._with_messages(replies, is_complete=True)
+        if not replies:
+            self._schedule_rest()
+            return
         data = replies[0] if len(replies) == 1 else b"".join(replies)
         front = self.front
         front.bytes_out += len(data)
@@ -578,10 +535,7 @@ class Connection:
             return
         self._unfinished = rest
         self._plain = False
-        if self.reply_mode:
-            replies = self._filter_replies(replies)
-        if self._pushed:
-            self._pushed, replies = [], [*self._pushed, *replies]
+        replies = self._with_messages(replies, is_complete=rest is None)
         output = self._output
         before, size = output.waiting, 0
         try:
@@ -602,6 +556,19 @@ class Connection:
             self.front.schedule(self)
         else:
             self._schedule_rest()
+
+    def _with_messages(self, replies: list[bytes], *, is_complete: bool) -> list[bytes]:
+        """Count replies; return those that are sent, with the messages before and after them."""
+        calls, self.calls = self.calls, None
+        if calls is not None:
+            self.front.stats.end(calls, replies, lambda _nth: self)
+        if self.reply_mode:
+            replies = self._filter_replies(replies)
+        if self._pushed:
+            self._pushed, replies = [], [*self._pushed, *replies]
+        if self.tracking is not None and (messages := self.tracking.answered(is_complete=is_complete)):
+            return [*replies, messages]
+        return replies
 
     def _wait_for_reader(self, added: int) -> None:
         """Replies are buffered, `added` bytes by the last pipeline: take no commands until they are read."""
@@ -739,9 +706,8 @@ class Connection:
             front.buffered_bytes -= len(self._partial)
         front.buffered_bytes -= len(self._ahead)
         self._count_held(0)
-        multi.forget(self)
-        subscriptions.forget(self)
-        self._pushed = []
+        self._forget()
+        self._pushed, self.calls = [], None
         front.forget(self, self._output.waiting)
         self._buffer = self._partial = self._dispatcher = self._unfinished = None
         self._ahead = bytearray()
@@ -757,8 +723,8 @@ class Connection:
 
     @property
     def pushed_bytes(self) -> int:
-        """Bytes of a subscriber's messages that it has not read."""
-        return self._output.waiting - self._output.unread if self.subscriptions is not None else 0
+        """Bytes of pushed messages that the client has not read."""
+        return self._output.waiting - self._output.unread
 
     @property
     def read_bytes(self) -> int:
@@ -781,13 +747,6 @@ class Connection:
         return len(self._buffer) - self._offset if self._buffer is not None else 0
 
     @property
-    def state_bytes(self) -> int:
-        """Bytes of queued commands, watched keys and subscriptions."""
-        queued = self.transaction.memory if self.transaction is not None else 0
-        subscribed = self.subscriptions.size if self.subscriptions is not None else 0
-        return queued + subscribed + (self.watched.size if self.watched is not None else 0)
-
-    @property
     def fd(self) -> int:
         """The socket's descriptor."""
         return self._fd
@@ -800,6 +759,8 @@ def _last_subcommand(scanner: Scanner, data: bytes, start: int) -> bytes:
     return words[1] if len(words) > 1 else b""
 
 
-def format_address(address: tuple[object, ...]) -> str:
+def format_address(address: tuple[object, ...] | str) -> str:
     """`host:port` as Redis writes it; IPv6 hosts in brackets."""
+    if isinstance(address, str):  # a Unix socket
+        return f"{address}:0"
     return join_host_port(str(address[0]), int(str(address[1])))

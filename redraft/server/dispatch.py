@@ -44,9 +44,10 @@ from redraft.server import (
     subscriptions,
 )
 from redraft.server.client_ports import RouteQuery
+from redraft.server.diagnostics.dispatched_calls import DispatchedCalls
 from redraft.server.handler import run
 from redraft.server.logins import Hold
-from redraft.server.node_commands import ANYTIME, AT_ONCE, HANDLERS
+from redraft.server.node_commands import ANYTIME, AT_ONCE, HANDLERS, is_memory_stats
 from redraft.server.pipeline import MixedPipeline
 from redraft.server.scripts import client_calls as scripts
 from redraft.server.selected_database import NAMES_DATABASES, Databases, stored_words
@@ -82,7 +83,7 @@ COMMAND_COST = 150
 class CommandDispatcher:
     """Goes over the commands of one scan, from pipeline to pipeline."""
 
-    __slots__ = ("_data", "_found", "_next", "_offset", "_port", "_slot_map")
+    __slots__ = ("_calls", "_data", "_found", "_next", "_offset", "_port", "_slot_map")
 
     def __init__(self, data: bytes, offset: int, port: Port) -> None:
         """Take the commands of the port's last scan, which was of `data` from `offset` on."""
@@ -107,6 +108,13 @@ class CommandDispatcher:
         """Return a pipeline of the next commands; None when one is executed alone, which has begun."""
         if self._slot_map is not self._port.slot_map:
             self._rescan()
+        self._calls = DispatchedCalls(connection)
+        pipeline = self._next_pipeline(connection)
+        if pipeline is not None:
+            self._calls.begin()
+        return pipeline
+
+    def _next_pipeline(self, connection: Connection) -> MixedPipeline | None:
         pipeline: MixedPipeline | None = None
         found = self._found
         while self._next < len(found):
@@ -141,6 +149,7 @@ class CommandDispatcher:
                     result = refused.reply
                     if connection.transaction is not None:
                         connection.transaction.failed = True
+            is_refused = result is not None
             if result is None:
                 queued = queued_commands.applies_to(connection, number, argc)
                 if queued:
@@ -152,7 +161,7 @@ class CommandDispatcher:
                     result = error(not_upgraded(COMMANDS[number].name))
                 elif scripts.is_call(number, argc):
                     result = partial(self._run_scripts, connection, request)
-                elif kind == KIND_SLOW:
+                elif kind == KIND_SLOW or is_memory_stats(number, request):
                     result = _execute_local(connection, request, number, argc, pipeline)
                 elif number in BLOCKING_COMMANDS and slot != NO_KEY:
                     query = RouteQuery(slot, group, kind == KIND_WRITE, connection.readonly, connection.tls)
@@ -163,9 +172,12 @@ class CommandDispatcher:
             if callable(result):
                 if pipeline is None:
                     self._step(end)
+                    self._calls.add(sent, request, number, is_queued=queued, is_refused=is_refused)
+                    self._calls.begin()
                     result()
                 return pipeline  # if there is one, the command is executed next time
             self._step(end)
+            self._calls.add(sent, request, number, is_queued=queued, is_refused=is_refused)
             if pipeline is None:
                 pipeline = MixedPipeline(connection)
             if result is not None:
@@ -238,6 +250,9 @@ class CommandDispatcher:
                 break
             size += len(requests[-1])
             self._step(end)
+            self._calls.add(following, requests[-1], number)
+        if len(requests) > 1:
+            self._calls.begin()
         return requests
 
     def _step(self, end: int) -> None:
@@ -302,6 +317,9 @@ def _run_alone(connection: Connection, handler: Handler, args: list[bytes]) -> N
     reply = run(connection, handler, args)
     if reply is not None:
         connection.reply(reply)
+    elif not connection.busy and connection.calls is not None:  # CLIENT REPLY has none
+        calls, connection.calls = connection.calls, None
+        connection.front.stats.end(calls, [], lambda _nth: connection)
 
 
 def _block(connection: Connection, request: bytes, query: RouteQuery) -> Alone | None:

@@ -110,7 +110,10 @@ class DividedWrite:
             self.begin()
 
     def _divide(self) -> Mapping[int, Part] | bytes:
-        parts = None if self._watched or self._absent else _parts_of_sets(self._commands, self.slot_map)
+        waits = (
+            self._watched or self._absent or self.node.change_feed.is_listening
+        )  # invalidations come first
+        parts = None if waits else _parts_of_sets(self._commands, self.slot_map)
         if parts is not None:
             return error(SLOT_UNSERVED) if 0 in parts else parts
         self._requests = divide_all(self._commands, self.slot_map)

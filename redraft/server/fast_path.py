@@ -12,7 +12,9 @@ Always true: an attached connection buffers no input and no output, so no limit 
 
 from __future__ import annotations
 
-from itertools import accumulate
+from collections.abc import Iterator
+from functools import partial
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.multiplexer import MEMBER, Bundled, Events, Multiplexer
@@ -25,6 +27,8 @@ from redraft.base.limits import (
 )
 from redraft.commands.table.all_commands import CONTAINERS, scan_table
 from redraft.replica.request import Request
+from redraft.server.diagnostics import monitor
+from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.pipeline import continue_pipeline
 
 if TYPE_CHECKING:
@@ -94,11 +98,34 @@ class FastPath:
             if self._expected >= GATHER_CLIENTS_MIN and not left:
                 left = self._gather()
             for bundled in self._multiplexer.take():
-                bundle = Bundle(self, bundled)
-                front.commands += bundle.count
-                front.bytes_in += len(bundle.data)
-                front.node.submit(bundle)
+                self._submit(Bundle(self, bundled))
         return left
+
+    def _submit(self, bundle: Bundle) -> None:
+        front, served = self._front, self._front.node.served_keys
+        front.commands += bundle.count
+        front.bytes_in += len(bundle.data)
+        bundle.calls = front.stats.begin(bundle.data)
+        if front.monitors:
+            for number, data in bundle.shares():
+                if (connection := front.connections.get(number)) is not None:
+                    monitor.show(front, data, connection.database, connection.address)
+        if served.rounds and served.concerning(bundle.data):
+            for request in bundle.split():
+                served.after(served.concerning(request.data), partial(front.node.submit, request))
+        else:
+            front.node.submit(bundle)
+
+    def count(self, bundle: Bundle, replies: list[bytes]) -> None:
+        """A bundle is answered, or split."""
+
+        def client_of(nth: int) -> Connection | None:
+            numbers = (
+                number for number, _, count, _ in MEMBER.iter_unpack(bundle.members) for _ in range(count)
+            )
+            return self._front.connections.get(next(islice(numbers, nth, None)))
+
+        self._front.stats.end(bundle.calls, replies, client_of)
 
     def _gather(self) -> Events:
         """Go on receiving while the expected clients keep coming and nothing else happens; return what did.
@@ -148,8 +175,9 @@ class FastPath:
 class Bundle(Request):
     """The commands of attached connections for one group; `members` says which are whose."""
 
-    __slots__ = ("_fast_path", "connections", "members")
+    __slots__ = ("_fast_path", "calls", "connections", "members")
     is_bundle = True
+    calls: Calls
 
     def __init__(self, fast_path: FastPath, bundled: Bundled) -> None:
         # the hot path: saves the call of Request.__init__
@@ -161,15 +189,22 @@ class Bundle(Request):
     def complete(self, replies: list[bytes]) -> None:
         """Send the replies."""
         self._fast_path.reply(self, replies)
+        self._fast_path.count(self, replies)
+
+    def shares(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the number of each connection, and its commands."""
+        begin = 0
+        for number, _fd, _count, size in MEMBER.iter_unpack(self.members):
+            yield number, self.data[begin : begin + size]
+            begin += size
 
     def split(self) -> list[Request]:
         """Return a request for each connection, which leaves the fast path."""
+        self._fast_path.count(self, [])
         requests = []
-        begin = 0
-        for number, _fd, _count, size in MEMBER.iter_unpack(self.members):
+        for number, data in self.shares():
             request = self._fast_path.request_of(number, self.group)
-            request.data = self.data[begin : begin + size]
+            request.data = data
             request.write, request.submitted_ms = self.write, self.submitted_ms
             requests.append(request)
-            begin += size
         return requests

@@ -23,6 +23,7 @@ import select
 import socket
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -41,22 +42,32 @@ from redraft.base.limits import (
 )
 from redraft.commands.errors import MAX_CLIENTS, error
 from redraft.commands.table.all_commands import scan_table
+from redraft.node.driver import IDLE_TICK_MS
 from redraft.replica.request import Request
 from redraft.server import open_files, subscriptions
 from redraft.server.blocked_clients import BlockedClients
 from redraft.server.channels import Channels
+from redraft.server.client_pause import ClientPause
 from redraft.server.client_ports import ClientPort, Port, PrimaryPort, ReplicaPort
 from redraft.server.connection import EVENTS, Connection, format_address
+from redraft.server.diagnostics.command_stats import CommandStats
+from redraft.server.diagnostics.latency import LatencyEvents
+from redraft.server.diagnostics.slow_log import SlowLog
 from redraft.server.fast_path import FastPath
+from redraft.server.key_events import KeyEvents
 from redraft.server.known_leaders import KnownLeaders
 from redraft.server.logins import Logins
 from redraft.server.migration_history import MigrationHistory
+from redraft.server.node_commands.info_memory import resident_bytes
 from redraft.server.node_interface import Node, Reactor
 from redraft.server.redirects import Redirects
 from redraft.server.reply_cache import ReplyCache
 from redraft.server.scripts.runner import ScriptRunner
+from redraft.server.sentinel import SentinelPort
 from redraft.server.tls_handshakes import TlsHandshakes
-from redraft.transport.listening import bind_all
+from redraft.server.tracking import TrackingTable
+from redraft.server.waits import Waits
+from redraft.transport.listening import bind_all, close_listener, listen_unix
 from redraft.transport.node_messages import Published
 from redraft.transport.security import Security
 from redraft.transport.tls_socket import AnySocket
@@ -77,7 +88,7 @@ class FrontEnd:
 
     def __init__(self, node: Node, reactor: Reactor, security: Security | None = None) -> None:
         configure(scan_table())
-        self.node = node
+        self.node: Node = node
         self.reactor = reactor
         self.config: Config = node.config
         self.security = security or Security(node.config)
@@ -92,10 +103,24 @@ class FrontEnd:
         self.reply_cache = ReplyCache(self)
         self.logins = Logins(self)
         self.scripts = ScriptRunner(node, lambda: random.getrandbits(63), self.logins.update_restrictions)
+        self.stats = CommandStats(self)
+        self.scripts.committed = self.stats.scripts_committed
+        self.slow_log: SlowLog = SlowLog(self)
+        self.latency_events = LatencyEvents(self)
+        self.monitors: dict[Connection, None] = {}
+        self.tracking = TrackingTable(lambda: self.config.tracking_table_max_keys)
+        self.key_events = KeyEvents(self)
+        self.pause = ClientPause(self)
+        self.waits = Waits(self)
+        self.ignored_settings: dict[str, str] = {}  # of Redis, as CONFIG SET got them
+        self.changed_settings: set[str] = set()  # for CONFIG REWRITE
+        self.stop_node: Callable[[], None] = self.close
+        self.startup_bytes = resident_bytes()
         bulk_max = self.config.proto_max_bulk_len
         self.client_port = ClientPort(self.leaders, bulk_max)
         self.primary_port = PrimaryPort(self.leaders, bulk_max)
         self.replica_port = ReplicaPort(self.leaders, bulk_max)
+        self.sentinel_port = SentinelPort(self)
         self.ports: tuple[Port, ...] = (self.client_port, self.primary_port, self.replica_port)
         self.connections: dict[int, Connection] = {}
         self.descriptor_end = open_files.descriptor_end()  # clients' descriptors are below it
@@ -110,7 +135,7 @@ class FrontEnd:
         self._reserve_end = 0  # of `held_bytes`, while that is over the limit
         self._pushed: list[Connection] = []
         self._slow: dict[Connection, int] = {}  # have unread output; how much they had read at the last _cron
-        self._cron_ms = self._refreshed_ms = self.now_ms
+        self._cron_ms = self._ticked_ms = self._refreshed_ms = self.now_ms
         self._http_warning_ms = self._files_warning_ms = -math.inf
         self.fast_path = FastPath(self)
         reactor.add_filter(self.fast_path.receive)
@@ -120,6 +145,7 @@ class FrontEnd:
     def reset_counters(self) -> None:
         """Set the counters of INFO to zero (CONFIG RESETSTAT)."""
         self.commands = 0
+        self.peak_bytes = 0
         self.bytes_in = 0
         self.bytes_out = 0
         self.accepted = 0
@@ -145,6 +171,13 @@ class FrontEnd:
                     self._listen_on(port, config.host, number, tls=False)
                 if tls_number:
                     self._listen_on(port, config.host, tls_number, tls=True)
+            if config.sentinel_port:
+                self._listen_on(
+                    self.sentinel_port, config.host, config.sentinel_port, tls=not config.plain_ports
+                )
+            if config.unixsocket is not None:
+                sock = listen_unix(config.unixsocket, config.unixsocketperm, config.tcp_backlog)
+                self.adopt_listener(sock, self.client_port)
         except AddressError:
             self.close()
             raise
@@ -187,7 +220,11 @@ class FrontEnd:
                 self.reactor.unregister(listener.sock.fileno())
                 self._suspended.append(listener)
                 return
-            take(sock, format_address(address), listener.port)
+            take(
+                sock,
+                format_address(address if isinstance(address, tuple) else sock.getsockname()),
+                listener.port,
+            )
 
     def adopt(self, sock: AnySocket, address: str, port: Port) -> Connection | None:
         """Serve a connected socket; None when there are `maxclients` already."""
@@ -275,7 +312,8 @@ class FrontEnd:
         self.redirects.refused(request, replies)
 
     def map_changed(self) -> None:
-        """Use the node's new map of slots, and its users, from now on."""
+        """Use the node's new map of slots, its users and its settings from now on."""
+        self.config = self.node.config
         self.logins.refresh()
         self.refresh()
         self.redirects.map_changed()
@@ -395,6 +433,13 @@ class FrontEnd:
             self.refresh()
         self.blocked_clients.tick(now)
         self.logins.tick(now)
+        self.pause.tick(now)
+        self.waits.tick()
+        self.key_events.tick(now)
+        if self.config.sentinel_port:
+            self.sentinel_port.tick(now)
+        self.latency_events.add(b"event-loop", int(now - self._ticked_ms) - IDLE_TICK_MS)
+        self._ticked_ms = now
         if self._scheduled or self.redirects.waiting or self.reply_cache.waiting:
             self.reactor.wake()
         if now - self._cron_ms >= CLIENTS_CRON_MS:
@@ -403,6 +448,7 @@ class FrontEnd:
 
     def _cron(self, now: float) -> None:
         self._sample(now)
+        self.peak_bytes = max(self.peak_bytes, self.node.used_bytes())
         suspended, self._suspended = self._suspended, []
         for listener in suspended:
             self._register(listener)
@@ -459,7 +505,7 @@ class FrontEnd:
                 if now - connection.active_ms > idle_ms:
                     connection.leave_fast_path()  # it may have been active there
                 idle = (connection.output_bytes or not connection.busy) and connection.subscriptions is None
-                if idle and now - connection.active_ms > idle_ms:
+                if idle and connection not in self.monitors and now - connection.active_ms > idle_ms:
                     connection.close()
 
     def _sample(self, now: float) -> None:
@@ -478,6 +524,7 @@ class FrontEnd:
         """Apply changed settings, here and in the node."""
         self.config = config
         self.node.reconfigure(config)
+        self.tracking.trim()
         for port in self.ports:
             port.limit_bulk(config.proto_max_bulk_len)
 
@@ -486,7 +533,7 @@ class FrontEnd:
         for listener in self._listeners:
             if listener not in self._suspended:
                 self.reactor.unregister(listener.sock.fileno())
-            listener.sock.close()
+            close_listener(listener.sock)
         self._listeners.clear()
         self._suspended.clear()
         self.handshakes.close()

@@ -40,6 +40,18 @@ def run(connection: Connection, handler: Handler, args: list[bytes]) -> bytes | 
     return None if isinstance(value, Reply) else encode(value, connection.proto)
 
 
+def run_at_once(connection: Connection, handler: Handler, args: list[bytes]) -> bytes:
+    """Execute a local command of a transaction or a script."""
+    connection.may_wait = False
+    try:
+        with connection.front.reply_cache.without_waiting():
+            reply = run(connection, handler, args)
+    finally:
+        connection.may_wait = True
+    assert reply is not None
+    return reply
+
+
 def container(name: bytes, handlers: Mapping[bytes, Handler], *, alone: Handler | None = None) -> Handler:
     """Return the handler of a command with subcommands (CLIENT, CONFIG), given the subcommands' handlers.
 

@@ -188,7 +188,7 @@ class Logins:
                 self._update(connection, old)
 
     def update_restrictions(self) -> None:
-        """A script has begun or ceased to make the node busy: meanwhile everybody's commands are checked."""
+        """A pause or a long script has begun or ended: meanwhile everybody's commands are checked."""
         for connection in list(self._front.connections.values()):
             _set_user(connection, connection.user)
 
@@ -213,8 +213,11 @@ class Logins:
 
 def _set_user(connection: Connection, user: User | None) -> None:
     connection.user = user
-    is_busy = connection.front.scripts.long_scripts.is_busy
-    connection.is_restricted = user is None or not user.may_do_everything or is_busy
+    front = connection.front
+    is_checked = (
+        front.scripts.long_scripts.is_busy or front.pause.is_on or connection.port is front.sentinel_port
+    )
+    connection.is_restricted = user is None or not user.may_do_everything or is_checked
     if connection.is_restricted:
         connection.leave_fast_path()
 
@@ -228,6 +231,8 @@ def _may_stay_subscribed(connection: Connection, user: User) -> bool:
 
 
 def _host(address: str) -> str:
+    if address.startswith("/"):  # a Unix socket
+        return "127.0.0.1"
     return address.rpartition(":")[0].strip("[]")
 
 

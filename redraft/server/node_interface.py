@@ -11,10 +11,14 @@ from typing import Any, Protocol
 from redraft.base.config import Config
 from redraft.commands.keyspace import Keyspace
 from redraft.node.blocked_keys import BlockedRequest
+from redraft.node.change_feed import ChangeFeed
 from redraft.node.cluster_users import Edit
 from redraft.node.context import Clients
 from redraft.node.heartbeat import Contact
 from redraft.node.lanes import Lanes
+from redraft.node.peer_progress import PeerProgress
+from redraft.node.saves import Saves
+from redraft.node.served_keys import ServedKeys
 from redraft.node.transaction_driver import Choose, Decided, Parts, Then
 from redraft.replica.request import Request
 from redraft.topology.cluster_map import ClusterMap, Group, Member
@@ -134,6 +138,8 @@ class ClusterUsers(Protocol):
 class Groups(Protocol):
     """Access to the groups."""
 
+    change_feed: ChangeFeed
+
     @property
     def config(self) -> Config:
         """The current settings."""
@@ -198,6 +204,22 @@ class Node(Groups, Protocol):
 
     clients: Clients
     """The front end, which gets refused requests and learns of new maps."""
+    served_keys: ServedKeys
+    progress: PeerProgress
+    saves: Saves
+
+    @property
+    def quorum_size(self) -> int:
+        """How many disks have every acknowledged write, at least."""
+        ...
+
+    def used_bytes(self) -> int:
+        """Return what counts towards `maxmemory`."""
+        ...
+
+    def keys_used(self, uses: bytes) -> None:
+        """Clients are about to use keys (`redraft.node.key_usage`)."""
+        ...
 
     @property
     def node_id(self) -> int:

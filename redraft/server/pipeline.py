@@ -44,6 +44,7 @@ class ReplyReceiver(Protocol):
     """The connection that a pipeline came from."""
 
     proto: int
+    author: int
 
     def send_large_replies(self, replies: list[bytes], rest: Resumable | None) -> None:
         """Take the next replies, without copying large ones; `rest` is to be resumed when they are read."""
@@ -257,7 +258,7 @@ def store_replies(
 class _MixedRequest(Request):
     """The commands of a MixedPipeline for one group."""
 
-    __slots__ = ("chunks", "destinations", "pipeline", "postponed")
+    __slots__ = ("author", "chunks", "destinations", "pipeline", "postponed")
     takes_long_replies = True
 
     def __init__(self, pipeline: MixedPipeline, group: int, proto: int) -> None:
@@ -326,6 +327,7 @@ class MixedPipeline:
         request = self._requests.get(group)
         if request is None:
             request = self._requests[group] = _MixedRequest(self, group, self._receiver.proto)
+            request.author = self._receiver.author
         request.chunks.append(data)
         request.destinations.append(destination)
         request.write |= write

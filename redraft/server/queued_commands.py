@@ -43,12 +43,12 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.command import Command, CommandKind
 from redraft.server import multi, multi_group_writes
 from redraft.server.client_ports import RouteQuery
-from redraft.server.handler import run
+from redraft.server.handler import run_at_once
 from redraft.server.key_division import ClientCommand
 from redraft.server.logins import NO_LOGIN
 from redraft.server.multi import QueuedCommand
 from redraft.server.multi_group_reads import MultiGroupRead
-from redraft.server.node_commands import HANDLERS
+from redraft.server.node_commands import HANDLERS, is_memory_stats
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import hello, login_name, parse_hello, select
 from redraft.server.scripts import client_calls as scripts
@@ -70,7 +70,7 @@ NOT_QUEUED = frozenset(COMMAND_IDS[name] for name in (b"multi", b"discard", b"wa
 """Commands that are executed at once inside a transaction too."""
 NOT_ALLOWED = frozenset((
     b"subscribe", b"unsubscribe", b"psubscribe", b"punsubscribe", b"ssubscribe", b"sunsubscribe",
-    b"acl|deluser", b"acl|load", b"acl|setuser", b"function", b"script",
+    b"acl|deluser", b"acl|load", b"acl|setuser", b"function", b"script", b"save", b"shutdown",
     b"client|reply", b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|migration",
     b"redraft|cancel-move", b"redraft|create-group", b"redraft|digest", b"redraft|drain-node",
     b"redraft|drop-group", b"redraft|merge-groups", b"redraft|move-group", b"redraft|move-slots",
@@ -211,7 +211,7 @@ def _destination(connection: Connection, scanned: ScannedCommand) -> int | Handl
         return error(NOT_IN_TRANSACTION)
     if scanned.number in scripts.CALLS:  # nobody knows all its keys yet
         return scripts.redirect(connection, Call(scanned.request, connection.proto)) or SEVERAL
-    if command.kind is CommandKind.LOCAL:
+    if command.kind is CommandKind.LOCAL or is_memory_stats(scanned.number, scanned.request):
         return HANDLERS[command.name]
     port, write = connection.port, command.kind is CommandKind.WRITE
     if command.all_groups:
@@ -362,9 +362,7 @@ def _run_local(connection: Connection, commands: list[QueuedCommand]) -> Iterato
         if connection.user is None:  # deleted while the groups executed their commands
             yield error(NO_LOGIN)
             continue
-        with connection.front.reply_cache.without_waiting():
-            reply = run(connection, handler, split_request(request))
-        assert reply is not None
+        reply = run_at_once(connection, handler, split_request(request))
         size += len(reply)
         yield reply
 

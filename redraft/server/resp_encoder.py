@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias, Union
+from typing import Any, TypeAlias, Union
 
 
 class Status(str):
@@ -45,7 +45,14 @@ class Encoded:
 
 
 Value: TypeAlias = Union[
-    bool, int, bytes, str, Encoded, "Sequence[Value]", "Mapping[str, Value]", "Mapping[bytes, Value]", None
+    bool,
+    int,
+    bytes,
+    str,
+    Encoded,
+    "Sequence[Value]",
+    "Mapping[Any, Value]",
+    None,
 ]
 
 OK = Status("OK")

@@ -18,7 +18,7 @@ from redraft.accel.scan import key_slot
 from redraft.commands.errors import CROSSSLOT, CommandError, error, not_while_subscribed
 from redraft.commands.execute import find_command
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
-from redraft.server.channels import ChannelKind
+from redraft.server.channels import ChannelKind, Channels
 from redraft.server.client_ports import RouteQuery
 from redraft.server.resp_encoder import Push, encode
 
@@ -71,6 +71,11 @@ def count(connection: Connection, kind: ChannelKind) -> int:
     return len(subscriptions.names[ChannelKind.CHANNEL]) + len(subscriptions.names[ChannelKind.PATTERN])
 
 
+def _channels_of(connection: Connection) -> Channels:
+    front = connection.front
+    return front.sentinel_port.channels if connection.port is front.sentinel_port else front.channels
+
+
 def _confirmations(connection: Connection, verb: bytes) -> Callable[[bytes, int], bytes]:
     """Return a function that encodes a message for a name and a count: a subscription began or ended."""
     head = encode(Push((verb, b"", 0)), connection.proto).partition(b"$0\r\n")[0]
@@ -84,7 +89,7 @@ def add(
     subscriptions = connection.subscriptions
     if subscriptions is None:
         subscriptions = connection.subscriptions = Subscriptions()
-    held, channels = subscriptions.names[kind], connection.front.channels
+    held, channels = subscriptions.names[kind], _channels_of(connection)
     confirmation, total, grown = _confirmations(connection, verb), count(connection, kind), 0
     confirmations = []
     for name in names:
@@ -119,7 +124,7 @@ def _remove(connection: Connection, kind: ChannelKind, name: bytes) -> bool:
     subscriptions = connection.subscriptions
     if subscriptions is None or name not in subscriptions.names[kind]:
         return False
-    connection.front.channels.remove(kind, name, connection)
+    _channels_of(connection).remove(kind, name, connection)
     del subscriptions.names[kind][name]
     _resize(connection, subscriptions, -len(name) - SUBSCRIPTION_COST)
     if not subscriptions.any:

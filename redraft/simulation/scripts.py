@@ -41,8 +41,8 @@ return replies
 class _Client:
     """Implements `redraft.server.scripts.calls.Caller`."""
 
-    is_on_cluster_port = is_on_replica_port = may_debug = False
-
+    is_on_cluster_port = is_on_replica_port = may_debug = is_observed = False
+    author = 0
     databases = Databases(16)
 
     def denial(self, words: list[bytes], *, record: bool) -> None:
@@ -51,7 +51,7 @@ class _Client:
     def execute_local(self, words: list[bytes], _proto: int = 2) -> NoReturn:
         raise AssertionError(f"no script of a run calls {words[0]!r}")
 
-    publish = execute_local
+    publish = executed = execute_local
 
 
 class Scripts:

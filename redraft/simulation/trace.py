@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from msgspec import Struct
+
 from redraft.raft.messages import AppendEntries
 from redraft.simulation.event_queue import EventQueue
 from redraft.transport.node_messages import BatchReply, ForwardBatch, ForwardRead, ReadReply
@@ -33,6 +35,8 @@ class Trace:
 
 def format_message(message: Any) -> str:
     """Format a message for the trace: its fields, long ones shortened."""
+    if isinstance(message, Struct):
+        return repr(message)
     name = type(message).__name__
     if isinstance(message, AppendEntries):
         entries = message.entries

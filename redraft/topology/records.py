@@ -112,6 +112,8 @@ class Topology(msgspec.Struct, frozen=True):
     """Above the ids of all migrations so far; one entry may begin several."""
     stored_acl: AclRecord | msgspec.UnsetType = field(name="acl", default=msgspec.UNSET)
     """Not encoded until the users are first changed, so that releases without users get the same bytes."""
+    settings: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
+    """What CONFIG SET has stored for all nodes; not encoded until then."""
 
     @property
     def acl(self) -> AclRecord:

@@ -142,6 +142,12 @@ class Recover(msgspec.Struct, frozen=True, tag="recover"):
     lost: tuple[int, ...] = ()
 
 
+class ChangeSettings(msgspec.Struct, frozen=True, tag="change_settings"):
+    """Store values of settings that are `cluster_wide`, as (name, text)."""
+
+    values: tuple[tuple[str, str], ...]
+
+
 Command = (
     Join
     | Announce
@@ -161,6 +167,7 @@ Command = (
     | DropGroup
     | ForgetGroup
     | ChangeUsers
+    | ChangeSettings
 )
 
 
@@ -246,6 +253,9 @@ def apply(topology: Topology, command: Command, index: int) -> tuple[Topology, A
             return _change_groups(topology, command, index)
         case ChangeUsers():
             return _change_users(topology, command, index)
+        case ChangeSettings():
+            settings = (topology.settings or {}) | dict(command.values)
+            return replace(topology, epoch=index, settings=settings), index
 
 
 def _join(topology: Topology, command: Join, index: int) -> tuple[Topology, Answer]:

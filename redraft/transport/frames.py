@@ -14,6 +14,7 @@
       WAIT            ticket u64, waited_ms u64, request
       PUBLISHED       shard u8, length u32 of the channel, channel, message
       LOAD_REPORT     msgpack (`redraft.balancer.load_reports`)
+      rows of _PACKED msgpack (`redraft.transport.keyspace_messages`)
       replies         count u32, { length u32 } * count, reply * count
                       with flag SAME: count u32, then one reply that all are equal to
       CHUNK           with flag FIRST: total u64; then the next bytes of a frame of `total` bytes,
@@ -32,8 +33,11 @@ import struct
 import sys
 from array import array
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
 
 from redraft.base.limits import FRAME_BYTES_MAX, LARGE_REPLY_BYTES, LONG_READ_BYTES
 from redraft.base.long_reply import LongReply, pieces_of
@@ -55,6 +59,16 @@ from redraft.raft.messages import (
     VoteReply,
     WithdrawSupport,
 )
+from redraft.transport.keyspace_messages import (
+    EvictRequest,
+    KeysChanged,
+    KeyspaceMessage,
+    KeysUsed,
+    Listen,
+    ProgressReply,
+    ProgressRequest,
+    Serving,
+)
 from redraft.transport.node_messages import (
     AclVersion,
     BatchReply,
@@ -72,7 +86,7 @@ from redraft.transport.node_messages import (
     Wake,
 )
 
-Message: TypeAlias = RaftMessage | SnapshotMessage | LivenessMessage | NodeMessage
+Message: TypeAlias = RaftMessage | SnapshotMessage | LivenessMessage | NodeMessage | KeyspaceMessage
 Buffer: TypeAlias = bytes | memoryview
 Frame: TypeAlias = bytes | list[Buffer]
 """An encoded frame: one bytes object if small, else several that share the message's data."""
@@ -115,6 +129,16 @@ _FIXED: Final[tuple[tuple[int, type[Any], str], ...]] = (  # type, class, field 
     (0x4C, AclVersion, "Q"),
 )
 
+_PACKED: Final[dict[type[Any], int]] = {
+    Listen: 0x50,
+    KeysChanged: 0x51,
+    KeysUsed: 0x52,
+    EvictRequest: 0x53,
+    Serving: 0x54,
+    ProgressRequest: 0x55,
+    ProgressReply: 0x56,
+}
+
 URGENT: Final = frozenset(
     {RequestVote, VoteReply, TimeoutNow, Ping, Pong, LeaderClaims, Support, WithdrawSupport}
 )
@@ -156,7 +180,7 @@ def encode(group: int, message: Message) -> Frame:
     """Encode a message for a group."""
     fixed = _FIXED_BY_CLASS.get(type(message))
     if fixed is not None:
-        return fixed.frame.pack(fixed.layout.size, fixed.kind, 0, group, *message)
+        return fixed.frame.pack(fixed.layout.size, fixed.kind, 0, group, *message)  # type: ignore[misc]
     kind, flags, pieces = _ENCODERS[type(message)](message)
     length = sum(map(len, pieces))
     assert length <= FRAME_BYTES_MAX - HEADER.size, "the message is larger than a frame may be"
@@ -253,6 +277,10 @@ def _encode_published(message: Published) -> _Encoded:
 
 def _encode_load_report(message: LoadReport) -> _Encoded:
     return LOAD_REPORT, 0, (message.data,)
+
+
+def _encode_packed(message: KeyspaceMessage) -> _Encoded:
+    return _PACKED[type(message)], 0, (msgspec.msgpack.encode(message),)
 
 
 def _encode_replies(replies: list[bytes]) -> tuple[int, Sequence[Buffer]]:
@@ -353,6 +381,15 @@ def _decode_load_report(buffer: Buffer, at: int, end: int, _flags: int) -> LoadR
     return LoadReport(bytes(buffer[at:end]))
 
 
+def _decode_packed(
+    read: Callable[[Buffer], Message], buffer: Buffer, at: int, end: int, _flags: int
+) -> Message:
+    try:
+        return read(buffer[at:end])
+    except msgspec.MsgspecError as error:
+        raise FrameError(f"a frame is malformed: {error}") from None
+
+
 def _decode_replies(buffer: Buffer, at: int, end: int, flags: int) -> list[bytes]:
     (count,) = _COUNT.unpack_from(buffer, at)
     at += _COUNT.size
@@ -401,6 +438,7 @@ _ENCODERS: Final[dict[type[Any], Callable[[Any], _Encoded]]] = {
     Wait: _encode_wait,
     Published: _encode_published,
     LoadReport: _encode_load_report,
+    **dict.fromkeys(_PACKED, _encode_packed),
 }
 _DECODERS: Final[dict[int, Callable[[Buffer, int, int, int], Message]]] = {
     APPEND_ENTRIES: _decode_append_entries,
@@ -415,4 +453,5 @@ _DECODERS: Final[dict[int, Callable[[Buffer, int, int, int], Message]]] = {
     WAIT: _decode_wait,
     PUBLISHED: _decode_published,
     LOAD_REPORT: _decode_load_report,
+    **{kind: partial(_decode_packed, msgspec.msgpack.Decoder(each).decode) for each, kind in _PACKED.items()},
 }

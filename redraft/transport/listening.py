@@ -8,6 +8,10 @@ from __future__ import annotations
 
 import errno
 import socket
+from contextlib import suppress
+from pathlib import Path
+
+from redraft.base.errors import AddressError
 
 
 def bind_all(host: str, port: int) -> list[socket.socket]:
@@ -43,3 +47,32 @@ def _bind(family: int, address: tuple[object, ...]) -> socket.socket:
         sock.close()
         raise
     return sock
+
+
+def listen_unix(path: Path, mode: int, backlog: int) -> socket.socket:
+    """Return a non-blocking Unix socket; that of a dead process is replaced.  Raises AddressError."""
+    sock = socket.socket(socket.AF_UNIX)
+    try:
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            if path.is_socket() and probe.connect_ex(str(path)) == errno.ECONNREFUSED:
+                path.unlink()
+        sock.bind(str(path.absolute()))
+        if mode:
+            path.chmod(mode)
+        sock.listen(backlog)
+    except OSError as failure:
+        sock.close()
+        raise AddressError(
+            f"The Unix socket {path} can't be bound: {failure.strerror or failure}."
+        ) from failure
+    sock.setblocking(False)
+    return sock
+
+
+def close_listener(sock: socket.socket) -> None:
+    """Close a listening socket, and remove its file if it has one."""
+    if sock.family == socket.AF_UNIX:
+        with suppress(OSError):
+            Path(sock.getsockname()).unlink()
+    sock.close()

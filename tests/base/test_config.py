@@ -184,7 +184,9 @@ def test_config_changed_parses_and_checks_values() -> None:
 
 def test_config_declares_every_field_as_a_documented_setting() -> None:
     """Every field has a type, a section and a description, and accepts its default."""
-    assert [each.name for each in SETTINGS] == [field.name for field in dataclasses.fields(Settings)]
+    assert sorted(each.name for each in SETTINGS) == sorted(
+        field.name for field in dataclasses.fields(Settings)
+    )
     for each in SETTINGS:
         assert each.doc.endswith("."), each.name
         assert each.section

@@ -103,7 +103,7 @@ class Executor(Protocol):
 class CheckedKeyspace(Keyspace):
     """Asserts that no change of a collection is without an entry in the journal for its key."""
 
-    def commit_command(self) -> None:
+    def commit_command(self, *command) -> None:
         """See `Keyspace.commit_command`."""
         named, changed = set(), set()
         for target, name, old in self.journal:
@@ -113,7 +113,7 @@ class CheckedKeyspace(Keyspace):
             else:
                 changed.add((target.slot, target.id))
         assert changed <= named, "WATCH would miss a change"
-        super().commit_command()
+        super().commit_command(*command)
 
 
 @contextmanager

@@ -54,7 +54,9 @@ def read_reply(stream: BinaryIO) -> bytes:
 class Oracle:
     """A redis-server without persistence, a connection to it, and the executors to compare."""
 
-    def __init__(self, executors: Sequence[Executor] = (), databases: int = 1) -> None:
+    def __init__(
+        self, executors: Sequence[Executor] = (), databases: int = 1, directory: object = "/tmp"
+    ) -> None:
         self.executors = executors
         self.sequences = 0
         """Sequences compared so far."""
@@ -65,7 +67,7 @@ class Oracle:
             self.port: int = probe.getsockname()[1]
         self._process = subprocess.Popen(
             [redis_server.program(), "--port", str(self.port), "--save", "", "--bind", "127.0.0.1",
-             "--databases", str(databases), "--dir", "/tmp",
+             "--databases", str(databases), "--dir", str(directory),
              "--rdbcompression", "no", "--enable-debug-command", "yes"],
             stdout=subprocess.PIPE,
         )  # fmt: skip

@@ -15,6 +15,7 @@ from tests.redis_server import only_7_0
 
 ALL = [row for command in COMMANDS for row in (command, *command.subcommands)]
 LATER = {
+    b"waitaof",
     b"cluster|migration",
     b"client|setinfo",
     b"client|no-touch",

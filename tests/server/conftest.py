@@ -9,6 +9,7 @@ import pytest
 
 from tests.commands.oracle import Oracle
 from tests.server.harness import Site
+from tests.server.served_cluster import ServedCluster
 
 
 @pytest.fixture
@@ -23,3 +24,10 @@ def redis_server() -> Iterator[Oracle]:
     """A redis-server to compare words with."""
     with closing(Oracle(databases=16)) as oracle:
         yield oracle
+
+
+@pytest.fixture
+def served() -> Iterator[ServedCluster]:
+    """Three nodes with three groups."""
+    with ServedCluster() as served:
+        yield served

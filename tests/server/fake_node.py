@@ -12,6 +12,7 @@ from redraft.accel.words import split_request
 from redraft.base.config import Config
 from redraft.base.limits import REPLIES_BYTES_MAX
 from redraft.commands.blocking.wait_conditions import conditions_of
+from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError
 from redraft.commands.execute import execute_batch
@@ -20,9 +21,13 @@ from redraft.commands.request_slots import slots_of_requests
 from redraft.commands.semantics import NEWEST
 from redraft.engine.hash_engine import HashEngine
 from redraft.node.blocked_keys import BlockedRequest
+from redraft.node.change_feed import ChangeFeed
 from redraft.node.cluster_users import Edit
 from redraft.node.context import Clients, NoClients, NodeContext
 from redraft.node.heartbeat import Contact
+from redraft.node.peer_links import Links
+from redraft.node.saves import Saves
+from redraft.node.served_keys import ServedKeys
 from redraft.node.status import keyspace_fields
 from redraft.node.transaction_driver import Transactions
 from redraft.replica import stored_scripts
@@ -233,6 +238,17 @@ class FakeNode:
         self.replicas = set(self.contexts)  # groups that this node has a replica of
         self.topology_commands: list[Command] = []
         self.blocked_keys = FakeBlockedKeys(self)
+        alone = NodeContext(self.config, node_id, 1, FakeClock(self)), Links(self.now_ms)
+        self.served_keys = ServedKeys(*alone)
+        self.change_feed = ChangeFeed(alone[0], {}, alone[1], self)
+        self.saves = Saves(alone[0])
+        self.quorum_size = 2
+
+    def keys_used(self, uses: bytes) -> None:
+        pass
+
+    def used_bytes(self) -> int:
+        return sum(context.keyspace.used_bytes for context in self.contexts.values())
 
     @property
     def cluster(self) -> ClusterMap:
@@ -301,7 +317,14 @@ class FakeNode:
         context.keyspace.index += request.write
         context.begin(now_ms=self.unix_ms, write=request.write, reply_bytes_max=REPLIES_BYTES_MAX)
         marks = [(request.count, request.proto)]
+        keyspace = context.keyspace
+        if self.config.notify_keyspace_events and request.group:
+            keyspace.settings, keyspace.changes = self.config.entry_settings, ChangeRecorder(keyspace)
         replies = postpone_rest(execute_batch(context, request.data, marks), marks)
+        if keyspace.changes is not None:
+            keyspace.changes.end_part(keyspace.index)
+            for change in keyspace.changes.recorded:
+                self.change_feed.listener.changed(change, 0)
         assert not deliver((request,), replies, self.clients.refused)
 
     def _change_topology(self, encoded: bytes) -> bytes:

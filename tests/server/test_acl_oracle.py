@@ -55,7 +55,7 @@ def test_commands_are_in_the_categories_of_redis(site: Site, oracle: Oracle) -> 
     for category in names(client.ask("ACL", "CAT")) - {b"redraft"}:
         words = [b"ACL", b"CAT", category]
         assert names(client.ask(*words)) & shared == names(oracle.ask(words)) & shared, category
-    assert {b"pfdebug", b"module", b"module|load"} <= ABSENT
+    assert {b"pfdebug", b"module|load"} <= ABSENT
 
 
 def test_administration_has_its_own_category() -> None:

@@ -136,7 +136,7 @@ def test_reload_keeps_connections(site: Site, ca: Authority, tmp_path: Path) -> 
     ):
         assert sentence in client.ask("CONFIG", "SET", name, str(value))
     assert client.ask("CONFIG", "GET", "tls-*") == before
-    assert b"pass" not in before
+    assert b"tls-key-file-pass\r\n$0\r\n" in before
     files = ("tls-cert-file", str(other.issue()), "tls-ca-cert-file", str(other.file))
     assert client.ask("CONFIG", "SET", *files) == b"+OK\r\n"
     assert TlsClient(site, other.context(other.issue())).ask("PING") == client.ask("PING") == b"+PONG\r\n"

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from redraft.base.changes import KeyChange
 from redraft.raft.entry import Entry
 from redraft.raft.messages import (
     AppendEntries,
@@ -24,6 +25,15 @@ from redraft.raft.messages import (
     WithdrawSupport,
 )
 from redraft.transport.frames import REPLIES_MAX, FrameError, Message, decode, encode
+from redraft.transport.keyspace_messages import (
+    EvictRequest,
+    KeysChanged,
+    KeysUsed,
+    Listen,
+    ProgressReply,
+    ProgressRequest,
+    Serving,
+)
 from redraft.transport.node_messages import (
     AclVersion,
     BatchReply,
@@ -79,6 +89,17 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (65535, LoadReport(b"load"), "4:4 48 00 65535:2 6c6f6164"),
     (9, Wait(4, 70, b"blpop"), "21:4 49 00 9:2 4:8 70:8 626c706f70"),
     (9, Wake(4), "8:4 4a 00 9:2 4:8"),
+    (65535, Listen(True), "2:4 50 00 65535:2 91 c3"),
+    (
+        65535,
+        KeysChanged(1, 2, 3, False, [KeyChange(3, [b"k"], [(b"e", b"k")], (4, 5, 6, 7))]),
+        "25:4 51 00 65535:2 95 01 02 03 c2 91 94 03 91 c4 01 6b 91 92 c4 01 65 c4 01 6b 94 04 05 06 07",
+    ),
+    (65535, KeysUsed(b"u"), "4:4 52 00 65535:2 91 c4 01 75"),
+    (1, EvictRequest(9), "2:4 53 00 1:2 91 09"),
+    (65535, Serving(1, [b"k"]), "6:4 54 00 65535:2 92 01 91 c4 01 6b"),
+    (65535, ProgressRequest(), "1:4 55 00 65535:2 90"),
+    (65535, ProgressReply({1: 2}, 3), "5:4 56 00 65535:2 92 81 01 02 03"),
     (65535, AclVersion(4), "8:4 4c 00 65535:2 4:8"),
     (9, CancelWait(4), "8:4 4b 00 9:2 4:8"),
 ]

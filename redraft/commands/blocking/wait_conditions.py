@@ -28,6 +28,8 @@ from redraft.commands.streams.read_request import XREAD_KEYS, parse_read
 from redraft.commands.streams.stream import Stream
 from redraft.engine.value_record import LIST, STREAM, ZSET
 
+DESTINATION: Final = b"to "
+"""A BLMOVE to another group waits as a BLPOP that is never executed: its timeout is this, then that key."""
 NULL_REPLIES: Final = frozenset((*NIL[2:], *NULL_ARRAY[2:]))
 """Replies of a blocking command that has found nothing."""
 

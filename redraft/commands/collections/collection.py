@@ -350,6 +350,10 @@ class Collection:
 
     # ---- the key ----
 
+    def notify(self, event: bytes) -> None:
+        """See `Keyspace.notify`."""
+        self._keyspace.notify(event, self._key)
+
     def delete_key(self) -> None:
         """Delete the key with all its members."""
         self._keyspace.remove(self._slot, self._key)

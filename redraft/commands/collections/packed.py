@@ -30,8 +30,17 @@ EMPTY_BODIES: Final = {
 }
 """What a new collection begins as, by type."""
 
+PACKED_MEMBERS_MAX: Final = 4096
+PACKED_STRING_BYTES_MAX: Final = 255
+"""Beyond these a collection is not packed, whatever encoding the settings give it."""
+
 LENGTHS: Final = tuple(bytes((length,)) for length in range(256))
 """The byte that precedes a string, by its length."""
+
+
+def may_pack(members: int, longest: int) -> bool:
+    """Whether a collection of this size, and with this longest string, fits into one record."""
+    return members <= PACKED_MEMBERS_MAX and longest <= PACKED_STRING_BYTES_MAX
 
 
 def pack_strings(strings: Iterable[bytes]) -> bytes:

@@ -72,6 +72,7 @@ def flushdb(ctx: Context, words: list[bytes]) -> bytes:
         return flushall(ctx, args)
     check_flush_mode(args)
     check_size(ctx, words)
+    keyspace.notify_flush()
     unshared = []
     for slot, count in list(slots_with_keys(ctx, database)):
         if count == keyspace.engine.slot_size(slot):
@@ -104,6 +105,7 @@ def swapdb(ctx: Context, args: list[bytes]) -> bytes:
         return {key: prefix_of(to) + name_of(key) for of, to in others.items() for key in keys_in(of, stored)}
 
     ctx.need_keys(renamed(ctx.copied_keys or ()).values())
+    keyspace.notify_flush()
     for slot in sorted({slot for database in others for slot, _ in slots_with_keys(ctx, database)}):
         keyspace.rename_all(slot, renamed(key for key, _ in keyspace.engine.items(slot)))
         keyspace.commit_command()

@@ -22,7 +22,7 @@ def delete(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def exists(ctx: Context, args: list[bytes]) -> bytes:
-    """EXISTS key [key ...] and TOUCH, which are the same here: uses of keys are not recorded."""
+    """EXISTS key [key ...] and TOUCH: the client's node records the use of keys."""
     return integer(sum(ctx.keyspace.find(ctx.slot_of(key), key) is not None for key in args[1:]))
 
 

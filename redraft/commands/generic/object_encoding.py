@@ -1,19 +1,20 @@
 """OBJECT: how Redis would store a value.
 
 redraft stores values differently, but clients and their tests use these answers.  Uses of keys are not
-recorded, so the idle time is always 0.
+replicated, so in an entry the idle time is 0.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from redraft.commands import semantics
 from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError
 from redraft.commands.hashes import fields
 from redraft.commands.lists import list_commands
-from redraft.commands.reply import NIL, ONE, ZERO, bulk, help_text, integer
+from redraft.commands.reply import NIL, ONE, bulk, help_text, integer
 from redraft.commands.sets import members
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.streams import stream
@@ -41,7 +42,11 @@ _EMBEDDED_BYTES_MAX: Final = 44
 _SHARED_INTEGERS: Final = 10000
 _SHARED_REFERENCES: Final = 2**31 - 1
 
-_HELP: Final = help_text(b"OBJECT", (
+_ADJUST: Final = (
+    b" Please note that when switching between policies at runtime LRU and LFU data will take some time to "
+    b"adjust."
+)
+_OLD_HELP: Final = help_text(b"OBJECT", (
     b"ENCODING <key>",
     b"    How Redis would store the key's value.",
     b"FREQ <key>",
@@ -51,6 +56,7 @@ _HELP: Final = help_text(b"OBJECT", (
     b"REFCOUNT <key>",
     b"    The number of references Redis would have to the value.",
 ))  # fmt: skip
+_HELP: Final = _OLD_HELP.replace(b": not recorded, 0", b"").replace(b": not recorded", b"")
 
 
 _ENCODINGS: Final = {
@@ -90,7 +96,7 @@ def object_(ctx: Context, args: list[bytes]) -> bytes:
     """OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT key, OBJECT HELP."""
     subcommand = args[1].lower()
     if subcommand == b"help":
-        return _HELP
+        return _HELP if ctx.semantics >= semantics.CACHING else _OLD_HELP
     record = ctx.keyspace.find(ctx.slot_of(args[2]), args[2])
     if record is None:
         return NIL[ctx.proto]
@@ -98,14 +104,18 @@ def object_(ctx: Context, args: list[bytes]) -> bytes:
     if subcommand == b"encoding":
         return bulk(encoding(body))
     if subcommand == b"idletime":
-        return ZERO
+        seconds = ctx.usage.idle_seconds(args[2]) if ctx.usage is not None else 0
+        if seconds is None:
+            raise CommandError(b"ERR An LFU maxmemory policy is selected, idle time not tracked." + _ADJUST)
+        return integer(seconds)
     if subcommand == b"refcount":
         if body[0] not in STRINGS:
             return ONE
         number = parse_integer(payload(body)) if encoding(body) == b"int" else None
         shared = number is not None and 0 <= number < _SHARED_INTEGERS
         return integer(_SHARED_REFERENCES) if shared else ONE
+    if ctx.usage is not None and (frequency := ctx.usage.frequency(args[2])) is not None:
+        return integer(frequency)
     raise CommandError(
-        b"ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when "
-        b"switching between policies at runtime LRU and LFU data will take some time to adjust."
+        b"ERR An LFU maxmemory policy is not selected, access frequency not tracked." + _ADJUST
     )

@@ -11,15 +11,12 @@ from typing import Final
 
 from redraft.accel.packed_search import find_entry
 from redraft.commands.collections.collection import NAME_HASH_BYTES, TOGETHER_MIN, Collection, hashed_name
-from redraft.commands.collections.packed import LENGTHS, pack_strings, string_at, unpack_strings
+from redraft.commands.collections.packed import LENGTHS, may_pack, pack_strings, string_at, unpack_strings
 from redraft.commands.context import Context
 from redraft.commands.keyspace import Keyspace
 from redraft.engine.value_record import HASH, PACKED_HASH, body_of, collection_id
 
 LARGE: Final = 1
-COMPACT_FIELDS_MAX: Final = 512
-COMPACT_BYTES_MAX: Final = 64
-"""Redis's defaults of hash-max-listpack-entries and hash-max-listpack-value."""
 
 
 def encoding(flags: int) -> bytes:
@@ -59,18 +56,18 @@ class Fields(Collection):
 
     def set(self, field: bytes, value: bytes) -> bool:
         """Set a field; return whether it is new."""
-        is_short = len(value) <= COMPACT_BYTES_MAX and len(field) <= COMPACT_BYTES_MAX
+        longest = max(len(value), len(field))
         if body := self.packed:
-            if is_short and (at := find_entry(body, field)):
+            if (at := find_entry(body, field)) and self._stays_packed(self.size, longest):
                 at += 1 + len(field)
                 self.splice(at, at + 1 + body[at], LENGTHS[len(value)] + value, 0)
                 return False
-            if is_short and self.size < COMPACT_FIELDS_MAX:
+            if not at and self._stays_packed(self.size + 1, longest):
                 self.splice(len(body), len(body), pack_strings((field, value)), 1)
                 return True
             self._convert()
         is_new = self.put(hashed_name(field), value) is None
-        if not is_short or self.size > COMPACT_FIELDS_MAX:
+        if not self._is_compact(self.size, longest):
             self.flags |= LARGE
         return is_new
 
@@ -79,16 +76,16 @@ class Fields(Collection):
         before = self.size
         if len(fields) < TOGETHER_MIN and before:
             return sum(map(self.set, fields, values))
-        are_short = max(map(len, chain(fields, values))) <= COMPACT_BYTES_MAX
+        longest = max(map(len, chain(fields, values)))
         if self.packed:
             merged = dict(zip(*self.packed_columns(0, before), strict=True))
             merged.update(zip(fields, values, strict=True))
-            if are_short and len(merged) <= COMPACT_FIELDS_MAX:
+            if self._stays_packed(len(merged), longest):
                 self.pack(PACKED_HASH, len(merged), pack_strings(chain.from_iterable(merged.items())))
                 return self.size - before
             self._convert()
         self.put_many(dict(zip(map(hashed_name, fields), values, strict=True)))
-        if not are_short or self.size > COMPACT_FIELDS_MAX:
+        if not self._is_compact(self.size, longest):
             self.flags |= LARGE
         return self.size - before
 
@@ -102,6 +99,13 @@ class Fields(Collection):
                 value_at = at + 1 + len(field)
                 self.splice(at, value_at + 1 + self.packed[value_at], b"", -1)
         return before - self.size
+
+    def _is_compact(self, size: int, longest: int) -> bool:
+        settings = self._keyspace.settings
+        return size <= settings.hash_max_listpack_entries and longest <= settings.hash_max_listpack_value
+
+    def _stays_packed(self, size: int, longest: int) -> bool:
+        return self._is_compact(size, longest) and may_pack(size, longest)
 
     def _convert(self) -> None:
         fields, values = self.packed_columns(0, self.size)

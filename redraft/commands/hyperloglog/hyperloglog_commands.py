@@ -56,7 +56,7 @@ def pfadd(ctx: Context, args: list[bytes]) -> bytes:
     found = _find(ctx, args[1])
     record, sketch = found if found is not None else (b"$", Sketch())
     try:
-        changed = sketch.add(args[2:])
+        changed = sketch.add(args[2:], ctx.keyspace.settings.hll_sparse_max_bytes)
     except CorruptError:
         raise CommandError(_CORRUPT) from None
     if changed or found is None:
@@ -100,7 +100,10 @@ def pfmerge(ctx: Context, args: list[bytes]) -> bytes:
     try:
         own, *sources = _find_all(ctx, args[1:])
         record, sketch = own if own is not None else (b"$", Sketch())
-        sketch.merge([source[1] for source in sources if source is not None])
+        sketch.merge(
+            [source[1] for source in sources if source is not None],
+            ctx.keyspace.settings.hll_sparse_max_bytes,
+        )
     except CorruptError:
         raise CommandError(_CORRUPT) from None
     _put(ctx, args[1], record, sketch)

@@ -5,7 +5,7 @@
     cached   = 8 bytes, little endian: the estimate; the highest bit means that it is out of date
     registers = as in `redraft.accel.pyhyperloglog`
 
-A sketch starts with the sparse encoding.  It becomes dense permanently if it would exceed `SPARSE_BYTES_MAX`,
+A sketch starts with the sparse encoding.  It becomes dense permanently if it would exceed `sparse_bytes`,
 or if a register value does not fit.  After the same commands it has the same bytes as in Redis.
 """
 
@@ -19,11 +19,7 @@ from redraft.accel.hyperloglog import REGISTERS, CorruptError
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.hyperloglog.estimate import estimate
 
-SPARSE_BYTES_MAX: Final = 3000
-"""Includes the header; Redis's default for `hll-sparse-max-bytes`."""
-
 HEADER_BYTES: Final = 16
-_ROOM: Final = SPARSE_BYTES_MAX - HEADER_BYTES
 _ZEROS: Final = bytes(REGISTERS)
 _MAGIC: Final = b"HYLL"
 _ENCODING_AT: Final = 4
@@ -77,22 +73,26 @@ class Sketch:
         """Return the registers, one byte each; of each the larger value, if others are given."""
         return hyperloglog.merge_registers(others, self._registers, dense=self.is_dense)
 
-    def add(self, elements: Sequence[bytes]) -> bool:
+    def add(self, elements: Sequence[bytes], sparse_bytes: int) -> bool:
         """Add elements; return whether a register changed."""
-        changed, added = hyperloglog.add_elements(self._registers, elements, _ROOM, dense=self.is_dense)
+        changed, added = hyperloglog.add_elements(
+            self._registers, elements, _room(sparse_bytes), dense=self.is_dense
+        )
         if added < len(elements):
             self._become_dense(self.values())
-            rest = hyperloglog.add_elements(self._registers, elements[added:], _ROOM, dense=True)
+            rest = hyperloglog.add_elements(
+                self._registers, elements[added:], _room(sparse_bytes), dense=True
+            )
             return changed or rest[0]
         return changed
 
-    def merge(self, others: Sequence[Sketch]) -> None:
+    def merge(self, others: Sequence[Sketch], sparse_bytes: int) -> None:
         """Merge other sketches into this one, which becomes dense if any of them is."""
         values = _values_of([self, *others])
         if (
             self.is_dense
             or any(other.is_dense for other in others)
-            or not hyperloglog.raise_registers(self._registers, values, _ROOM)
+            or not hyperloglog.raise_registers(self._registers, values, _room(sparse_bytes))
         ):
             self._become_dense(values)
         self.invalidate_cache()
@@ -120,3 +120,8 @@ def count(sketches: Sequence[Sketch]) -> int:
     if elements > INT64_MAX:  # impossible for registers that come from elements
         raise CorruptError
     return int(elements)
+
+
+def _room(sparse_bytes: int) -> int:
+    """Return the bytes for sparse registers, which never need more than one each."""
+    return max(0, min(sparse_bytes - HEADER_BYTES, REGISTERS))

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from redraft.commands import arguments
+from redraft.base.databases import MARK
+from redraft.commands import arguments, semantics
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX, CommandError, invalid_expire_time
+from redraft.commands.keyspace_events import CLASS_OF
 from redraft.commands.rdb import (
     hash_value,
     list_value,
@@ -83,7 +85,10 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def restore(ctx: Context, args: list[bytes]) -> bytes:
-    """RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]."""
+    """RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency].
+
+    A node may add MARK and the events of the commands that it has executed on a copy of the key.
+    """
     seen: set[bytes] = set()
     rest = iter(args[4:])
     for word in rest:
@@ -98,6 +103,9 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
             if not 0 <= arguments.integer(argument) <= 255:
                 raise CommandError(b"ERR Invalid FREQ value, must be >= 0 and <= 255")
             seen.add(option)
+        elif word == MARK and ctx.semantics >= semantics.CACHING:
+            for event in filter(CLASS_OF.__contains__, next(rest, b"").split()):
+                ctx.keyspace.notify(event, args[1])
         else:
             raise CommandError(SYNTAX)
     key, slot = args[1], ctx.slot_of(args[1])
@@ -108,7 +116,7 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
         raise CommandError(b"ERR Invalid TTL value, must be >= 0")
     store = read_payload(args[3])
     if b"absttl" in seen:
-        time_ms = ctx.from_unix(time_ms) if time_ms else 0
+        time_ms = max(1, ctx.from_unix(time_ms)) if time_ms else 0
     elif time_ms:
         time_ms += ctx.now_ms
         if time_ms > INT64_MAX:

@@ -292,7 +292,7 @@ def _store(ctx: Context, key: bytes, found: _ParsedStream) -> None:
             stream, each.name, each.last, read if read is not None else stream.entries_added_up_to(each.last)
         )
         for one in each.consumers:
-            consumer = group.create_consumer(one.name, one.seen_ms)
+            consumer = group.create_consumer(one.name, one.seen_ms, is_restored=True)
             consumer.active_ms = one.active_ms
             for entry_id in one.ids:
                 group.assign(PendingEntry(entry_id, one.name, *each.pending[entry_id]), consumer, None)

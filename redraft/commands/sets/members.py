@@ -12,20 +12,16 @@ from itertools import takewhile
 from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, NUMBER_BYTES, entry_rank, find_entry
+from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.commands.arguments import parse_integer
 from redraft.commands.collections.collection import NAME_HASH_BYTES, TOGETHER_MIN, Collection, hashed_name
-from redraft.commands.collections.packed import LENGTHS, pack_strings, unpack_strings
+from redraft.commands.collections.packed import LENGTHS, may_pack, pack_strings, unpack_strings
 from redraft.commands.context import Context
 from redraft.engine.value_record import PACKED_INTEGERS, PACKED_SET, SET
 
 INTSET: Final = 0
 LISTPACK: Final = 1
 HASHTABLE: Final = 2
-INTSET_MAX: Final = 512
-LISTPACK_MAX: Final = 128
-LISTPACK_BYTES_MAX: Final = 64
-"""Redis's defaults of set-max-intset-entries, set-max-listpack-entries and set-max-listpack-value."""
-
 _ENCODINGS: Final = (b"intset", b"listpack", b"hashtable")
 _REBUILD_RATIO: Final = 5
 """Redis rebuilds a set if SPOP leaves less than a fifth of what it removes."""
@@ -79,18 +75,21 @@ class Members(Collection):
                 return False
             if self._add_packed(member):
                 return True
-            self._convert()
+            self._convert(INTSET if self.packed[0] == PACKED_INTEGERS else LISTPACK)
         name = hashed_name(member)
         if self.members.get(name) is not None:
             return False
         self.put_new(name, b"")
         if self.flags != HASHTABLE:
-            self.flags = _next_encoding(self.flags, member, self.size)
+            self.flags = _next_encoding(self._keyspace.settings, self.flags, member, self.size)
         return True
 
     def add_many(self, members: list[bytes]) -> int:
         """Add members; return how many are new.  As in Redis, their number alone may change the encoding."""
-        if len(members) > LISTPACK_MAX and (len(members) > INTSET_MAX or not self._is_intset(members[0])):
+        settings = self._keyspace.settings
+        if len(members) > settings.set_max_listpack_entries and (
+            len(members) > settings.set_max_intset_entries or not self._is_intset(members[0])
+        ):
             self._convert()
         if self.packed or len(members) < TOGETHER_MIN:
             return sum(map(self.add, members))
@@ -100,7 +99,7 @@ class Members(Collection):
         for size, name in enumerate(new, self.size + 1):
             if self.flags == HASHTABLE:
                 break
-            self.flags = _next_encoding(self.flags, name[NAME_HASH_BYTES:], size)
+            self.flags = _next_encoding(self._keyspace.settings, self.flags, name[NAME_HASH_BYTES:], size)
         self.put_new_many(new, [b""] * len(new))
         return len(new)
 
@@ -123,14 +122,17 @@ class Members(Collection):
         else:
             self.delete_many(list(map(hashed_name, members)), [b""] * len(members))
             if self.flags == HASHTABLE and self.size * _REBUILD_RATIO <= len(members):
-                self.flags = _encoding_of(self.members.names())
+                self.flags = _encoding_of(self._keyspace.settings, self.members.names())
 
     def fill_new(self, names: Sequence[bytes]) -> None:
         """Store all members of a new set, by distinct hashed names; the next step must be to save it."""
-        flags = _encoding_of(names)
-        if not self.packed or flags == HASHTABLE:
-            self._convert()
-            self.flags = flags
+        flags = _encoding_of(self._keyspace.settings, names)
+        if (
+            not self.packed
+            or flags == HASHTABLE
+            or not may_pack(len(names), max(map(len, names), default=0) - NAME_HASH_BYTES)
+        ):
+            self._convert(flags)
             self.fill(names, [b""] * len(names))
             return
         members = [name[NAME_HASH_BYTES:] for name in names]
@@ -162,8 +164,8 @@ class Members(Collection):
         """Add a new member if the set can stay packed; return whether it can."""
         body = self.packed
         before = INTSET if body[0] == PACKED_INTEGERS else LISTPACK
-        after = _next_encoding(before, member, self.size + 1)
-        if after == HASHTABLE:
+        after = _next_encoding(self._keyspace.settings, before, member, self.size + 1)
+        if after == HASHTABLE or not may_pack(self.size + 1, len(member)):
             return False
         if after == INTSET:
             entry = _pack_integer(int(member))
@@ -175,9 +177,9 @@ class Members(Collection):
             self.splice(len(body), len(body), LENGTHS[len(member)] + member, 1)
         return True
 
-    def _convert(self) -> None:
-        """Give the set the encoding of large ones."""
-        self.flags = HASHTABLE
+    def _convert(self, flags: int = HASHTABLE) -> None:
+        """Unpack the set, by default with the encoding of large ones."""
+        self.flags = flags
         if self.packed:
             members, values = self.packed_columns(0, self.size)
             self.unpack(list(map(hashed_name, members)), values)
@@ -202,24 +204,28 @@ def store_set(ctx: Context, key: bytes, names: Sequence[bytes]) -> None:
 
 def as_added(names: list[bytes]) -> list[bytes]:
     """Return hashed names in the order of a small set to which they were added: it sorts leading integers."""
-    if len(names) > INTSET_MAX:
+    if len(names) > DEFAULT_SETTINGS.set_max_intset_entries:
         return names
     integers = list(takewhile(lambda name: parse_integer(name[NAME_HASH_BYTES:]) is not None, names))
     return sorted(integers, key=lambda name: int(name[NAME_HASH_BYTES:])) + names[len(integers) :]
 
 
-def _next_encoding(before: int, member: bytes, size: int) -> int:
+def _next_encoding(settings: EntrySettings, before: int, member: bytes, size: int) -> int:
     """Return the encoding after a member was added to a small set, which now has `size` members."""
     if before == INTSET and parse_integer(member) is not None:
-        return INTSET if size <= INTSET_MAX else HASHTABLE
-    return LISTPACK if size <= LISTPACK_MAX and len(member) <= LISTPACK_BYTES_MAX else HASHTABLE
+        return INTSET if size <= settings.set_max_intset_entries else HASHTABLE
+    return (
+        LISTPACK
+        if size <= settings.set_max_listpack_entries and len(member) <= settings.set_max_listpack_value
+        else HASHTABLE
+    )
 
 
-def _encoding_of(names: Sequence[bytes]) -> int:
+def _encoding_of(settings: EntrySettings, names: Sequence[bytes]) -> int:
     """Return the encoding that a new set has after these members were added, given by hashed names."""
     result = INTSET
     for size, name in enumerate(names, 1):
-        result = _next_encoding(result, name[NAME_HASH_BYTES:], size)
+        result = _next_encoding(settings, result, name[NAME_HASH_BYTES:], size)
         if result == HASHTABLE:
             break
     return result

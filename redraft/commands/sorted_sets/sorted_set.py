@@ -18,7 +18,7 @@ from typing import Final, cast
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
 from redraft.accel.sorted_sets import score_names
 from redraft.commands.collections.collection import NAME_HASH_BYTES, TOGETHER_MIN, Collection, hashed_name
-from redraft.commands.collections.packed import LENGTHS
+from redraft.commands.collections.packed import LENGTHS, may_pack
 from redraft.commands.context import Context
 from redraft.commands.sorted_sets.scores import (
     SCORE_BYTES,
@@ -40,9 +40,6 @@ MEMBER_AT: Final = len(SCORE_PREFIX) + SCORE_BYTES
 """Where the member begins in a name with its score."""
 
 LARGE: Final = 1
-COMPACT_MEMBERS_MAX: Final = 128
-COMPACT_BYTES_MAX: Final = 64
-"""Redis's defaults of zset-max-listpack-entries and zset-max-listpack-value."""
 
 _ENTRY_BYTES: Final = SCORE_BYTES + 1
 """The length of a packed entry without its member."""
@@ -123,13 +120,13 @@ class SortedSet(Collection):
         """
         if self.packed:
             at = find_entry(self.packed, member)
-            if at or (self.size < COMPACT_MEMBERS_MAX and len(member) <= COMPACT_BYTES_MAX):
+            if at or (self.is_compact(self.size + 1, len(member)) and may_pack(self.size + 1, len(member))):
                 return self._set_packed(at, member, score)
-            self.convert()
+            self.convert(0)
         name = MEMBER_PREFIX + hashed_name(member)
         encoded = self.members.get(name)
         if encoded is None:
-            if self.size >= 2 * COMPACT_MEMBERS_MAX or len(member) > COMPACT_BYTES_MAX:
+            if not self.is_compact(self.size // 2 + 1, len(member)):
                 self.flags |= LARGE
             self._store(name, member, score)
             return None
@@ -267,9 +264,14 @@ class SortedSet(Collection):
 
     # ---- packed ----
 
-    def convert(self) -> None:
-        """Give the set the encoding of large ones."""
-        self.flags |= LARGE
+    def is_compact(self, members: int, longest: int) -> bool:
+        """Whether the settings give so many members, and one of this length, the compact encoding."""
+        settings = self._keyspace.settings
+        return members <= settings.zset_max_listpack_entries and longest <= settings.zset_max_listpack_value
+
+    def convert(self, flags: int = LARGE) -> None:
+        """Unpack the set, by default with the encoding of large ones."""
+        self.flags |= flags
         if self.packed:
             names, values = rows = self._packed_rows(0, self.size)
             self.unpack(member_names(members_of(rows)) + names, pack_many(scores_of(rows)) + values)
@@ -332,8 +334,10 @@ def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[flo
         zset.save()
         return
     longest = max(map(len, names)) - SortedSet.name_at
-    if len(names) > COMPACT_MEMBERS_MAX or longest > COMPACT_BYTES_MAX:
+    if not zset.is_compact(len(names), longest):
         zset.convert()
+    elif not may_pack(len(names), longest):
+        zset.convert(0)
     encoded = pack_many(scores)
     if _NEGATIVE_ZERO in encoded and not zset.flags & LARGE:
         encoded = pack_many([score + 0.0 for score in scores])  # -0 becomes 0
@@ -357,7 +361,7 @@ def _values_of(names: Sequence[bytes], encoded: list[bytes], in_order: list[byte
 
 def store_copy(ctx: Context, key: bytes, source: SortedSet) -> None:
     """Replace a key's value by a copy of a sorted set."""
-    if source.member_count <= COMPACT_MEMBERS_MAX:  # its encoding may be another one than a new set has
+    if source.packed or source.is_compact(source.member_count, 0):  # a new set may have another encoding
         store(ctx, key, *source.all_scores())
         return
     zset = SortedSet.new(ctx, key, ZSET)

@@ -32,7 +32,6 @@ from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import score_argument as parsed_score
 from redraft.commands.sorted_sets.scores import unpack, unpack_many
 from redraft.commands.sorted_sets.sorted_set import (
-    COMPACT_MEMBERS_MAX,
     LARGE,
     MEMBER_AT,
     MEMBER_PREFIX,
@@ -136,7 +135,7 @@ def add(
     if options.present and not zset.size:
         return 0, 0, None
     flags = zset.flags
-    if len(elements) > COMPACT_MEMBERS_MAX:
+    if not zset.is_compact(len(elements), 0):
         zset.convert()
     if options is _PLAIN and zset.flags & LARGE and len(elements) >= TOGETHER_MIN:
         scores = {MEMBER_PREFIX + hashed_name(member): score for score, member in elements}

@@ -86,8 +86,10 @@ class ConsumerGroup:
             self._changed[name] = Consumer(name, *_CONSUMER_VALUE.unpack(value))
         return self._changed[name]
 
-    def create_consumer(self, name: bytes, now_ms: int) -> Consumer:
+    def create_consumer(self, name: bytes, now_ms: int, *, is_restored: bool = False) -> Consumer:
         """Create a consumer."""
+        if not is_restored:
+            self._stream.collection.notify(b"xgroup-createconsumer")
         self.consumers += 1
         consumer = self._changed[name] = Consumer(name, now_ms)
         return consumer

@@ -1,7 +1,7 @@
 """Trimming of streams: MAXLEN and MINID of XADD and XTRIM.
 
 With `=` exactly the excess entries are deleted.  With `~` Redis deletes only complete nodes of its tree, up
-to a limit.  Here the excess is rounded down to a multiple of a node's default size, unless it is the whole
+to a limit.  Here the excess is rounded down to a multiple of a node's size, unless it is the whole
 stream.
 """
 
@@ -10,16 +10,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.commands.arguments import integer
 from redraft.commands.errors import SYNTAX, CommandError
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.stream import Stream
 
-NODE_ENTRIES: Final = 100
-"""Redis's default of stream-node-max-entries."""
+LIMIT_NODES: Final = 100
+"""Nodes that `~` deletes at most, unless LIMIT is given."""
 
-LIMIT: Final = 100 * NODE_ENTRIES
-"""Entries that `~` deletes at most, unless LIMIT is given."""
+
+def node_entries(settings: EntrySettings) -> int:
+    """Return the number of entries in a node of Redis's tree."""
+    return settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,18 +32,19 @@ class Trim:
     entries_max: int | None = None
     lowest: bytes = b""
     approximate: bool = False
-    limit: int = 0
+    limit: int | None = None
 
-    def apply(self, stream: Stream) -> int:
+    def apply(self, stream: Stream, settings: EntrySettings) -> int:
         """Delete the excess entries; return their number."""
         if self.entries_max is not None:
             excess = max(0, stream.length - self.entries_max)
         else:
             excess = stream.count_before(self.lowest)
         if self.approximate and excess:
-            excess = min(excess, self.limit or excess)
+            node = node_entries(settings)
+            excess = min(excess, LIMIT_NODES * node if self.limit is None else self.limit or excess)
             if excess < stream.length:
-                excess -= excess % NODE_ENTRIES
+                excess -= excess % node
         if excess:
             stream.trim_oldest(excess)
         return excess
@@ -100,10 +104,9 @@ class TrimOptions:
             raise CommandError(b"ERR syntax error, LIMIT cannot be used without the special ~ option")
         if not self.strategy:
             return None
-        limit = LIMIT if self.limit is None else self.limit
         if isinstance(self.threshold, int):
-            return Trim(self.threshold, approximate=self.approximate, limit=limit)
-        return Trim(lowest=self.threshold, approximate=self.approximate, limit=limit)
+            return Trim(self.threshold, approximate=self.approximate, limit=self.limit)
+        return Trim(lowest=self.threshold, approximate=self.approximate, limit=self.limit)
 
 
 def parse_trim(words: list[bytes]) -> Trim:

@@ -23,7 +23,7 @@ from redraft.commands.streams.consumer_group import (
 )
 from redraft.commands.streams.stream import UNKNOWN, Stream, entries_reply, entry_reply
 from redraft.commands.streams.stream_id import id_reply
-from redraft.commands.streams.stream_trim import NODE_ENTRIES
+from redraft.commands.streams.stream_trim import node_entries
 
 _DEFAULT_COUNT: Final = 10
 """Entries, and pending entries per list, that FULL returns by default."""
@@ -63,7 +63,7 @@ def _existing_stream(ctx: Context, key: bytes) -> Stream:
 def xinfo_stream(ctx: Context, args: list[bytes]) -> bytes:
     """XINFO STREAM key [FULL [COUNT count]]."""
     stream = _existing_stream(ctx, args[2])
-    nodes = -(-stream.length // NODE_ENTRIES)
+    nodes = -(-stream.length // node_entries(ctx.keyspace.settings))
     pairs = [
         (b"length", integer(stream.length)),
         (b"radix-tree-keys", integer(nodes)),

@@ -10,6 +10,7 @@ from redraft.commands.semantics import OLDEST
 from redraft.commands.table.bitmaps import BITMAPS
 from redraft.commands.table.cluster import CLUSTER
 from redraft.commands.table.command import Command, CommandKind
+from redraft.commands.table.diagnostics import DIAGNOSTIC
 from redraft.commands.table.generic import GENERIC
 from redraft.commands.table.geo import GEO
 from redraft.commands.table.hashes import HASHES
@@ -48,6 +49,7 @@ COMMANDS: tuple[Command, ...] = (
     *SORTED_SETS,
     *STREAMS,
     *LOCAL,
+    *DIAGNOSTIC,
     *PUBSUB,
     *CLUSTER,
     *SCRIPTING,

@@ -67,7 +67,7 @@ class Command:
         """ACL categories, derived from the group and the flags."""
         if self.name.startswith(b"redraft|") or self.name == b"cluster|migration":
             return "redraft", "admin", "slow", "dangerous"
-        flags = self.flags
+        flags = (*self.flags, "admin") if self.name in _ADMINISTRATIVE else self.flags
         subject = _SUBJECT_OF_NAME.get(self.name.partition(b"|")[0], _SUBJECT_OF_GROUP.get(self.group))
         if self.subcommands and self.name not in _SUBJECT_OF_NAME:
             subject = None
@@ -147,6 +147,8 @@ _SUBJECT_OF_NAME = {
     b"swapdb": "keyspace",
     b"command": "connection",
     b"asking": "connection",
+    b"wait": "connection",
+    b"waitaof": "connection",
     b"readonly": "connection",
     b"readwrite": "connection",
 }
@@ -159,6 +161,8 @@ _FLAG_CATEGORY = (
     ("blocking", "blocking"),
     ("pubsub", "pubsub"),
 )
+_ADMINISTRATIVE = frozenset((b"role", b"lastsave"))
+"""In that category without the flag."""
 _DANGEROUS = frozenset(
     (b"keys", b"flushall", b"flushdb", b"swapdb", b"restore", b"info", b"sort", b"sort_ro")
 )

@@ -64,6 +64,8 @@ _MEMORY = (
     _server("memory|malloc-stats", 2, since="4.0.0",
             summary="Always the same text: the allocator has no statistics", tips=_MEMORY_EVERYWHERE,
             handler=memory_usage.memory),
+    _server("memory|stats", 2, since="4.0.0", summary="Returns what the memory of this node is used for",
+            tips=_MEMORY_EVERYWHERE, semantics=semantics.CACHING),
     _server("memory|purge", 2, since="4.0.0",
             summary="Accepted without effect: free memory is returned by itself", tips=_EVERYWHERE,
             handler=memory_usage.memory),

@@ -59,7 +59,7 @@ INTERNAL: Final[dict[bytes, Command]] = {
     ),
     write_sets.NAME: _internal(
         "redraft|writeset",
-        5,
+        -5,
         "write",
         semantics=semantics.SCRIPTS,
         summary="What scripts have written",

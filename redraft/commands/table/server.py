@@ -47,6 +47,16 @@ _ACL = (
 )  # fmt: skip
 
 _CLIENT = (
+    _connection("client|caching", 3, _SELF, since="6.0.0",
+                summary="Says whether the keys of the next command are tracked", usage="YES|NO"),
+    _connection("client|getredir", 2, _SELF, since="6.0.0", summary="Returns who gets the invalidations"),
+    _connection("client|pause", -3, _ADMIN, since="2.9.50", summary="Holds back the clients of this node",
+                usage="timeout [WRITE|ALL]"),
+    _connection("client|tracking", -3, _SELF, since="6.0.0", summary="Turns invalidations of keys on or off",
+                usage="ON|OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] "
+                      "[OPTOUT] [NOLOOP]"),
+    _connection("client|trackinginfo", 2, _SELF, since="6.2.0", summary="Returns the options of tracking"),
+    _connection("client|unpause", 2, _ADMIN, since="6.2.0", summary="Lets paused clients go on"),
     _connection("client|getname", 2, _SELF, since="2.6.9", summary="Returns the name of the connection"),
     _connection("client|help", 2, _ALWAYS, since="5.0.0", summary="Lists the CLIENT subcommands"),
     _connection("client|id", 2, _SELF, since="5.0.0", summary="Returns the id of the connection"),

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from redraft.server import multi
+from redraft.accel.words import split_request
+from redraft.commands.table.all_commands import COMMAND_IDS
+from redraft.server import client_pause, multi
+from redraft.server.diagnostics import latency, monitor, slow_log
 from redraft.server.handler import Handler, container
 from redraft.server.node_commands import (
     acl,
     admin,
     client,
+    client_tracking,
     cluster,
     command,
     config,
     connection,
     debug,
+    durability,
     info,
+    info_memory,
     keyspace,
     pubsub,
     scripting,
@@ -21,11 +27,14 @@ from redraft.server.node_commands import (
 
 HANDLERS: dict[bytes, Handler] = {
     **connection.HANDLERS,
+    **durability.HANDLERS,
     **keyspace.HANDLERS,
     **pubsub.HANDLERS,
     **multi.HANDLERS,
     b"acl": container(b"acl", acl.SUBCOMMANDS),
-    b"client": container(b"client", client.SUBCOMMANDS),
+    b"client": container(
+        b"client", client.SUBCOMMANDS | client_pause.SUBCOMMANDS | client_tracking.SUBCOMMANDS
+    ),
     b"cluster": container(b"cluster", cluster.SUBCOMMANDS),
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),
     b"config": container(b"config", config.SUBCOMMANDS),
@@ -33,10 +42,24 @@ HANDLERS: dict[bytes, Handler] = {
     b"function": container(b"function", scripting.FUNCTION_SUBCOMMANDS),
     b"script": container(b"script", scripting.SCRIPT_SUBCOMMANDS),
     b"info": info.info,
+    b"latency": container(b"latency", latency.SUBCOMMANDS),
+    b"memory": info_memory.memory_stats,  # groups execute the other subcommands
+    b"module": container(b"module", {b"list": lambda _connection, _args: []}),
+    b"monitor": monitor.monitor,
+    b"role": info.role,
+    b"slowlog": container(b"slowlog", slow_log.SUBCOMMANDS),
     b"pubsub": container(b"pubsub", pubsub.SUBCOMMANDS),
     b"redraft": container(b"redraft", {**info.SUBCOMMANDS, **keyspace.SUBCOMMANDS, **admin.SUBCOMMANDS}),
 }
 """By name in lower case.  A handler gets a number of arguments that the command table accepts."""
+
+
+def is_memory_stats(number: int, request: bytes) -> bool:
+    """Whether a request is for the only local subcommand of a command for groups."""
+    return number == COMMAND_IDS[b"memory"] and [word.lower() for word in split_request(request)[1:]] == [
+        b"stats"
+    ]
+
 
 ANYTIME = frozenset((
     b"ping", b"echo", b"time", b"lolwut", b"command", b"select", b"multi", b"discard", b"exec", b"unwatch",

@@ -42,13 +42,17 @@ def describe(connection: Connection) -> str:
     idle = int((front.now_ms - connection.active_ms) / 1000)
     transaction, watched = connection.transaction, connection.watched
     flags = (
-        ("b" if connection in front.blocked_clients else "")
+        ("b" if connection in front.blocked_clients or connection in front.pause.held else "")
         + ("P" if connection.subscriptions is not None else "")
+        + ("O" if connection in front.monitors else "")
         + ("x" if transaction is not None else "")
         + ("r" if connection.readonly else "")
         + ("e" if connection.no_evict else "")
     )
     flags += ("T" if connection.no_touch else "") + ("c" if connection.closing else "")
+    flags += "U" if connection.address.startswith("/") else ""
+    if (tracking := connection.tracking) is not None:
+        flags += "t" + "R" * tracking.is_broken + "B" * (b"bcast" in tracking.modes)
     waiting, unread = connection.output_bytes, connection.input_bytes
     fields = {
         "id": connection.number,
@@ -78,7 +82,7 @@ def describe(connection: Connection) -> str:
         "events": "rw" if waiting else "r",
         "cmd": _last_command(connection).decode(),
         "user": connection.user_name.decode(errors="surrogateescape"),
-        "redir": -1,
+        "redir": tracking.redirect if tracking is not None else -1,
         "resp": connection.proto,
         "lib-name": connection.lib_name.decode("ascii"),
         "lib-ver": connection.lib_version.decode("ascii"),

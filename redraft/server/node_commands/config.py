@@ -1,38 +1,46 @@
 """CONFIG: the settings under Redis's names.
 
 All settings of `Config` are shown, with dashes for underscores and sizes as plain numbers; those marked live
-can be set.  Some settings of Redis that tools ask for have a fixed value here.
+can be set.  Those marked `cluster_wide` go through the topology group.  `redraft.base.redis_settings` has the
+other names of Redis.
 """
 
 from __future__ import annotations
 
+import logging
+import re
+from functools import partial
 from typing import TYPE_CHECKING
 
 from redraft.accel.glob import compile_pattern
 from redraft.acl.rules import with_password
 from redraft.base.config import Config
+from redraft.base.config_rewrite import rewrite_config
 from redraft.base.errors import ConfigError
+from redraft.base.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE
 from redraft.base.setting_types import SIZE
 from redraft.base.settings import SETTING_BY_NAME, SETTINGS
-from redraft.commands.errors import CommandError, wrong_arity
+from redraft.commands import semantics
+from redraft.commands.errors import CommandError, not_upgraded, wrong_arity
+from redraft.replica.topology_applier import topology_request
 from redraft.server import open_files
 from redraft.server.handler import Handler, Reply
 from redraft.server.node_commands.acl import change_users
 from redraft.server.resp_encoder import OK, Value
+from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings
 from redraft.topology.users import DEFAULT_USER
 from redraft.transport.security import RELOADABLE
 
 if TYPE_CHECKING:
     from redraft.server.connection import Connection
+    from redraft.server.frontend import FrontEnd
 
-FIXED = {
-    "appendfsync": "always",
-    "appendonly": "yes",
-    "io-threads": "1",
-    "maxmemory-policy": "noeviction",
-    "save": "",
-}
-_ALIASES = {"lua-time-limit": "busy-reply-threshold"}
+SPREAD_MS_MAX = 2000.0
+"""How long CONFIG SET waits until all nodes that answer have a stored setting."""
+VALUE_BYTES_MAX = 4096
+
+log = logging.getLogger("redraft.server")
+
 _LIMIT = "client-output-buffer-limit"
 _LIMIT_FIELDS = {
     "normal": (
@@ -52,7 +60,8 @@ _ELSEWHERE = frozenset((*_LIMIT_FIELDS["normal"], *_LIMIT_FIELDS["pubsub"], "lis
 def parameters(connection: Connection) -> dict[str, str]:
     """Return all parameters with their values as text."""
     config = connection.front.config
-    shown = dict(FIXED)
+    shown = FIXED | IMMUTABLE | IGNORED | connection.front.ignored_settings
+    shown |= {"tls-key-file-pass": "", "tls-client-key-file-pass": ""}  # never shown
     for setting in SETTINGS:
         if setting.name in _ELSEWHERE or setting.secret:
             continue
@@ -69,7 +78,8 @@ def parameters(connection: Connection) -> dict[str, str]:
         for kind, fields in _LIMIT_FIELDS.items()
     )
     shown["cluster-enabled"] = "yes" if connection.port.cluster_enabled else "no"
-    return shown | {alias: shown[name] for alias, name in _ALIASES.items()}
+    shown |= {alias: shown[name] for alias, name in ALIASES.items()}
+    return shown | {"loglevel": config.log_level.replace("info", "notice")}
 
 
 def _public(name: str) -> str:
@@ -106,33 +116,86 @@ def _set(connection: Connection, args: list[bytes]) -> Value | Reply:
         raise CommandError(wrong_arity(b"config|set"))
     if sets_password(args):
         return _set_password(connection, args)
-    shown = parameters(connection)
+    front = connection.front
+    changes, ignored = _parse(connection, args)
+    config = _checked(front, changes, _quoted(args[2]))
+    stored = {name: getattr(config, name) for name in changes if SETTING_BY_NAME[name].cluster_wide}
+    own = {name: value for name, value in changes.items() if name not in stored}
+    if not stored or not connection.may_wait or front.node.semantics < semantics.CLUSTER_SETTINGS:
+        for name in (name for name, value in stored.items() if value != getattr(front.config, name)):
+            if connection.may_wait:
+                raise CommandError(not_upgraded(b"config set " + _public(name).encode()))
+            raise _failed(_public(name), "it changes the whole cluster, so it can't be part of a transaction")
+        _apply(front, own, ignored)
+        return OK
+
+    def then(replies: list[bytes]) -> None:
+        try:
+            if replies[0].startswith(b"-"):
+                raise CommandError.of(replies[0])
+            front.changed_settings.update(stored)
+            _apply(front, own, ignored)
+        except CommandError as failure:
+            connection.reply(failure.reply)
+        else:
+            front.waits.add(
+                connection, partial(_has_spread, front, int(replies[0][1:])), lambda: OK, SPREAD_MS_MAX
+            )
+
+    command = ChangeSettings(
+        tuple((name, SETTING_BY_NAME[name].show(value)) for name, value in stored.items())
+    )
+    connection.fan_out([(TOPOLOGY_GROUP, topology_request(command))], write=True, then=then)
+    return Reply.LATER
+
+
+def _has_spread(front: FrontEnd, epoch: int) -> bool:
+    node = front.node
+    node.progress.ask()
+    answering = {each.node_id for each in node.members if node.heartbeat.contact(each.node_id).answers}
+    return answering <= node.progress.nodes_at(TOPOLOGY_GROUP, epoch)
+
+
+def _parse(connection: Connection, args: list[bytes]) -> tuple[dict[str, object], dict[str, str]]:
+    """Return the fields of Config that change, and the parameters that have no effect."""
+    shown, seen = parameters(connection), set()
     changes: dict[str, object] = {}
+    ignored: dict[str, str] = {}
     for raw_name, raw_value in zip(args[2::2], args[3::2], strict=True):
-        name, value = raw_name.decode("utf-8", "replace").lower(), raw_value.decode("utf-8", "replace")
+        given, value = _quoted(raw_name).lower(), raw_value.decode("utf-8", "replace")
+        name = ALIASES.get(given, given)
         if name not in shown:
             raise CommandError(
                 f"ERR Unknown option or number of arguments for CONFIG SET - '{_quoted(raw_name)}'"
             )
-        fields = _changes(_ALIASES.get(name, name), value, shown[name])
-        if fields.keys() & changes.keys():
-            raise _failed(name, "duplicate parameter")
-        changes |= fields
+        if name in seen and name != _LIMIT:
+            raise _failed(given, "duplicate parameter")
+        seen.add(name)
+        if name in IGNORED or name in FIXED:
+            _check_ignored(name, value)
+            ignored |= {name: value} if value != shown[name] else {}
+        else:
+            changes |= _changes(name, value, shown[name])
+    return changes, ignored
+
+
+def _check_ignored(name: str, value: str) -> None:
+    if len(value) > VALUE_BYTES_MAX:
+        raise _failed(name, "argument is too long")
+    if (IGNORED | FIXED)[name].lstrip("-").isdigit() and not re.fullmatch(r"(?i)-?\d+[kmg]?b?", value):
+        raise _failed(name, "argument couldn't be parsed into an integer")
+
+
+def _checked(front: FrontEnd, changes: dict[str, object], blamed: str) -> Config:
     try:
-        config = connection.front.config.changed(**changes) if changes else connection.front.config
+        config = front.config.changed(**changes)
     except ConfigError as error:
-        raise _failed(args[2].decode("utf-8", "replace"), str(error)) from None
+        raise _failed(blamed, str(error)) from None
     possible = open_files.clients_max()
     if "maxclients" in changes and config.maxclients > possible:
         why = "The operating system is not able to handle the specified number of clients, try with"
         raise _failed("maxclients", f"{why} {possible}")
-    if reloaded := [name for name in changes if name in RELOADABLE]:
-        try:
-            connection.front.security.update(config)
-        except ConfigError as error:
-            raise _failed(_public(reloaded[0]), f"Unable to update TLS configuration. {error}") from None
-    _apply(connection, config)
-    return OK
+    return config
 
 
 def _changes(name: str, value: str, now: str) -> dict[str, object]:
@@ -169,19 +232,41 @@ def _failed(name: str, why: str) -> CommandError:
     return CommandError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
 
 
-def _apply(connection: Connection, config: Config) -> None:
-    if config is not connection.front.config:
-        connection.front.reconfigure(config)
+def _apply(front: FrontEnd, changes: dict[str, object], ignored: dict[str, str]) -> None:
+    """Change the settings of this node."""
+    config = _checked(front, changes, _public(next(iter(changes), "")))
+    if reloaded := [name for name in changes if name in RELOADABLE]:
+        try:
+            front.security.update(config)
+        except ConfigError as error:
+            raise _failed(_public(reloaded[0]), f"Unable to update TLS configuration. {error}") from None
+    if changes:
+        front.reconfigure(config)
+        front.changed_settings.update(changes)
+    if "log_level" in changes:
+        logging.getLogger("redraft").setLevel(config.log_level.upper())
+    for name, value in ignored.items():
+        log.info("CONFIG SET %s has no effect here (docs/configuration.md)", name)
+        if name in IGNORED:
+            front.ignored_settings[name] = value
 
 
 def _resetstat(connection: Connection, _args: list[bytes]) -> Value:
     connection.front.reset_counters()
+    connection.front.stats.reset()
     connection.front.logins.denials.totals.clear()
     return OK
 
 
-def _rewrite(_connection: Connection, _args: list[bytes]) -> Value:
-    raise CommandError("ERR The server is running without a config file")
+def _rewrite(connection: Connection, _args: list[bytes]) -> Value:
+    config = connection.front.config
+    if config.file is None:
+        raise CommandError("ERR The server is running without a config file")
+    try:
+        rewrite_config(config.file, config, connection.front.changed_settings)
+    except ConfigError as error:
+        raise CommandError(f"ERR Rewriting config file: {error}") from None
+    return OK
 
 
 SUBCOMMANDS: dict[bytes, Handler] = {

@@ -130,7 +130,7 @@ def hello(connection: Connection, args: list[bytes]) -> Value:
         "version": REDIS_VERSION,
         "proto": proto,
         "id": connection.number,
-        "mode": "cluster" if port.cluster_enabled else "standalone",
+        "mode": port.mode,
         "role": "replica" if port.role == "slave" else port.role,
         "modules": [],
     }

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 _HELP: Final = (
     b"PROTOCOL <type>",
     b"    Replies with a sample of a type of RESP.",
+    b"QUICKLIST-PACKED-THRESHOLD <size>",
+    b"    Has no effect: lists have no such nodes.",
     b"SET-DISABLE-DENY-SCRIPTS <0|1>",
     b"    Lets the scripts of this node call DEBUG.",
     b"SLEEP <seconds>",
@@ -35,6 +37,8 @@ def debug(connection: Connection, args: list[bytes]) -> Value:
             return _sample(name.lower(), connection.proto)
         case b"set-disable-deny-scripts", [on]:
             connection.front.scripts.allows_debug = bool(arguments.integer(on))
+            return OK
+        case b"quicklist-packed-threshold", [_]:
             return OK
         case b"sleep", [seconds]:
             with suppress(ValueError, OverflowError, OSError):

@@ -1,7 +1,7 @@
 """INFO with Redis's fields, and REDRAFT STATUS.
 
 The front end knows about clients and traffic.  Values on keys, memory and Raft come from
-`redraft.node.status.info_of`.  The sections `memory` and `keyspace` show only those that are named here.
+`redraft.node.status.info_of`.
 """
 
 from __future__ import annotations
@@ -16,17 +16,18 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from redraft import REDIS_VERSION, __version__
-from redraft.base.address import NOT_ANNOUNCED
+from redraft.base.address import NOT_ANNOUNCED, AnnouncedAddress
 from redraft.server.channels import ChannelKind
 from redraft.server.cluster_addresses import endpoints
 from redraft.server.handler import Handler
+from redraft.server.node_commands.info_memory import memory_fields
+from redraft.server.node_commands.info_zeros import ZERO_FIELDS
 from redraft.server.resp_encoder import Text, Value
 
 if TYPE_CHECKING:
     from redraft.server.connection import Connection
 
 Fields = dict[str, object]
-_PAGE_BYTES = resource.getpagesize()
 
 
 def _server(connection: Connection) -> Fields:
@@ -38,7 +39,7 @@ def _server(connection: Connection) -> Fields:
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": "0",
-        "redis_mode": "cluster" if connection.port.cluster_enabled else "standalone",
+        "redis_mode": connection.port.mode,
         "redraft_version": __version__,
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": 64,
@@ -55,7 +56,10 @@ def _server(connection: Connection) -> Fields:
         "hz": 50,
         "configured_hz": 50,
         "executable": sys.executable,
-        "config_file": "",
+        "config_file": str(front.config.file or "").replace("\n", " "),
+        "lru_clock": int(time.time()) % (1 << 24),
+        "atomicvar_api": "c11-builtin",
+        "gcc_version": "0.0.0",
         "io_threads_active": 0,
     }
 
@@ -64,57 +68,23 @@ def _clients(connection: Connection) -> Fields:
     front = connection.front
     return {
         "connected_clients": len(front.connections),
-        "cluster_connections": 0,
+        "cluster_connections": len(_replicas(connection)),
         "tls_clients": sum(each.tls for each in front.connections.values()),
         "tls_handshakes": len(front.handshakes),
         "maxclients": front.config.maxclients,
-        "client_recent_max_input_buffer": 0,
+        "client_recent_max_input_buffer": max((c.input_bytes for c in front.connections.values()), default=0),
         "client_recent_max_output_buffer": max(
             (c.output_bytes for c in front.connections.values()), default=0
         ),
-        "blocked_clients": len(front.blocked_clients),
-        "tracking_clients": 0,
+        "blocked_clients": front.blocked_clients.waiting_count
+        + len(front.pause.held)
+        + len(front.waits.waiting),
+        "total_blocking_keys": front.blocked_clients.key_count,
+        "tracking_clients": len(front.tracking.clients),
         "clients_in_timeout_table": front.blocked_clients.with_timeout,
         "watching_clients": sum(c.watched is not None for c in front.connections.values()),
         "total_watched_keys": sum(len(c.watched.keys) for c in front.connections.values() if c.watched),
     }
-
-
-def _memory(connection: Connection) -> Fields:
-    front = connection.front
-    used = int(str(front.node.info().get("memory", {}).get("used_memory", 0)))
-    resident = _resident_bytes()
-    total = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
-    peak = max(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024, resident)
-    return {
-        "used_memory": used,
-        "used_memory_human": _human(used),
-        "used_memory_rss": resident,
-        "used_memory_rss_human": _human(resident),
-        "used_memory_rss_peak": peak,
-        "total_system_memory": total,
-        "total_system_memory_human": _human(total),
-        "number_of_cached_scripts": front.scripts.catalog.script_count,
-        "maxmemory": front.config.maxmemory,
-        "maxmemory_human": _human(front.config.maxmemory),
-        "maxmemory_policy": "noeviction",
-        "mem_fragmentation_ratio": f"{resident / used:.2f}" if used else "0.00",
-        "mem_clients_normal": front.buffered_bytes + front.redirects.buffered_bytes,
-        "mem_allocator": "libc",
-    }
-
-
-def _resident_bytes() -> int:
-    with open("/proc/self/statm", "rb") as file:
-        return int(file.read().split()[1]) * _PAGE_BYTES
-
-
-def _human(size: float) -> str:
-    for unit in ("B", "K", "M", "G", "T"):
-        if size < 1024 or unit == "T":
-            return f"{size:.0f}B" if unit == "B" else f"{size:.2f}{unit}"
-        size /= 1024
-    raise AssertionError("unreachable")
 
 
 def _stats(connection: Connection) -> Fields:
@@ -130,8 +100,12 @@ def _stats(connection: Connection) -> Fields:
         "instantaneous_input_kbps": f"{kib_in:.2f}",
         "instantaneous_output_kbps": f"{kib_out:.2f}",
         "rejected_connections": front.rejected,
-        "expired_keys": 0,
-        "evicted_keys": 0,
+        "total_error_replies": front.stats.errors.total(),
+        "tracking_total_keys": len(front.tracking.keys),
+        "tracking_total_items": front.tracking.items,
+        "tracking_total_prefixes": len(
+            {each for client in front.tracking.broadcasts.values() for each in client.prefixes}
+        ),
         "evicted_clients": 0,
         "pubsub_channels": len(front.channels.subscribers[ChannelKind.CHANNEL]),
         "pubsub_patterns": len(front.channels.subscribers[ChannelKind.PATTERN]),
@@ -160,28 +134,91 @@ def _replication(connection: Connection) -> Fields:
             "master_link_status": "up" if master else "down",
             "slave_read_only": 1,
         }
-    others = [each for each in front.node.members if each.node_id != front.node.node_id]
-    fields["connected_slaves"] = len(others) if connection.port.role == "master" else 0
-    return fields | {"master_replid": "0" * 40, "master_repl_offset": 0}
+    fields["connected_slaves"] = len(_replicas(connection)) if connection.port.role == "master" else 0
+    return fields | {
+        "master_replid": "0" * 40,
+        "master_replid2": "0" * 40,
+        "master_repl_offset": 0,
+        "second_repl_offset": -1,
+        "master_failover_state": "no-failover",
+    }
 
 
-def _persistence(_connection: Connection) -> Fields:
+def role(connection: Connection, _args: list[bytes]) -> Value:
+    """ROLE: each group has a log of its own, so there is no offset."""
+    fields = _replication(connection)
+    if fields["role"] == "master":
+        return ["master", 0, [[each.host, str(each.replica_port), "0"] for each in _replicas(connection)]]
+    state = "connected" if fields["master_link_status"] == "up" else "connect"
+    return ["slave", str(fields["master_host"]), int(str(fields["master_port"])), state, 0]
+
+
+def _replicas(connection: Connection) -> list[AnnouncedAddress]:
+    node = connection.front.node
+    return [
+        endpoints(each, connection.front.leaders.tls_ports, tls=connection.tls)
+        for each in node.members
+        if each.node_id != node.node_id and node.heartbeat.contact(each.node_id).answers
+    ]
+
+
+def _persistence(connection: Connection) -> Fields:
+    saves, now_ms = connection.front.node.saves, connection.front.now_ms
+    status = "err" if saves.has_failed else "ok"
+    seconds = -1 if saves.began_ms is None else int((now_ms - saves.began_ms) / 1000)
     return {
-        "loading": 0,
-        "async_loading": 0,
-        "rdb_bgsave_in_progress": 0,
+        "rdb_bgsave_in_progress": int(saves.began_ms is not None),
+        "rdb_last_save_time": saves.last_unix_s,
+        "rdb_last_bgsave_status": status,
+        "rdb_last_bgsave_time_sec": saves.last_seconds,
+        "rdb_current_bgsave_time_sec": seconds,
+        "rdb_saves": saves.count,
         "aof_enabled": 1,
-        "aof_rewrite_in_progress": 0,
+        "aof_rewrite_in_progress": int(saves.began_ms is not None),
+        "aof_last_rewrite_time_sec": saves.last_seconds,
+        "aof_current_rewrite_time_sec": seconds,
+        "aof_last_bgrewrite_status": status,
+        "aof_rewrites": saves.count,
+    }
+
+
+def _commandstats(connection: Connection) -> Fields:
+    return {
+        f"cmdstat_{name.decode()}": f"calls={each.calls},usec={each.usec},"
+        f"usec_per_call={each.usec / max(1, each.calls):.2f},"
+        f"rejected_calls={each.rejected_calls},failed_calls={each.failed_calls}"
+        for name, each in connection.front.stats.totals.items()
+    }
+
+
+def _errorstats(connection: Connection) -> Fields:
+    return {
+        f"errorstat_{code.decode()}": f"count={count}"
+        for code, count in sorted(connection.front.stats.errors.items())
+    }
+
+
+def _latencystats(connection: Connection) -> Fields:
+    percents = connection.front.config.latency_tracking_info_percentiles
+    return {
+        f"latency_percentiles_usec_{name.decode()}": ",".join(
+            f"p{percent:g}={each.percentile(percent):.3f}" for percent in percents
+        )
+        for name, each in connection.front.stats.totals.items()
+        if each.histogram and percents
     }
 
 
 def _cpu(_connection: Connection) -> Fields:
+    thread = resource.getrusage(resource.RUSAGE_THREAD)
     own, children = resource.getrusage(resource.RUSAGE_SELF), resource.getrusage(resource.RUSAGE_CHILDREN)
     return {
         "used_cpu_sys": f"{own.ru_stime:.6f}",
         "used_cpu_user": f"{own.ru_utime:.6f}",
         "used_cpu_sys_children": f"{children.ru_stime:.6f}",
         "used_cpu_user_children": f"{children.ru_utime:.6f}",
+        "used_cpu_sys_main_thread": f"{thread.ru_stime:.6f}",
+        "used_cpu_user_main_thread": f"{thread.ru_utime:.6f}",
     }
 
 
@@ -190,45 +227,47 @@ def _cluster(_connection: Connection) -> Fields:
     return {"cluster_enabled": 1}
 
 
-def _keyspace(connection: Connection) -> Fields:
-    return dict(connection.front.node.info().get("keyspace", {}))
-
-
-def _raft(_connection: Connection) -> Fields:
+def _nothing(_connection: Connection) -> Fields:
     return {}
 
 
 SECTIONS: dict[str, Callable[[Connection], Fields]] = {
-    "server": _server,
-    "clients": _clients,
-    "memory": _memory,
-    "persistence": _persistence,
-    "stats": _stats,
-    "replication": _replication,
-    "cpu": _cpu,
-    "cluster": _cluster,
-    "keyspace": _keyspace,
-    "raft": _raft,
+    "Server": _server,
+    "Clients": _clients,
+    "Memory": memory_fields,
+    "Persistence": _persistence,
+    "Stats": _stats,
+    "Replication": _replication,
+    "CPU": _cpu,
+    "Modules": _nothing,
+    "Commandstats": _commandstats,
+    "Errorstats": _errorstats,
+    "Latencystats": _latencystats,
+    "Cluster": _cluster,
+    "Keyspace": _nothing,
+    "Raft": _nothing,
 }
-_EVERYTHING = frozenset(("all", "everything", "default"))
-_COMPUTED_SECTIONS = frozenset(("keyspace", "memory"))
-"""Sections computed here from the node's fields, which are not added to them."""
+_NOT_BY_DEFAULT = ("commandstats", "latencystats")
 
 
 def info(connection: Connection, args: list[bytes]) -> Value:
     """INFO [section ...]."""
-    wanted = {arg.decode("ascii", "replace").lower() for arg in args[1:]} or _EVERYTHING
-    whole = bool(wanted & _EVERYTHING)
-    node_fields = connection.front.node.info()
+    wanted = {arg.decode("ascii", "replace").lower() for arg in args[1:]} or {"default"}
+    node_fields, offsets = connection.front.node.info(), connection.front.stats.offsets
     texts = []
-    for section, fields_of in SECTIONS.items():
-        if not whole and section not in wanted:
+    for title, fields_of in SECTIONS.items():
+        section = title.lower()
+        if not (
+            wanted & {section, "all", "everything"}
+            or ("default" in wanted and section not in _NOT_BY_DEFAULT)
+        ):
             continue
         fields = fields_of(connection)
-        if section not in _COMPUTED_SECTIONS:
-            fields |= node_fields.get(section, {})
+        for name, value in node_fields.get(section, {}).items():
+            fields.setdefault(name, max(0, value + offsets[name]) if isinstance(value, int) else value)
+        fields |= dict.fromkeys(ZERO_FIELDS.get(section, "").split(), 0)
         lines = "".join(f"{name}:{value}\r\n" for name, value in fields.items())
-        texts.append(f"# {section.capitalize()}\r\n{lines}")
+        texts.append(f"# {title}\r\n{lines}")
     return Text("\r\n".join(texts))
 
 

@@ -70,8 +70,8 @@ class Attempt:
         assert write is not None
         return self._fiber.wait(lambda _resume: write(parts))
 
-    def commit(self, workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]]) -> None:
-        """Store the writes if all that was read is still so."""
+    def commit(self, workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], author: int) -> None:
+        """Store the writes if all that was read is still so; `author` is as in `Request`."""
         views = {group: view for group, view in workspace.reads.views.items() if view.records}
         if self._write is not None:
             _check(self._continue(_parts(workspace, writes)))
@@ -80,8 +80,10 @@ class Attempt:
                 workspace.reads.validate()
         elif len(views) == 1:
             ((group, view),) = views.items()
-            request = encode_write_set(view.index, list(view.records), writes[group])
-            _check(self._fiber.ask([(group, request)], write=True)[0])
+            request = encode_write_set(
+                view.index, list(view.records), writes[group], workspace.events.get(group, ())
+            )
+            _check(self._fiber.ask([(group, request)], write=True, author=author)[0])
         else:
             tries = iter([_parts(workspace, writes)])  # a second one would wait for a writer, and fail then
             begin = self._node.transactions.begin
@@ -125,7 +127,11 @@ def _parts(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]]) -> Pa
         }
     for group, view in reads.views.items():
         keys = reads.unlocked(view.records)
-        requests = [encode_write_set(0, (), writes[group])] if group in writes else []
+        requests = (
+            [encode_write_set(0, (), writes[group], workspace.events.get(group, ()))]
+            if group in writes
+            else []
+        )
         if keys or requests:
             watched = tuple([(key, view.index) for key in keys])
             parts.setdefault(group, []).append(Part(slots_of_keys(keys), keys, requests, watched=watched))

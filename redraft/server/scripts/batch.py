@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from redraft.accel.words import split_request
+from redraft.acl.categories import find_row
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import (
     SCRIPT_BATCH_BYTES,
@@ -29,7 +30,7 @@ from redraft.commands.table.command import Command
 from redraft.scripting.interpreter import AbortError
 from redraft.server.key_division import ClientCommand, words_of
 from redraft.server.scripts.attempt import Attempt
-from redraft.server.scripts.calls import Call, Caller, ScriptHost, find_row
+from redraft.server.scripts.calls import Call, Caller, ScriptHost
 from redraft.server.scripts.fiber import Fiber
 from redraft.server.scripts.read_set import ReadSet
 from redraft.server.scripts.running import RunningScript
@@ -114,7 +115,9 @@ class Batch:
     def _try(self, attempt: Attempt) -> None:
         """Run the first jobs, or all, and commit them."""
         reads = ReadSet(self._node, self._fiber, attempt.slot_map, self._to_lock, self._failures)
-        self._workspace = workspace = Workspace(reads, self._node.semantics, self._seed)
+        self._workspace = workspace = Workspace(
+            reads, self._node.semantics, self._seed, self._node.config.entry_settings
+        )
         if self._to_lock is None or self._to_lock:
             attempt.lock(self._to_lock)
             reads.slot_map = attempt.slot_map
@@ -136,13 +139,16 @@ class Batch:
     def _commit(self, attempt: Attempt, results: list[Result]) -> None:
         workspace = self._workspace
         try:
-            attempt.commit(workspace, workspace.write_sets())
+            attempt.commit(
+                workspace, workspace.write_sets(), self._jobs[0].caller.author if len(results) == 1 else 0
+            )
         except AbortError as failure:
             if failure.reply == TOO_LARGE and len(results) > 1:  # find out whose fault it is
                 self._jobs_max = 1
                 return
             results = [failure.reply] * len(results)
         else:
+            self._runner.committed(workspace)
             for action in workspace.deferred:
                 action()
         self._reset()

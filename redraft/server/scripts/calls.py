@@ -6,13 +6,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.accel.words import split_request
-from redraft.acl.categories import ROWS
+from redraft.acl.categories import ROWS, find_row
 from redraft.base.databases import MARK, prefix_of
+from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.commands.arguments import parse_integer
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.errors import OVER_MEMORY, READ_ONLY, CommandError, error, not_upgraded
 from redraft.commands.reply import OK, ONE, ZERO, bulk_array
-from redraft.commands.table.all_commands import COMMANDS_BY_NAME, Command, CommandKind
+from redraft.commands.table.all_commands import Command, CommandKind
 from redraft.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES, Program
 from redraft.server.selected_database import NAMES_DATABASES, Databases, stored_words
 
@@ -31,6 +32,7 @@ _ALLOWED: Final = frozenset(
     and (row.kind is not CommandKind.LOCAL or name in _LOCAL or name.startswith((b"pubsub", b"command")))
 )
 """Of the node's own commands only those that change nothing, as a script may be run again."""
+REJECTED: Final = None
 _STREAM_READS: Final = frozenset((b"xread", b"xreadgroup"))
 
 
@@ -40,6 +42,10 @@ class Caller(Protocol):
     is_on_cluster_port: bool
     is_on_replica_port: bool
     may_debug: bool
+    author: int
+    """As in `Request`."""
+    is_observed: bool
+    """Whether `executed` is to be called."""
 
     @property
     def databases(self) -> Databases:
@@ -50,6 +56,9 @@ class Caller(Protocol):
 
     def execute_local(self, words: list[bytes], proto: int, /) -> bytes:
         """Return the reply to a command of the node; PUBLISH only counts the subscribers."""
+
+    def executed(self, words: list[bytes], database: int, /) -> None:
+        """A committed script has executed a command."""
 
     def publish(self, words: list[bytes]) -> None:
         """Send the message of a PUBLISH or SPUBLISH."""
@@ -156,8 +165,17 @@ class ScriptHost:
         command = find_row(words)
         if command is None:
             return error("ERR Unknown Redis command called from script")
+        workspace = self._workspace
         if complaint := self._objection(command, words):
+            workspace.calls[command.name, REJECTED] += 1
             return error(complaint)
+        if self._caller.is_observed:
+            self._observe(command, words)
+        reply = self._execute(command, words, proto)
+        workspace.calls[command.name, reply.startswith(b"-")] += 1
+        return reply
+
+    def _execute(self, command: Command, words: list[bytes], proto: int) -> bytes:
         if command.kind is CommandKind.WRITE:
             self._deny_oom = False  # as in Redis, a script that has begun to write may finish
         try:
@@ -178,6 +196,13 @@ class ScriptHost:
         if command.name in _PUBLISHING:
             self._workspace.after_commit(partial(self._caller.publish, words), sum(map(len, words)))
         return self._caller.execute_local(words, proto)
+
+    def _observe(self, command: Command, words: list[bytes]) -> None:
+        """A monitor must not make a long script fail: it misses what there is no room for."""
+        is_tracked = self._caller.author and command.key_specs
+        if is_tracked or self._workspace.size < SCRIPT_BATCH_BYTES // 2:
+            executed = partial(self._caller.executed, words, self._database)
+            self._workspace.after_commit(executed, sum(map(len, words)))
 
     def _objection(self, command: Command, words: list[bytes]) -> bytes | str | None:
         name = command.name
@@ -209,11 +234,3 @@ class ScriptHost:
         if not command.accepts(len(words)):
             return error("ERR Wrong number of args for redis.acl_check_cmd()")
         return ZERO if self._caller.denial(words, record=False) else ONE
-
-
-def find_row(words: list[bytes]) -> Command | None:
-    """Return the command or subcommand that words call, however many they are."""
-    command = COMMANDS_BY_NAME.get(words[0].lower())
-    if command is not None and command.subcommands and len(words) > 1:
-        return ROWS.get(b"%b|%b" % (command.name, words[1].lower()))
-    return command

@@ -9,6 +9,7 @@ Methods run in a fiber, and raise CommandError.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -18,7 +19,7 @@ from redraft.base.limits import LIBRARIES_BYTES_MAX
 from redraft.base.resp import encode_request
 from redraft.commands.errors import CommandError
 from redraft.commands.reply import NIL, OK, ONE
-from redraft.engine.value_record import collection_size, payload
+from redraft.engine.value_record import collection_size, memory_bytes, payload
 from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LIBRARIES_VERSION, LOADED, record_of
 from redraft.replica.topology_applier import topology_request
 from redraft.scripting.programs import Program, parse_script, sha1hex
@@ -94,18 +95,29 @@ class Catalog:
             return self._scripts.get(name.lower()) or self._fetch_script(fiber, name.lower())
         return self._scripts.get(sha1hex(name)) or self.store_script(fiber, name, is_loaded=False)
 
+    def known_flags(self, command: bytes, name: bytes) -> tuple[bytes, ...]:
+        """Return the flags of what an EVAL, EVALSHA or FCALL calls, as far as this node knows them."""
+        program = (self._libraries.functions if command == b"fcall" else self._scripts).get(name.lower())
+        if command == b"eval":
+            with suppress(CommandError):
+                program = parse_script(name)
+        return tuple(program.flags or ()) if program is not None else ()
+
+    def stored(self, *keys: bytes) -> tuple[int, int]:
+        """Return how many scripts or libraries this node's replica has under some keys, and their bytes."""
+        records = list(filter(None, map(self._local_record, keys)))
+        return sum(collection_size(record)[0] for record in records), sum(map(memory_bytes, records))
+
+    @property
+    def function_count(self) -> int:
+        """As of this node's last use of a library."""
+        return len(self._libraries.functions)
+
     def _local_record(self, key: bytes) -> bytes | None:
         keyspace = self._node.keyspace_of(TOPOLOGY_GROUP)
         return record_of(keyspace, key) if keyspace is not None else None
 
     # ---- scripts ----
-
-    @property
-    def script_count(self) -> int:
-        """How many are stored, as far as this node's replica knows."""
-        return sum(
-            collection_size(record)[0] for record in map(self._local_record, (LOADED, EVALUATED)) if record
-        )
 
     def _fetch_script(self, fiber: Fiber, sha: bytes) -> Program:
         scripts = self._scripts  # not the next cache, if scripts are flushed meanwhile
@@ -162,6 +174,8 @@ class Catalog:
             put = tuple(library for name, library in after.items() if library != before.get(name))
             deleted = tuple(name for name in before if name not in after)
             if after == before or _write(fiber, ChangeLibraries(version, put, deleted)) == OK:
+                if after != before and self._libraries.version == version:
+                    self._libraries = Libraries(version + 1, after, _functions_of(after))
                 return
         raise CommandError("TRYAGAIN Other changes of libraries came first. Not executed")
 

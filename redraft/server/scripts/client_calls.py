@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.accel.scan import LOOSE, scan_args
 from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.resp import encode_request
 from redraft.commands.errors import REPLIES_TOO_LARGE, error
 from redraft.commands.reply import integer
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.client_ports import RouteQuery
-from redraft.server.handler import run
+from redraft.server.diagnostics import monitor
+from redraft.server.handler import run_at_once
 from redraft.server.node_commands import HANDLERS
 from redraft.server.scripts.batch import Job
 from redraft.server.scripts.calls import Call
@@ -31,12 +33,22 @@ CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 class _Caller:
     """Implements `redraft.server.scripts.calls.Caller`, with the rights that the user had at the start."""
 
-    __slots__ = ("_connection", "_user", "is_on_cluster_port", "is_on_replica_port", "may_debug")
+    __slots__ = (
+        "_connection",
+        "_user",
+        "author",
+        "is_observed",
+        "is_on_cluster_port",
+        "is_on_replica_port",
+        "may_debug",
+    )
 
     def __init__(self, connection: Connection) -> None:
         assert connection.user is not None
         self._connection = connection
         self._user = connection.user
+        self.author = connection.author
+        self.is_observed = bool(connection.front.monitors) or connection.tracking is not None
         self.may_debug = connection.front.scripts.allows_debug
         self.is_on_cluster_port = connection.port.cluster_enabled
         self.is_on_replica_port = connection.port.role != "master"
@@ -60,12 +72,16 @@ class _Caller:
             return integer(connection.front.channels.count_receivers(words[1], shard=name == b"spublish"))
         own_proto, connection.proto = connection.proto, proto
         try:
-            with connection.front.reply_cache.without_waiting():
-                reply = run(connection, HANDLERS[name], words)
+            return run_at_once(connection, HANDLERS[name], words)
         finally:
             connection.proto = own_proto
-        assert reply is not None
-        return reply
+
+    def executed(self, words: list[bytes], database: int) -> None:
+        connection = self._connection
+        if connection.front.monitors:
+            monitor.show(connection.front, encode_request(words), database, "lua")
+        if connection.tracking is not None:
+            connection.tracking.on_command(words, in_script=True)
 
     def publish(self, words: list[bytes]) -> None:
         self._connection.front.publish(Published(words[0].lower() == b"spublish", words[1], words[2]))

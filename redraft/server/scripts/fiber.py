@@ -22,12 +22,15 @@ Resume = Callable[[Any], None]
 
 
 class _Question(Request):
-    __slots__ = ("_then",)
+    __slots__ = ("_then", "author")
     reroutes = False
 
-    def __init__(self, group: int, data: bytes, write: bool, then: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, group: int, data: bytes, write: bool, author: int, then: Callable[[bytes], None]
+    ) -> None:
         super().__init__(group, data, 1, 2, write)
         self._then = then
+        self.author = author
 
     def complete(self, replies: list[bytes]) -> None:
         self._then(replies[0])
@@ -75,7 +78,9 @@ class Fiber:
         """Wait for the node's next tick."""
         self.wait(lambda resume: self._node.transactions.in_next_tick(partial(resume, None)))
 
-    def ask(self, requests: Sequence[tuple[int, bytes]], *, write: bool = False) -> list[bytes]:
+    def ask(
+        self, requests: Sequence[tuple[int, bytes]], *, write: bool = False, author: int = 0
+    ) -> list[bytes]:
         """Send commands to their groups, all at once; return the replies, which may be REFUSED."""
         replies: dict[int, bytes] = {}
 
@@ -86,7 +91,7 @@ class Fiber:
 
         def begin(resume: Resume) -> None:
             for at, (group, data) in enumerate(requests):
-                self._node.submit(_Question(group, data, write, partial(received, resume, at)))
+                self._node.submit(_Question(group, data, write, author, partial(received, resume, at)))
 
         if requests:
             self.wait(begin)

@@ -26,6 +26,11 @@ class Interpreters:
         self._idle: list[Interpreter] = []
         self._taken = 0
 
+    @property
+    def memory_bytes(self) -> int:
+        """What the idle ones have allocated."""
+        return sum(interpreter.memory_bytes for interpreter in self._idle)
+
     def take(self, fiber: Fiber) -> Interpreter:
         """Return one that nobody uses; wait if there are too many."""
         while self._taken >= INTERPRETERS_MAX:

@@ -11,6 +11,7 @@ from redraft.server.scripts.batch import Batch, Job
 from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.server.scripts.running import LongScripts
+from redraft.server.scripts.workspace import Workspace
 
 if TYPE_CHECKING:
     from redraft.node.lanes import Done
@@ -33,6 +34,8 @@ class ScriptRunner:
         self.long_scripts = LongScripts(node, busy_changed)
         self.allows_debug = False
         """Whether scripts may call DEBUG."""
+        self.committed: Callable[[Workspace], None] = lambda _workspace: None
+        """Called for the statistics."""
         self.conflicts = 0
         """How often a batch had to be run again."""
 

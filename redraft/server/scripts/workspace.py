@@ -6,21 +6,27 @@ dropping a workspace undoes everything.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.glob import matching_texts
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.accel.words import split_request
+from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of, prefix_of, split_database
+from redraft.base.entry_settings import EntrySettings
 from redraft.base.limits import TRANSACTION_BYTES_MAX, VISITED_MEMBERS_MAX
+from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError, error
+from redraft.commands.execute import count_lookups
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.keyspace import Keyspace
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
 from redraft.commands.stored_reads import ALL_KEYS, NOW, WholeKeyspace
+from redraft.commands.table.command import CommandKind
 from redraft.commands.write_sets import KeyWrite
 from redraft.engine.overlay import WRITE_BYTES, OverlayEngine
 from redraft.engine.value_record import collection_id, collection_size, payload, type_name
@@ -49,11 +55,18 @@ class AllKeysNeededError(Exception):
 class Workspace:
     """Methods raise what those of the `ReadSet` do; after that the workspace is of no use."""
 
-    def __init__(self, reads: ReadSet, semantics: int, seed: int) -> None:
+    def __init__(self, reads: ReadSet, semantics: int, seed: int, settings: EntrySettings) -> None:
         self.reads = reads
         self.engine = OverlayEngine(reads)
         self._keyspace = keyspace = Keyspace(cast("Engine", self.engine), (0,), (0, 0, 0))
         keyspace.slots, keyspace.collections_made, keyspace.writing = range(SLOTS), NEW_IDS, True
+        keyspace.settings = settings
+        if settings.event_classes:
+            keyspace.changes = ChangeRecorder(keyspace)
+        self.calls: defaultdict[tuple[bytes, bool | None], int] = defaultdict(int)
+        """How often scripts have called a command, by whether it has failed; None: it was rejected."""
+        self.events: dict[int, list[KeyEvent]] = {}
+        """By group."""
         self._context = Context(keyspace)
         self._context.begin(now_ms=0, write=True, seed=seed, version=semantics)
         self.random = self._context.random
@@ -92,12 +105,28 @@ class Workspace:
         except CommandError as refused:
             keyspace.undo_command()
             reply = refused.reply
+        else:
+            if command.kind is CommandKind.READ:
+                count_lookups(ctx, command, words)
+            if keyspace.changes is not None:
+                self._record_events(keyspace.changes, command.name, words)
         keyspace.journal.clear()
         if keyspace.dropped:
             keyspace.free_dropped()
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(TOO_LARGE)
         return reply
+
+    def _record_events(self, recorder: ChangeRecorder, name: bytes, words: list[bytes]) -> None:
+        recorder.on_commit(name, words)
+        for event in recorder.take_events():
+            self.events.setdefault(self.reads.slot_map[key_slot(event[1])], []).append(event)
+            self._deferred_bytes += len(event[1]) + WRITE_BYTES
+
+    @property
+    def lookups(self) -> tuple[int, int]:
+        """The keys that reads have found, and not found."""
+        return self._keyspace.hits, self._keyspace.misses
 
     def _use_clock_of(self, slot: int) -> None:
         view = self.reads.view_of(slot)
@@ -118,7 +147,7 @@ class Workspace:
     def write_sets(self) -> dict[int, list[KeyWrite]]:
         """Return the changes by group."""
         engine, size = self.engine, 0
-        found: dict[int, list[KeyWrite]] = {}
+        found: dict[int, list[KeyWrite]] = {group: [] for group in self.events}
         for key, record in engine.written.items():
             slot = key_slot(key)
             write = KeyWrite(key, shifted(record, -self.reads.view_of(slot).shift_ms))

@@ -1,0 +1,228 @@
+/*
+ * The module redraft.accel._usage: counts commands and the use of keys, a batch at a time.
+ * redraft/accel/usage.py is the specification, and has the formats.
+ */
+#include "../engine/bytes.c" /* compiled into this module too: extension modules can't link to each other */
+
+enum { NAME_BYTES_MAX = 32, USE_BYTES = 8, BUCKET_CELLS = 8, COUNTER_NEW = 5, COUNTER_MAX = 255 };
+
+/* ---- requests: the scanner has checked them, so this only stays within the bytes ---- */
+
+static size_t take_length(slice *rest) {
+    size_t at = 1, number = 0;
+    for (; at < rest->size && rest->data[at] != '\r'; at++) number = number * 10 + (rest->data[at] & 0xf);
+    bool is_valid = at + 2 <= rest->size && rest->data[1] != '-' && number <= rest->size - at - 2;
+    *rest = skip(*rest, at + 2 < rest->size ? at + 2 : rest->size);
+    return is_valid ? number : 0;
+}
+
+static slice take_word(slice *rest) {
+    size_t size = take_length(rest);
+    slice word = {rest->data, size};
+    *rest = skip(*rest, size + 2 < rest->size ? size + 2 : rest->size);
+    return word;
+}
+
+static uint64_t use_of(slice key) { return (uint64_t)slot_of(key) << 32 | crc32_of(key); }
+
+static void append_use(buffer *out, slice key) { append_u64(out, __builtin_bswap64(use_of(key))); }
+
+/* Requests with the same command, one after the other. */
+typedef struct {
+    slice word;     /* that the next one must begin with; empty after a subcommand */
+    PyObject *name; /* NULL if it is unknown */
+    long count, first, last, step;
+} run;
+
+static size_t copy_lower(char *to, slice word) {
+    if (word.size > NAME_BYTES_MAX) return 0;
+    for (const char *c = word.data; c < word.data + word.size; c++) *to++ = (char)(*c + 32 * (*c >= 'A' && *c <= 'Z'));
+    return word.size;
+}
+
+static run begin_run(PyObject *ranges, slice word, slice rest, long words) {
+    char name[2 * NAME_BYTES_MAX + 1];
+    size_t size = copy_lower(name, word);
+    run r = {.word = word, .name = new_bytes((slice){name, size})};
+    PyObject *range = PyDict_GetItem(ranges, r.name);
+    if (range == Py_None) {
+        name[size++] = '|';
+        if (words > 1) size += copy_lower(name + size, take_word(&rest));
+        Py_DECREF(r.name);
+        r = (run){.name = new_bytes((slice){name, size})};
+        range = PyDict_GetItem(ranges, r.name);
+    }
+    if (!range || !PyArg_ParseTuple(range, "lll", &r.first, &r.last, &r.step)) Py_CLEAR(r.name);
+    return r;
+}
+
+static void end_run(run *r, PyObject *counts) {
+    if (!r->name) return;
+    PyObject *before = PyDict_GetItem(counts, r->name);
+    PyObject *count = allocated(PyLong_FromLong(r->count + (before ? PyLong_AsLong(before) : 0)));
+    if (PyDict_SetItem(counts, r->name, count) < 0) allocated(NULL);
+    Py_DECREF(count);
+    Py_DECREF(r->name);
+}
+
+static PyObject *take_bytes(buffer *out) {
+    PyObject *bytes = new_bytes(contents(out));
+    PyMem_Free(out->data);
+    return bytes;
+}
+
+static PyObject *unless_failed(PyObject *result) {
+    if (PyErr_Occurred()) Py_CLEAR(result);
+    return result;
+}
+
+static PyObject *count_commands(PyObject *Py_UNUSED(module), PyObject *args) {
+    Py_buffer data;
+    PyObject *ranges;
+    if (!PyArg_ParseTuple(args, "y*O!", &data, &PyDict_Type, &ranges)) return NULL;
+    PyObject *counts = allocated(PyDict_New());
+    buffer uses = {0};
+    run r = {0};
+    for (slice rest = {data.buf, (size_t)data.len}; rest.size;) {
+        long words = (long)take_length(&rest);
+        if (!words) continue;
+        slice word = take_word(&rest);
+        if (!word.size || word.size != r.word.size || memcmp(word.data, r.word.data, word.size)) {
+            end_run(&r, counts);
+            r = begin_run(ranges, word, rest, words);
+        }
+        r.count++;
+        for (long i = 1, key = r.first, last = r.last + (r.last < 0 ? words : 0); i < words; i++) {
+            word = take_word(&rest);
+            if (i != key || i > last) continue;
+            append_use(&uses, word);
+            key += r.step;
+        }
+    }
+    end_run(&r, counts);
+    PyBuffer_Release(&data);
+    return unless_failed(Py_BuildValue("NN", counts, take_bytes(&uses)));
+}
+
+static bool item_at(PyObject *list, Py_ssize_t at, slice *bytes) {
+    PyObject *object = PyList_GetItem(list, at);
+    if (!(bytes->data = PyBytes_AsString(object))) return false;
+    bytes->size = (size_t)Py_SIZE(object);
+    return true;
+}
+
+static PyObject *uses_of(PyObject *Py_UNUSED(module), PyObject *keys) {
+    buffer uses = {0};
+    slice key;
+    for (Py_ssize_t i = 0; i < PyList_Size(keys) && item_at(keys, i, &key); i++) append_use(&uses, key);
+    return unless_failed(take_bytes(&uses));
+}
+
+static void append_to_list(PyObject *list, uint64_t number) {
+    PyObject *object = allocated(PyLong_FromUnsignedLongLong(number));
+    if (PyList_Append(list, object) < 0) allocated(NULL);
+    Py_DECREF(object);
+}
+
+static PyObject *error_positions(PyObject *Py_UNUSED(module), PyObject *replies) {
+    PyObject *positions = allocated(PyList_New(0));
+    slice reply;
+    for (Py_ssize_t i = 0, count = PyList_Size(replies); i < count && item_at(replies, i, &reply); i++) {
+        if (reply.data[0] == '-') append_to_list(positions, (uint64_t)i);
+    }
+    return unless_failed(positions);
+}
+
+/* ---- the table ---- */
+
+typedef struct {
+    uint64_t *cells;
+    size_t count;
+    unsigned clock;
+    int by_frequency;
+    unsigned long long log_factor, decay_time;
+} table;
+
+static bool open_table(table *t, PyObject *cells, PyObject *rules) {
+    t->cells = (uint64_t *)PyByteArray_AsString(cells);
+    t->count = (size_t)PyByteArray_Size(cells) / sizeof *t->cells;
+    if (t->count >= BUCKET_CELLS && !(t->count & (t->count - 1)))
+        return PyArg_ParseTuple(rules, "IpKK", &t->clock, &t->by_frequency, &t->log_factor, &t->decay_time);
+    PyErr_SetString(PyExc_ValueError, "the table has the wrong size");
+    return false;
+}
+
+static uint64_t counter_of(const table *t, uint64_t cell) {
+    uint64_t decay = t->decay_time ? (uint32_t)(t->clock - cell) / t->decay_time : 0;
+    uint64_t counter = cell >> 32 & COUNTER_MAX;
+    return counter > decay ? counter - decay : 0;
+}
+
+static uint64_t score_of(const table *t, uint64_t cell) {
+    return (t->by_frequency ? COUNTER_MAX - counter_of(t, cell) : 0) << 32 | (uint32_t)(t->clock - cell);
+}
+
+static uint64_t mark_of(uint64_t use) { return use >> 22; }
+
+static uint64_t *find_cell(const table *t, uint64_t use) {
+    uint64_t *bucket = t->cells + ((use & UINT32_MAX) * BUCKET_CELLS & (t->count - 1)), worst = 0;
+    for (int i = 0; i < BUCKET_CELLS; i++) {
+        if (bucket[i] >> 40 == mark_of(use)) return bucket + i;
+        uint64_t rank = score_of(t, bucket[i]) * BUCKET_CELLS + (BUCKET_CELLS - 1 - i); /* the first of equal ones */
+        worst = rank > worst ? rank : worst;
+    }
+    return bucket + (BUCKET_CELLS - 1 - worst % BUCKET_CELLS);
+}
+
+static PyObject *record_uses(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *cells, *rules;
+    const char *uses, *slots;
+    Py_ssize_t size, slot_count;
+    unsigned seed;
+    table t;
+    if (!PyArg_ParseTuple(args, "Yy#y#OI", &cells, &uses, &size, &slots, &slot_count, &rules, &seed)) return NULL;
+    if (!open_table(&t, cells, rules)) return NULL;
+    for (; size >= USE_BYTES; size -= USE_BYTES, uses += USE_BYTES) {
+        uint64_t use = __builtin_bswap64(read_u64(uses)), counter = COUNTER_NEW;
+        if (use >> 32 >= (uint64_t)slot_count || !slots[use >> 32]) continue;
+        uint64_t *cell = find_cell(&t, use);
+        if (t.by_frequency && *cell >> 40 == mark_of(use)) {
+            counter = counter_of(&t, *cell);
+            seed = seed * 1664525u + 1013904223u;
+            uint64_t odds = (counter > COUNTER_NEW ? counter - COUNTER_NEW : 0) * t.log_factor + 1;
+            counter += counter < COUNTER_MAX && seed <= UINT32_MAX / odds;
+        }
+        *cell = mark_of(use) << 40 | counter << 32 | t.clock;
+    }
+    return PyLong_FromUnsignedLong(seed);
+}
+
+static PyObject *scores_of(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *cells, *keys, *rules;
+    table t;
+    if (!PyArg_ParseTuple(args, "YO!O", &cells, &PyList_Type, &keys, &rules)) return NULL;
+    if (!open_table(&t, cells, rules)) return NULL;
+    PyObject *scores = allocated(PyList_New(0));
+    slice key;
+    for (Py_ssize_t i = 0; i < PyList_Size(keys) && item_at(keys, i, &key); i++)
+        append_to_list(scores, score_of(&t, *find_cell(&t, use_of(key))));
+    return unless_failed(scores);
+}
+
+static PyMethodDef functions[] = {
+    {"count_commands", count_commands, METH_VARARGS, NULL},
+    {"uses_of", uses_of, METH_O, NULL},
+    {"error_positions", error_positions, METH_O, NULL},
+    {"record_uses", record_uses, METH_VARARGS, NULL},
+    {"scores_of", scores_of, METH_VARARGS, NULL},
+    {0},
+};
+
+static PyModuleDef definition = {
+    PyModuleDef_HEAD_INIT, .m_name = "redraft.accel._usage", .m_size = -1, .m_methods = functions,
+};
+
+PyMODINIT_FUNC PyInit__usage(void) {
+    init_hashes();
+    return PyModule_Create(&definition);
+}

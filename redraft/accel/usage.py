@@ -1,0 +1,110 @@
+"""Counts commands and the use of keys, in C or in Python; the `_python` functions specify `native/usage/`.
+
+    use   = slot << 32 | CRC-32 of the key                       u64, little-endian
+    cell  = the 24 highest bits of a use, counter u8, clock u32  u64
+
+A table has a power of two of buckets, each of 8 cells.  A key without a cell takes the one with the highest
+score, and until then has that score itself.  The counter is Redis's: logarithmic, and it decays with time.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+from zlib import crc32
+
+from redraft.accel.native import NATIVE
+from redraft.accel.pyscan import key_slot, words_and_keys
+
+CELL_BYTES: Final = 8
+COUNTER_MAX: Final = 255
+_COUNTER_NEW: Final = 5
+_BUCKET_CELLS: Final = 8
+_U32: Final = (1 << 32) - 1
+
+KeyRanges = dict[bytes, tuple[int, int, int] | None]
+"""By a command's name, the keys that it uses as (first, last, step); None if it has subcommands."""
+
+
+class Rules(NamedTuple):
+    """The time, and how uses are counted."""
+
+    clock: int
+    by_frequency: bool
+    log_factor: int
+    decay_time: int
+    """By the clock; 0: none."""
+
+
+def count_commands_python(data: bytes, ranges: KeyRanges) -> tuple[dict[bytes, int], bytes]:
+    """Return how often valid requests call each known command, and their uses of keys."""
+    counts: dict[bytes, int] = {}
+    uses = []
+    for _command, words, _keys in words_and_keys(bytes(data)):
+        name = words[0].lower()
+        if name in ranges and ranges[name] is None and len(words) > 1:
+            name += b"|" + words[1].lower()
+        if (found := ranges.get(name)) is not None:
+            first, last, step = found
+            counts[name] = counts.get(name, 0) + 1
+            uses += words[first : last + 1 or None : step] if first else []
+    return counts, uses_of_python(uses)
+
+
+def uses_of_python(keys: list[bytes]) -> bytes:
+    """Return a use of each key."""
+    return b"".join([struct.pack("<II", crc32(key), key_slot(key)) for key in keys])
+
+
+def error_positions_python(replies: list[bytes]) -> list[int]:
+    """Return the positions of the replies that are errors."""
+    return [at for at, reply in enumerate(replies) if reply.startswith(b"-")]
+
+
+def record_uses_python(table: bytearray, uses: bytes, slots: bytes, rules: Rules, seed: int) -> int:
+    """Record the uses of keys in the slots that have a byte other than 0; return the next random seed."""
+    with memoryview(table).cast("Q") as cells:
+        for crc, slot in struct.iter_unpack("<II", uses):
+            if slot >= len(slots) or not slots[slot]:
+                continue
+            at, mark = _find(cells, crc, slot, rules)
+            counter = _COUNTER_NEW
+            if rules.by_frequency and cells[at] >> 40 == mark:
+                counter, seed = _counter(cells[at], rules), (seed * 1664525 + 1013904223) & _U32
+                odds = max(0, counter - _COUNTER_NEW) * rules.log_factor + 1
+                counter += counter < COUNTER_MAX and seed <= _U32 // odds
+            cells[at] = mark << 40 | counter << 32 | rules.clock
+    return seed
+
+
+def scores_of_python(table: bytearray, keys: list[bytes], rules: Rules) -> list[int]:
+    """Return the idle time of each key; by frequency, plus what its counter lacks of the maximum << 32."""
+    with memoryview(table).cast("Q") as cells:
+        return [_score(cells[_find(cells, crc32(key), key_slot(key), rules)[0]], rules) for key in keys]
+
+
+def _find(cells: Sequence[int], crc: int, slot: int, rules: Rules) -> tuple[int, int]:
+    first, mark = crc * _BUCKET_CELLS % len(cells), slot << 10 | crc >> 22
+    bucket = range(first, first + _BUCKET_CELLS)
+    own = [at for at in bucket if cells[at] >> 40 == mark]
+    return own[0] if own else max(bucket, key=lambda at: _score(cells[at], rules)), mark
+
+
+def _counter(cell: int, rules: Rules) -> int:
+    decay = ((rules.clock - cell) & _U32) // rules.decay_time if rules.decay_time else 0
+    return max(0, (cell >> 32 & COUNTER_MAX) - decay)
+
+
+def _score(cell: int, rules: Rules) -> int:
+    lacking = COUNTER_MAX - _counter(cell, rules) if rules.by_frequency else 0
+    return lacking << 32 | (rules.clock - cell) & _U32
+
+
+if TYPE_CHECKING or NATIVE is None:
+    count_commands, uses_of, error_positions = count_commands_python, uses_of_python, error_positions_python
+    record_uses, scores_of = record_uses_python, scores_of_python
+else:
+    from redraft.accel._usage import count_commands, error_positions, record_uses, scores_of, uses_of
+
+__all__ = ["count_commands", "error_positions", "record_uses", "scores_of", "uses_of"]

@@ -1,0 +1,46 @@
+"""The settings on which the result of an entry depends.
+
+The leader writes its own into each entry, unless they are the defaults, so replicas agree whatever their
+nodes were told.  The fields and their defaults are part of the log's format.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+EVENT_CLASSES: Final = "g$lshzxetdnKEm"
+"""The letters of `notify_keyspace_events`, in the order in which Redis shows them."""
+_ALL_CLASSES: Final = "g$lshzxetd"
+
+
+class EntrySettings(NamedTuple):
+    """By the names of `redraft.base.keyspace_settings`."""
+
+    hash_max_listpack_entries: int = 512
+    hash_max_listpack_value: int = 64
+    set_max_intset_entries: int = 512
+    set_max_listpack_entries: int = 128
+    set_max_listpack_value: int = 64
+    zset_max_listpack_entries: int = 128
+    zset_max_listpack_value: int = 64
+    stream_node_max_entries: int = 100
+    hll_sparse_max_bytes: int = 3000
+    event_classes: str = ""
+    """The letters of the classes that are published."""
+
+
+DEFAULT_SETTINGS: Final = EntrySettings()
+
+
+def parse_event_classes(text: str) -> str:
+    """Return a value of `notify_keyspace_events` as Redis shows it; raises ValueError."""
+    letters = set(text.strip().replace("A", _ALL_CLASSES))
+    if not letters <= set(EVENT_CLASSES):
+        raise ValueError(text)
+    return "".join(each for each in EVENT_CLASSES if each in letters).replace(_ALL_CLASSES, "A")
+
+
+def published_classes(setting: str) -> str:
+    """Return the letters of the classes that `notify_keyspace_events` publishes on any channel."""
+    classes = setting.replace("K", "").replace("E", "")
+    return classes.replace("A", _ALL_CLASSES) if classes != setting else ""

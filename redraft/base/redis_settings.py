@@ -1,0 +1,72 @@
+"""The names of Redis 7.2's settings that are none here, with the values that CONFIG GET shows."""
+
+from __future__ import annotations
+
+from typing import Final
+
+
+def _table(text: str) -> dict[str, str]:
+    return {
+        name: value.replace("+", " ") for name, _, value in (each.partition("=") for each in text.split())
+    }
+
+
+ALIASES: Final = _table("""
+    cluster-slave-no-failover=cluster-replica-no-failover
+    cluster-slave-validity-factor=cluster-replica-validity-factor
+    hash-max-ziplist-entries=hash-max-listpack-entries hash-max-ziplist-value=hash-max-listpack-value
+    list-max-ziplist-size=list-max-listpack-size loglevel=log-level lua-time-limit=busy-reply-threshold
+    min-slaves-max-lag=min-replicas-max-lag min-slaves-to-write=min-replicas-to-write
+    repl-ping-slave-period=repl-ping-replica-period slave-announce-ip=replica-announce-ip
+    slave-announce-port=replica-announce-port slave-ignore-maxmemory=replica-ignore-maxmemory
+    slave-lazy-flush=replica-lazy-flush slave-priority=replica-priority slave-read-only=replica-read-only
+    slave-serve-stale-data=replica-serve-stale-data slaveof=replicaof
+    zset-max-ziplist-entries=zset-max-listpack-entries zset-max-ziplist-value=zset-max-listpack-value
+""")
+"""Other names of settings, and of those below."""
+
+FIXED: Final = _table("""
+    appendfsync=always appendonly=yes save= sanitize-dump-payload=yes replica-serve-stale-data=no
+    replica-read-only=yes masterauth= hz=50
+""")
+"""CONFIG SET accepts any value, and CONFIG GET goes on showing what is true."""
+
+IGNORED: Final = _table("""
+    active-defrag-cycle-max=25 active-defrag-cycle-min=1 active-defrag-ignore-bytes=104857600
+    active-defrag-max-scan-fields=1000 active-defrag-threshold-lower=10 active-defrag-threshold-upper=100
+    active-expire-effort=1 activedefrag=no activerehashing=yes aof-disable-auto-gc=no aof-load-truncated=yes
+    aof-rewrite-incremental-fsync=yes aof-timestamp-enabled=no aof-use-rdb-preamble=yes
+    auto-aof-rewrite-min-size=67108864 auto-aof-rewrite-percentage=100 bind-source-addr=
+    cluster-allow-pubsubshard-when-down=yes cluster-allow-reads-when-down=no
+    cluster-allow-replica-migration=yes cluster-announce-bus-port=0 cluster-announce-human-nodename=
+    cluster-link-sendbuf-limit=0 cluster-migration-barrier=1 cluster-node-timeout=15000
+    cluster-ping-interval=0 cluster-preferred-endpoint-type=ip cluster-replica-no-failover=no
+    cluster-replica-validity-factor=10 cluster-require-full-coverage=yes crash-log-enabled=yes
+    crash-memcheck-enabled=yes dynamic-hz=yes ignore-warnings= jemalloc-bg-thread=yes key-load-delay=0
+    lazyfree-lazy-eviction=no lazyfree-lazy-expire=no lazyfree-lazy-server-del=no lazyfree-lazy-user-del=no
+    lazyfree-lazy-user-flush=no list-compress-depth=0 list-max-listpack-size=-2
+    loading-process-events-interval-bytes=2097152 locale-collate= masteruser= maxmemory-eviction-tenacity=10
+    min-replicas-max-lag=10 min-replicas-to-write=0 no-appendfsync-on-rewrite=no oom-score-adj=no
+    oom-score-adj-values=0+200+800 proc-title-template={title}+{listen-addr}+{server-mode}
+    propagation-error-behavior=ignore rdb-del-sync-files=no rdb-key-save-delay=0
+    rdb-save-incremental-fsync=yes rdbcompression=yes repl-backlog-size=1048576 repl-backlog-ttl=3600
+    repl-disable-tcp-nodelay=no repl-diskless-load=disabled repl-diskless-sync=yes
+    repl-diskless-sync-delay=5 repl-diskless-sync-max-replicas=0 repl-ping-replica-period=10 repl-timeout=60
+    replica-announce-ip= replica-announce-port=0 replica-announced=yes replica-ignore-disk-write-errors=no
+    replica-ignore-maxmemory=yes replica-lazy-flush=no replica-priority=100 shutdown-on-sigint=default
+    shutdown-on-sigterm=default shutdown-timeout=10 stop-writes-on-bgsave-error=yes
+    stream-node-max-bytes=4096 tls-prefer-server-ciphers=no tls-session-cache-size=20480
+    tls-session-cache-timeout=300 tls-session-caching=yes use-exit-on-panic=no watchdog-period=0
+""")
+"""They tune what does not exist here.  CONFIG GET shows what CONFIG SET has got, until a restart."""
+
+IMMUTABLE: Final = _table("""
+    acl-pubsub-default=resetchannels always-show-logo=no aof_rewrite_cpulist= appenddirname=appendonlydir
+    appendfilename=appendonly.aof bgsave_cpulist= bio_cpulist= cluster-announce-hostname=
+    cluster-announce-ip= cluster-announce-port=0 cluster-announce-tls-port=0 cluster-config-file=nodes.conf
+    cluster-port=0 daemonize=no dbfilename=dump.rdb disable-thp=yes enable-module-command=no
+    enable-protected-configs=no io-threads=1 io-threads-do-reads=no logfile= pidfile= rdbchecksum=yes
+    replicaof= server_cpulist= set-proc-title=yes socket-mark-id=0 supervised=no syslog-enabled=no
+    syslog-facility=local0 syslog-ident=redis tls-ciphersuites= tls-dh-params-file= tls-replication=no
+""")
+"""CONFIG SET refuses another value: as Redis does, or because an operator would rely on its effect."""

@@ -1,0 +1,95 @@
+"""Records the keys that commands change, and their events, while anybody listens (`Keyspace.changes`).
+
+It is no replicated state, and no result depends on it.  Commands in C append to `keys` themselves; they have
+no events, so they are not used while these are wanted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+from operator import itemgetter
+from typing import Final
+
+from redraft.base.changes import Author, KeyChange, KeyEvent
+from redraft.base.limits import CHANGES_BYTES_MAX
+from redraft.commands.keyspace import Keyspace
+from redraft.commands.keyspace_events import CLASS_OF, Written, events_of
+from redraft.commands.strings.uploads import is_upload
+from redraft.engine.value_record import deadline_of
+
+_NAME_BYTES: Final = 64
+"""The memory for a key in a list, besides its own bytes."""
+
+
+class ChangeRecorder:
+    """Those of one keyspace; its user takes `recorded` and `missed`."""
+
+    __slots__ = ("_events", "_is_flushed", "_keyspace", "_removed", "keys", "missed", "noted", "recorded")
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._events: list[KeyEvent] = []
+        self._is_flushed = False
+        self._removed: list[bytes] = []
+        """Keys that have expired or were evicted: these changes have no author."""
+        self.keys: list[bytes] = []
+        self.noted: list[KeyEvent] = []
+        """Events that the current command's handler has named."""
+        self.missed: list[bytes] | None = None
+        """Keys that reads outside of entries have not found; None: they are not wanted."""
+        self.recorded: list[KeyChange] = []
+
+    def on_commit(self, name: bytes, words: Sequence[bytes]) -> None:
+        """A command has written what is in the journal."""
+        keyspace = self._keyspace
+        written: dict[bytes, Written] = {}
+        for slot, key, old in keyspace.journal:
+            if type(slot) is not int or key in written or is_upload(key):
+                continue
+            new = keyspace.engine.get(slot, key)
+            if old is None or (deadline_ms := deadline_of(old)) is None or deadline_ms > keyspace.now_ms:
+                written[key] = old, new
+            else:
+                self.on_removed(b"expired", key)
+                written[key] = None, new
+        if not self._is_flushed:
+            self.keys += written
+        if classes := keyspace.settings.event_classes:
+            events = chain(events_of(name, words, written), self.noted)
+            self._events += [event for event in events if CLASS_OF[event[0]] in classes]
+        self.noted.clear()
+
+    def on_removed(self, event: bytes, key: bytes) -> None:
+        """A key has expired or was evicted."""
+        if not is_upload(key):
+            self._removed.append(key)
+            self._events.append((event, key))
+
+    def on_flush(self) -> None:
+        """Any key may have changed."""
+        self._is_flushed = True
+
+    def take_events(self) -> list[KeyEvent]:
+        """Return the events of commands that were executed on copies, and forget the rest."""
+        events, self._events, self.keys, self._removed = self._events, [], [], []
+        return [event for event in events if event[0] != b"expired"]  # the group finds these itself
+
+    def end_part(self, index: int, author: Author | None = None) -> None:
+        """The entry with this index has ended, or the request of an author."""
+        if self._removed:
+            self._record(KeyChange(index, self._removed))
+        if self.keys or self._events or self._is_flushed:
+            self._record(KeyChange(index, None if self._is_flushed else self.keys, self._events, author))
+            self.keys, self._events, self._removed, self._is_flushed = [], [], [], False
+
+    def _record(self, change: KeyChange) -> None:
+        self.recorded.append(
+            change if change_bytes(change) <= CHANGES_BYTES_MAX else KeyChange(change.index, None)
+        )
+
+
+def change_bytes(change: KeyChange) -> int:
+    """Return the memory that a change needs, about."""
+    keys = [*(change.keys or ()), *map(itemgetter(1), change.events)]
+    return sum(map(len, keys)) + _NAME_BYTES * (len(keys) + 4)

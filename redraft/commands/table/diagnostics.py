@@ -1,0 +1,71 @@
+"""Table of the commands with which operators watch, save and stop a node."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from redraft.commands.table.command import Command, make_command
+
+_server = partial(make_command, group="server", local=True)
+_generic = partial(make_command, group="generic", local=True)
+
+_ALWAYS = "loading stale"
+_ADMIN = "admin noscript loading stale"
+_SAVING = "admin noscript no_async_loading"
+_EACH_NODE = "nondeterministic_output request_policy:all_nodes response_policy:special"
+_BY_SUBCOMMAND = "Depends on the subcommand"
+
+_LATENCY = (
+    _server("latency|doctor", 2, _ADMIN, since="2.8.13", summary="Explains the slow events", tips=_EACH_NODE),
+    _server("latency|graph", 3, _ADMIN, since="2.8.13", summary="Draws the times of an event", usage="event",
+            tips=_EACH_NODE),
+    _server("latency|help", 2, _ALWAYS, since="2.8.13", summary="Lists the LATENCY subcommands"),
+    _server("latency|histogram", -2, _ADMIN, since="7.0.0", summary="Returns the response times of commands",
+            usage="[command [command ...]]", tips=_EACH_NODE),
+    _server("latency|history", 3, _ADMIN, since="2.8.13", summary="Returns the times of an event",
+            usage="event", tips=_EACH_NODE),
+    _server("latency|latest", 2, _ADMIN, since="2.8.13", summary="Returns the last time of each event",
+            tips=_EACH_NODE),
+    _server("latency|reset", -2, _ADMIN, since="2.8.13", summary="Forgets events",
+            usage="[event [event ...]]", tips="request_policy:all_nodes response_policy:agg_sum"),
+)  # fmt: skip
+
+_MODULE = (
+    _server("module|help", 2, _ALWAYS, since="5.0.0", summary="Lists the MODULE subcommands"),
+    _server("module|list", 2, "admin noscript", since="4.0.0", summary="Returns no modules",
+            tips="nondeterministic_output_order"),
+)  # fmt: skip
+
+_SLOWLOG = (
+    _server("slowlog|get", -2, "admin loading stale", since="2.2.12", summary="Returns slow commands",
+            usage="[count]", tips="request_policy:all_nodes nondeterministic_output"),
+    _server("slowlog|help", 2, _ALWAYS, since="6.2.0", summary="Lists the SLOWLOG subcommands"),
+    _server("slowlog|len", 2, "admin loading stale", since="2.2.12", summary="Counts the slow commands",
+            tips="request_policy:all_nodes response_policy:agg_sum nondeterministic_output"),
+    _server("slowlog|reset", 2, "admin loading stale", since="2.2.12", summary="Forgets the slow commands",
+            tips="request_policy:all_nodes response_policy:all_succeeded"),
+)  # fmt: skip
+
+DIAGNOSTIC: tuple[Command, ...] = (
+    _server("bgrewriteaof", 1, _SAVING, since="1.0.0", summary="The same as BGSAVE"),
+    _server("bgsave", -1, _SAVING, since="1.0.0", summary="Begins snapshots of this node's replicas",
+            usage="[SCHEDULE]"),
+    _server("lastsave", 1, "loading stale fast", since="1.0.0", tips="nondeterministic_output",
+            summary="Returns when this node last finished a SAVE or BGSAVE, or started"),
+    _server("latency", -2, since="2.8.13", summary="Shows what took long", complexity=_BY_SUBCOMMAND,
+            subcommands=_LATENCY),
+    _server("module", -2, since="4.0.0", summary="There are no modules", complexity=_BY_SUBCOMMAND,
+            subcommands=_MODULE),
+    _server("monitor", 1, _ADMIN, since="1.0.0", summary="Shows the commands of this node's clients"),
+    _server("role", 1, "noscript loading stale fast", since="2.8.12", summary="Returns the role of the port"),
+    _server("save", 1, _SAVING + " no_multi", since="1.0.0",
+            summary="Makes snapshots of this node's replicas"),
+    _server("shutdown", -1, _ADMIN + " no_multi allow_busy", since="1.0.0", summary="Stops this node",
+            usage="[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]"),
+    _server("slowlog", -2, since="2.2.12", summary="Shows commands that took long", complexity=_BY_SUBCOMMAND,
+            subcommands=_SLOWLOG),
+    _generic("wait", 3, "noscript", since="3.0.0", summary="Waits until replicas have all writes so far",
+             usage="numreplicas timeout", tips="request_policy:all_shards response_policy:agg_min"),
+    _generic("waitaof", 4, "noscript", since="7.2.0", summary="Waits until disks have all writes so far",
+             usage="numlocal numreplicas timeout", tips="request_policy:all_shards response_policy:agg_min"),
+)  # fmt: skip

@@ -1,0 +1,1 @@
+"""What a node records of its own clients' commands: statistics, SLOWLOG, LATENCY and MONITOR."""

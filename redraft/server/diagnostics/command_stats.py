@@ -1,0 +1,158 @@
+"""Calls, errors and response times by command, for INFO and LATENCY HISTOGRAM.
+
+A time runs from when this node takes a pipeline or a bundle until it has the replies, so it includes
+replication.  Each of its commands has that time.  The cost is paid once for all of them: they are counted in
+C.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from itertools import accumulate, islice
+from typing import TYPE_CHECKING, Final
+
+from redraft.accel.usage import KeyRanges, count_commands, error_positions, uses_of
+from redraft.acl.categories import ROWS, find_row
+from redraft.base.resp import encode_request
+from redraft.commands.table.command import Command, CommandKind
+from redraft.server.diagnostics.shown_commands import SHOWN_BYTES_MAX, short_requests
+from redraft.server.scripts.workspace import Workspace
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+    from redraft.server.frontend import FrontEnd
+
+ERROR_CODES_MAX: Final = 128
+"""Scripts can make up any number."""
+PRECISION_BITS: Final = 5
+"""Of the times in a histogram."""
+
+_WITHOUT_USE: Final = frozenset(
+    (b"exists", b"type", b"ttl", b"pttl", b"expiretime", b"pexpiretime", b"object", b"memory")
+)
+KEY_RANGES: Final[KeyRanges] = {
+    name: None
+    if row.subcommands
+    else (0, 0, 0)
+    if row.kind is CommandKind.LOCAL or name.partition(b"|")[0] in _WITHOUT_USE
+    else row.routing_keys
+    for name, row in ROWS.items()
+}
+_REJECTED: Final = re.compile(
+    rb"-(?:ERR wrong number of|NOPERM|NOAUTH|OOM|MOVED|CROSSSLOT|BUSY|CLUSTERDOWN|TRYAGAIN|READONLY|MISCONF) "
+)
+_CODE: Final = re.compile(rb"-(\w{1,32}) ")
+
+
+@dataclass(slots=True)
+class Totals:
+    """Those of one command."""
+
+    calls: int = 0
+    usec: int = 0
+    rejected_calls: int = 0
+    failed_calls: int = 0
+    histogram: defaultdict[int, int] = field(default_factory=lambda: defaultdict(int))
+    """Calls by the upper bound of their time."""
+
+    def percentile(self, percent: float) -> int:
+        """Return the time within which this share of the calls was answered."""
+        bounds = sorted(self.histogram)
+        sums = list(accumulate(self.histogram[bound] for bound in bounds))
+        return bounds[bisect_left(sums, sums[-1] * percent / 100)]
+
+
+@dataclass(slots=True)
+class Calls:
+    """Commands in flight together."""
+
+    began_ms: float
+    counts: dict[bytes, int]
+    executed: bytes
+    """The requests; those of a transaction count with its EXEC."""
+    answered: bytes
+    """A request for each reply."""
+
+    def shorten(self) -> None:
+        """Keep no more of a long request than may be shown."""
+        words = next(short_requests(self.executed, bytes_max=SHOWN_BYTES_MAX - 32))
+        self.executed = self.answered = encode_request(words)
+
+
+class CommandStats:
+    """One node's."""
+
+    def __init__(self, front: FrontEnd) -> None:
+        self._front = front
+        self._now_ms = front.node.now_ms
+        self.totals: defaultdict[bytes, Totals] = defaultdict(Totals)
+        self.errors: Counter[bytes] = Counter()
+        self.offsets: Counter[str] = Counter()
+        """Added to the replicas' counters for INFO: the lookups of scripts, less all before a reset."""
+
+    def begin(self, data: bytes, *, uses_keys: bool = True) -> Calls:
+        """Requests are about to be executed."""
+        counts, uses = count_commands(data, KEY_RANGES)
+        if uses and uses_keys:
+            self._front.node.keys_used(uses)
+        return Calls(self._now_ms(), counts, data, data)
+
+    def end(self, calls: Calls, replies: list[bytes], client_of: Callable[[int], Connection | None]) -> None:
+        """They have their replies, or the first ones; `client_of` finds who has sent the nth request."""
+        front = self._front
+        config, usec = front.config, int((self._now_ms() - calls.began_ms) * 1000)
+        if positions := error_positions(replies):
+            self._count_failures(calls, replies, positions)
+        bound = usec | (1 << max(0, usec.bit_length() - PRECISION_BITS)) - 1
+        for name, count in calls.counts.items():
+            totals = self.totals[name]
+            totals.calls += count
+            totals.usec += count * usec
+            if count and config.latency_tracking:
+                totals.histogram[bound] += count
+        if 0 <= config.slowlog_log_slower_than <= usec:
+            front.slow_log.add(calls.executed, calls.counts, usec, client_of)
+        if config.latency_monitor_threshold:
+            front.latency_events.add(b"command", usec // 1000)
+
+    def scripts_committed(self, workspace: Workspace) -> None:
+        """Count what scripts have called and used; the time is that of their EVAL."""
+        for (name, has_failed), count in workspace.calls.items():
+            totals = self.totals[name]
+            totals.rejected_calls += count * (has_failed is None)
+            totals.calls += count * (has_failed is not None)
+            totals.failed_calls += count * bool(has_failed)
+        hits, misses = workspace.lookups
+        self.offsets["keyspace_hits"] += hits
+        self.offsets["keyspace_misses"] += misses
+        self._front.node.keys_used(uses_of(list(workspace.engine.stored)))
+
+    def reset(self) -> None:
+        """Begin at zero (CONFIG RESETSTAT)."""
+        self.totals.clear()
+        self.errors.clear()
+        counters = self._front.node.info().get("stats", {})
+        self.offsets = Counter({name: -int(str(count)) for name, count in counters.items()})
+
+    def _count_failures(self, calls: Calls, replies: list[bytes], positions: list[int]) -> None:
+        requests = list(islice(short_requests(calls.answered), positions[-1] + 1))
+        for at in positions:
+            row = find_row(requests[at]) if at < len(requests) else None
+            if self.count_error(row, replies[at]) and row is not None and calls.counts.get(row.name):
+                calls.counts[row.name] -= 1
+
+    def count_error(self, row: Command | None, reply: bytes) -> bool:
+        """Count an error of a command, if that is known; return whether the command was rejected."""
+        code = found[1] if (found := _CODE.match(reply)) else b"ERR"
+        self.errors[code if code in self.errors or len(self.errors) < ERROR_CODES_MAX else b"ERR"] += 1
+        is_rejected = _REJECTED.match(reply) is not None and not (
+            row is not None and row.group == "scripting" and b" script: " in reply
+        )
+        if row is not None:
+            self.totals[row.name].rejected_calls += is_rejected
+            self.totals[row.name].failed_calls += not is_rejected
+        return is_rejected

@@ -1,0 +1,65 @@
+"""Tells statistics, monitors, tracking and eviction of the commands that the dispatcher takes one by one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from redraft.accel.usage import count_commands, uses_of
+from redraft.accel.words import split_request
+from redraft.commands.table.all_commands import MOVABLE_KEY_COMMANDS
+from redraft.server.diagnostics import monitor
+from redraft.server.diagnostics.command_stats import KEY_RANGES
+from redraft.server.key_division import words_of
+from redraft.server.queued_commands import EXEC
+from redraft.server.scripts.client_calls import CALLS
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+
+
+class DispatchedCalls:
+    """The commands of a connection's next pipeline."""
+
+    __slots__ = ("_answered", "_connection", "_executed", "_stored")
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._answered: list[bytes] = []
+        self._executed: list[bytes] = []
+        self._stored: list[bytes] = []
+
+    def add(
+        self, sent: bytes, stored: bytes, number: int, *, is_queued: bool = False, is_refused: bool = False
+    ) -> None:
+        """Add a request as it was sent, and with the keys of its database."""
+        connection = self._connection
+        self._answered.append(sent)
+        if is_refused or (is_queued and number != EXEC):
+            return
+        if is_queued and connection.transaction is not None and not connection.transaction.failed:
+            for queued in connection.transaction.commands:
+                self._add_executed(queued.sent, queued.request, queued.database)
+        self._add_executed(sent, stored, connection.database)
+        if number in MOVABLE_KEY_COMMANDS and number not in CALLS and not connection.no_touch:
+            connection.front.node.keys_used(uses_of(words_of(stored)[2]))
+
+    def _add_executed(self, sent: bytes, stored: bytes, database: int) -> None:
+        connection = self._connection
+        self._executed.append(sent)
+        self._stored.append(stored)
+        if connection.front.monitors:
+            monitor.show(connection.front, sent, database, connection.address)
+        if connection.tracking is not None:
+            connection.tracking.on_command(split_request(sent))
+
+    def begin(self) -> None:
+        """The commands are about to be executed."""
+        connection, is_stored = self._connection, self._stored == self._executed
+        front = connection.front
+        connection.calls = front.stats.begin(
+            b"".join(self._executed), uses_keys=is_stored and not connection.no_touch
+        )
+        if self._answered != self._executed:
+            connection.calls.answered = b"".join(self._answered)
+        if not (is_stored or connection.no_touch):
+            front.node.keys_used(count_commands(b"".join(self._stored), KEY_RANGES)[1])

@@ -1,0 +1,43 @@
+"""MONITOR: shows the commands of this node's clients as the node takes them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from redraft.acl.categories import find_row
+from redraft.commands.errors import CommandError
+from redraft.server.diagnostics.shown_commands import redacted, short_requests
+from redraft.server.resp_encoder import OK, Value
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+    from redraft.server.frontend import FrontEnd
+
+WORDS_MAX: Final = 1024
+WORD_BYTES_MAX: Final = 16 * 1024
+
+_ESCAPES: Final = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {
+    ord(character): "\\" + letter for character, letter in zip('\\"\n\r\t\a\b', '\\"nrtab', strict=True)
+}
+
+
+def monitor(connection: Connection, _args: list[bytes]) -> Value:
+    """MONITOR."""
+    if not connection.may_wait:
+        raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
+    connection.front.monitors[connection] = None
+    return OK
+
+
+def show(front: FrontEnd, data: bytes, database: int, source: str) -> None:
+    """Send the monitors some requests; as in Redis, not those for administrators."""
+    head = f"+{front.node.wall_ms() / 1000:.6f} [{database} {source.translate(_ESCAPES)}] "
+    lines = []
+    for words in short_requests(data, WORDS_MAX, WORD_BYTES_MAX):
+        row = find_row(words)
+        if row is not None and "admin" not in row.flags:
+            quoted = '" "'.join([word.decode("latin-1").translate(_ESCAPES) for word in redacted(row, words)])
+            lines.append(f'{head}"{quoted}"\r\n')
+    if text := "".join(lines).encode():
+        for connection in front.monitors:
+            connection.push(text)

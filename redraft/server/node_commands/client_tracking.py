@@ -1,0 +1,229 @@
+"""CLIENT TRACKING and its companions: a connection's options, and the messages that it gets."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from redraft.acl.categories import find_row
+from redraft.base.limits import TRACKED_PREFIXES_BYTES_MAX
+from redraft.commands import arguments, semantics
+from redraft.commands.errors import SYNTAX, CommandError, not_upgraded
+from redraft.commands.table.command import CommandKind
+from redraft.server.handler import Handler, Reply
+from redraft.server.resp_encoder import OK, Members, Push, Value, encode
+from redraft.server.tracking import Invalidation, TrackingClient
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+
+CHANNEL: Final = b"__redis__:invalidate"
+START_MS_MAX: Final = 1000.0
+"""How long TRACKING ON waits for the leaders of all groups; one that answers later invalidates everything."""
+_MODES: Final = (b"bcast", b"optin", b"optout", b"noloop")
+
+
+class Tracking:
+    """The options of a connection; implements `redraft.server.tracking.Receiver`."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._table = table = connection.front.tracking
+        self.client = table.clients[connection.number] = TrackingClient(table, connection.number, self)
+        self.modes: set[bytes] = set()
+        self.redirect = 0
+        self.is_broken = False
+        self.is_excepted = False
+        """Whether CLIENT CACHING has made an exception of the next command."""
+        self._tracks_scripts = False
+
+    def on_command(self, words: list[bytes], *, in_script: bool = False) -> None:
+        """A command is about to be executed, or a script has executed it."""
+        self.client.begin()
+        row = find_row(words)
+        if row is None or not row.accepts(len(words)):
+            return
+        is_tracked = self.is_excepted == (b"optin" in self.modes)
+        keys = [words[at] for at in row.key_positions(words)]
+        if row.group == "scripting":
+            self._tracks_scripts |= is_tracked
+        elif row.kind is CommandKind.WRITE:
+            self.client.write(keys)
+        elif row.kind is CommandKind.READ and (self._tracks_scripts if in_script else is_tracked):
+            self.client.read(keys, may_be_written=in_script)
+        if row.name == b"client|caching" and self._connection.transaction is not None:
+            self.is_excepted |= b"optin" in self.modes  # it is executed after the reads that it is about
+        elif row.name == b"exec" or not (row.name.startswith(b"client|") or self._connection.transaction):
+            self.is_excepted = False
+
+    def answered(self, *, is_complete: bool) -> bytes:
+        """Return the messages that follow the replies which the connection is about to send."""
+        self._tracks_scripts = False
+        invalidations = self._table.answered(self.client, is_complete=is_complete)
+        if not invalidations:
+            return b""
+        target, data = self._messages(invalidations)
+        if target is self._connection:
+            return data
+        target.push(data)
+        return b""
+
+    @property
+    def is_busy(self) -> bool:
+        """See `Receiver.is_busy`."""
+        return self._connection.calls is not None and not self.redirect
+
+    def send(self, invalidations: list[Invalidation]) -> None:
+        """See `Receiver.send`: at once, and so before the writer gets its reply."""
+        target, data = self._messages(invalidations)
+        if data:
+            target.push(data)
+            target.send_pushed()
+
+    def _messages(self, invalidations: list[Invalidation]) -> tuple[Connection, bytes]:
+        own = self._connection
+        target = own.front.connections.get(self.redirect) if self.redirect else own
+        if target is None:
+            self.is_broken = True
+            return own, encode(Push((b"tracking-redir-broken", self.redirect)), 3) if own.proto == 3 else b""
+        if target.proto == 2 and not (self.redirect and target.subscriber_mode):
+            return target, b""
+        head = (b"invalidate",) if target.proto == 3 else (b"message", CHANNEL)
+        return target, b"".join([encode(Push((*head, keys)), target.proto) for keys in invalidations])
+
+
+def forget(connection: Connection) -> None:
+    """Turn tracking off."""
+    if connection.tracking is not None:
+        connection.front.tracking.remove(connection.tracking.client)
+        connection.tracking, connection.author = None, 0
+
+
+class _Options(NamedTuple):
+    modes: set[bytes]
+    redirect: int
+    prefixes: list[bytes]
+
+
+def _parse(connection: Connection, words: list[bytes]) -> _Options:
+    modes, redirect, prefixes, rest = set(), 0, [], iter(words)
+    for word in rest:
+        option = word.lower()
+        if option in _MODES:
+            modes.add(option)
+        elif option not in {b"prefix", b"redirect"} or (argument := next(rest, None)) is None:
+            raise CommandError(SYNTAX)
+        elif option == b"prefix":
+            prefixes.append(argument)
+        elif redirect:
+            raise CommandError("ERR A client can only redirect to a single other client")
+        elif (redirect := arguments.integer(argument)) not in connection.front.connections:
+            raise CommandError("ERR The client ID you want redirect to does not exist")
+    return _Options(modes, redirect, prefixes)
+
+
+def _check(options: _Options, current: Tracking | None) -> None:
+    modes, before = options.modes, current.modes if current is not None else options.modes
+    off_first = "before disabling tracking for this client, and then re-enabling it with a different mode."
+    if options.prefixes and b"bcast" not in modes:
+        raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
+    if b"bcast" in modes ^ before:
+        raise CommandError(f"ERR You can't switch BCAST mode on/off {off_first}")
+    if b"bcast" in modes and modes & {b"optin", b"optout"}:
+        raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
+    if modes >= {b"optin", b"optout"}:
+        raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
+    if modes | before >= {b"optin", b"optout"}:
+        raise CommandError(f"ERR You can't switch OPTIN/OPTOUT mode {off_first}")
+    _check_prefixes(options.prefixes, current.client.prefixes if current is not None else ())
+
+
+def _check_prefixes(new: list[bytes], known: tuple[bytes, ...]) -> None:
+    if sum(len(prefix) + 32 for prefix in (*new, *known)) > TRACKED_PREFIXES_BYTES_MAX:
+        raise CommandError(f"ERR The prefixes of a client may have {TRACKED_PREFIXES_BYTES_MAX} bytes")
+    everything = [*new, *known]
+    for low, high in pairwise(sorted(range(len(everything)), key=everything.__getitem__)):
+        if everything[high].startswith(everything[low]) and min(low, high) < len(new):
+            kind = b"another provided" if max(low, high) < len(new) else b"an existing"
+            raise CommandError(
+                b"ERR Prefix '%b' overlaps with %b prefix '%b'. Prefixes for a single client must not "
+                b"overlap." % (everything[min(low, high)], kind, everything[max(low, high)])
+            )
+
+
+def _tracking(connection: Connection, args: list[bytes]) -> Value | Reply:
+    """CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
+    front, options = connection.front, _parse(connection, args[3:])
+    if args[2].lower() == b"off":
+        forget(connection)
+        return OK
+    if args[2].lower() != b"on":
+        raise CommandError(SYNTAX)
+    _check(options, connection.tracking)
+    if front.node.semantics < semantics.CACHING:
+        raise CommandError(not_upgraded(b"client tracking"))
+
+    def turn_on() -> Value:
+        if connection.closed:
+            return OK
+        tracking = connection.tracking = connection.tracking or Tracking(connection)
+        client, connection.author = tracking.client, connection.number
+        tracking.modes, tracking.redirect, client.noloop = (
+            options.modes,
+            options.redirect,
+            b"noloop" in options.modes,
+        )
+        tracking.is_broken = tracking.is_excepted = False
+        if b"bcast" in options.modes:
+            client.prefixes = tuple(sorted({*client.prefixes, *(options.prefixes or [b""])}))
+            front.tracking.broadcasts[client.number] = client
+        if not connection.may_wait:  # the other commands of its transaction were executed before it
+            client.unsent.append(None)
+        front.key_events.keep_listening()
+        return OK
+
+    front.key_events.keep_listening()
+    return front.waits.until(connection, lambda: front.node.change_feed.is_complete, turn_on, START_MS_MAX)
+
+
+def _caching(connection: Connection, args: list[bytes]) -> Value:
+    tracking, mode = connection.tracking, {b"yes": b"optin", b"no": b"optout"}.get(args[2].lower())
+    if tracking is None:
+        raise CommandError(
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT "
+            "mode enabled"
+        )
+    if mode is None:
+        raise CommandError(SYNTAX)
+    if mode not in tracking.modes:
+        raise CommandError(
+            b"ERR CLIENT CACHING %b is only valid when tracking is enabled in %b mode."
+            % (args[2].upper(), mode.upper())
+        )
+    tracking.is_excepted = connection.may_wait
+    return OK
+
+
+def redirect_of(connection: Connection, _args: list[bytes]) -> int:
+    """CLIENT GETREDIR."""
+    return connection.tracking.redirect if connection.tracking is not None else -1
+
+
+def _info(connection: Connection, _args: list[bytes]) -> Value:
+    tracking = connection.tracking
+    if tracking is None:
+        return {"flags": Members([b"off"]), "redirect": -1, "prefixes": []}
+    flags = Members([b"on", *(mode for mode in _MODES if mode in tracking.modes)])
+    if tracking.is_excepted:
+        flags.insert(2, b"caching-yes" if b"optin" in tracking.modes else b"caching-no")
+    if tracking.is_broken:
+        flags.append(b"broken_redirect")
+    return {"flags": flags, "redirect": tracking.redirect, "prefixes": tracking.client.prefixes}
+
+
+SUBCOMMANDS: dict[bytes, Handler] = {
+    b"caching": _caching,
+    b"getredir": redirect_of,
+    b"tracking": _tracking,
+    b"trackinginfo": _info,
+}

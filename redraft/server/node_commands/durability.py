@@ -1,0 +1,125 @@
+"""WAIT, WAITAOF, SAVE and their kin.  Every acknowledged write is on the disks of a quorum without them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from redraft.commands import arguments, semantics
+from redraft.commands.arguments import timeout_in_milliseconds
+from redraft.commands.errors import NOT_BETWEEN, SYNTAX, CommandError, error
+from redraft.commands.stored_reads import NOW, Records, decode_answer, encode_fetch
+from redraft.server.handler import Handler, Reply
+from redraft.server.resp_encoder import OK, Encoded, Status, Value
+from redraft.server.split_commands import merge_errors
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+
+
+def _wait_for_replicas(
+    connection: Connection, wanted: int, timeout_ms: int, reply: Callable[[int], Value]
+) -> Value | Reply:
+    """Reply with the replicas, besides one, that have all writes so far on their disks, in every group."""
+    front, node = connection.front, connection.front.node
+    certain = node.quorum_size - 1
+    if wanted <= certain or not connection.may_wait or node.semantics < semantics.CACHING:
+        return reply(certain)
+    groups = [group.group_id for group in node.groups if group.slots]
+
+    def then(replies: list[bytes]) -> None:
+        if failure := merge_errors(replies, write=False):
+            connection.reply(failure)
+            return
+        indexes = [(group, decode_answer(each).index) for group, each in zip(groups, replies, strict=True)]
+
+        def count() -> int:
+            node.progress.ask()
+            nodes = [
+                len(node.progress.nodes_at(*each)) for each in indexes if each[0] in front.leaders.groups
+            ]
+            return max(certain, min(nodes, default=0) - 1)
+
+        front.waits.add(connection, lambda: count() >= wanted, lambda: reply(count()), timeout_ms)
+
+    connection.fan_out(
+        [(group, encode_fetch(NOW, Records((), ()))) for group in groups], write=False, then=then
+    )
+    return Reply.LATER
+
+
+def wait(connection: Connection, args: list[bytes]) -> Value | Reply:
+    """WAIT numreplicas timeout."""
+    return _wait_for_replicas(
+        connection, arguments.integer(args[1]), timeout_in_milliseconds(args[2], 0), lambda count: count
+    )
+
+
+def waitaof(connection: Connection, args: list[bytes]) -> Value | Reply:
+    """WAITAOF numlocal numreplicas timeout: one of the disks counts as the local one."""
+    if arguments.integer(args[1]) not in {0, 1}:
+        raise CommandError(NOT_BETWEEN % (0, 1))
+    wanted = arguments.non_negative(args[2])
+    return _wait_for_replicas(
+        connection, wanted, timeout_in_milliseconds(args[3], 0), lambda count: [1, count]
+    )
+
+
+def _begin_save(connection: Connection, *, may_restart: bool = False) -> None:
+    front = connection.front
+    if front.node.saves.began_ms is not None and not may_restart:
+        raise CommandError("ERR Background save already in progress")
+    front.node.saves.begin()
+
+
+def save(connection: Connection, _args: list[bytes]) -> Value | Reply:
+    """SAVE: only this client waits."""
+    _begin_save(connection)
+    saves, failure = (
+        connection.front.node.saves,
+        Encoded(error("ERR The save has failed: see the node's log")),
+    )
+    return connection.front.waits.until(
+        connection, lambda: saves.began_ms is None, lambda: failure if saves.has_failed else OK, 0
+    )
+
+
+def bgsave(connection: Connection, args: list[bytes]) -> Value:
+    """BGSAVE [SCHEDULE]."""
+    if [word.lower() for word in args[1:]] not in ([], [b"schedule"]):
+        raise CommandError(SYNTAX)
+    _begin_save(connection, may_restart=len(args) > 1)
+    return Status(f"Background saving {'started' if connection.may_wait else 'scheduled'}")
+
+
+def bgrewriteaof(connection: Connection, _args: list[bytes]) -> Value:
+    """BGREWRITEAOF: the same, as the log is cut after a snapshot."""
+    _begin_save(connection, may_restart=True)
+    return Status(
+        f"Background append only file rewriting {'started' if connection.may_wait else 'scheduled'}"
+    )
+
+
+def shutdown(connection: Connection, args: list[bytes]) -> Reply:
+    """SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]: stops this node as SIGTERM does; there is no reply."""
+    options = {word.lower() for word in args[1:]}
+    if options == {b"abort"}:
+        raise CommandError("ERR No shutdown in progress.")
+    if options - {b"nosave", b"save", b"now", b"force"} or options >= {b"nosave", b"save"}:
+        raise CommandError(SYNTAX)
+    logging.getLogger("redraft.server").warning("SHUTDOWN from %s: stopping", connection.address)
+    connection.busy = True
+    connection.front.stop_node()
+    return Reply.LATER
+
+
+HANDLERS: dict[bytes, Handler] = {
+    b"bgrewriteaof": bgrewriteaof,
+    b"bgsave": bgsave,
+    b"lastsave": lambda connection, _args: connection.front.node.saves.last_unix_s,
+    b"save": save,
+    b"shutdown": shutdown,
+    b"wait": wait,
+    b"waitaof": waitaof,
+}

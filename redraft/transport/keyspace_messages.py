@@ -1,0 +1,65 @@
+"""Messages between nodes about keys: their changes, their use, eviction, and how far replicas are.
+
+A body is the fields as an array in MessagePack; `frames` has the types.  They are sent once the cluster uses
+the semantics version CACHING.
+"""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+import msgspec
+
+from redraft.base.changes import KeyChange
+
+
+class Listen(msgspec.Struct, array_like=True):
+    """Whether the sender wants the `KeysChanged` of the groups that the receiver leads."""
+
+    is_on: bool
+
+
+class KeysChanged(msgspec.Struct, array_like=True):
+    """All that a group's entries have changed between two indexes; the receiver may not know the group."""
+
+    group: int
+    after: int
+    through: int
+    is_first: bool
+    """Whether it begins a leader's messages, and so may repeat changes of the past."""
+    changes: list[KeyChange]
+
+
+class KeysUsed(msgspec.Struct, array_like=True):
+    """The sender's clients have used keys (`redraft.accel.usage`)."""
+
+    uses: bytes
+
+
+class EvictRequest(msgspec.Struct, array_like=True):
+    """The sender is over `maxmemory`: the group's leader should evict keys until it has this size."""
+
+    stored_bytes: int
+
+
+class Serving(msgspec.Struct, array_like=True):
+    """The sender has woken blocked clients for these keys; without keys: they were served."""
+
+    number: int
+    keys: list[bytes]
+
+
+class ProgressRequest(msgspec.Struct, array_like=True):
+    """The receiver should send a `ProgressReply`."""
+
+
+class ProgressReply(msgspec.Struct, array_like=True):
+    """By group, the last entry that the sender has applied and has on its disk."""
+
+    indexes: dict[int, int]
+    sentinel_port: int
+
+
+KeyspaceMessage: TypeAlias = (
+    Listen | KeysChanged | KeysUsed | EvictRequest | Serving | ProgressRequest | ProgressReply
+)

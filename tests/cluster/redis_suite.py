@@ -1,0 +1,87 @@
+"""`python -m tests.cluster.redis_suite SOURCE [UNIT ...]`: Redis's own tests, on redraft.
+
+SOURCE is a checkout of Redis 7.0; it needs `tclsh`.  Each unit runs on a new redis-server and on a new
+cluster of three nodes and three groups.  A test counts if redis-server passes it; one that is skipped here,
+or not reached, has failed.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import tempfile
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+import click
+
+from tests.cluster.harness import Cluster, redraft_command
+from tests.cluster.ports import LOCALHOST
+from tests.commands.oracle import Oracle
+
+UNITS = {
+    "data types": "type/hash type/incr type/list type/list-2 type/list-3 type/set type/stream "
+    "type/stream-cgroups type/string type/zset",
+    "others": "tracking multi pubsub introspection introspection-2 info-command slowlog latency-monitor "
+    "pause other lazyfree acl auth",
+    "scripts": "scripting functions",
+}
+SKIPPED = (
+    "/Tracking only occurs for scripts", "/eviction keys should be before", "/#11715", "/propagat",
+    "/replicat", "/with REPLICAOF", "/state change", "/debug reload", "/from rdb",
+    "/Script delete the expired", "/lazy expired WATCH",
+)  # fmt: skip
+"""These fail, and would take later tests with them."""
+
+
+def passed(source: Path, unit: str, port: int, log: Path, skipped: Sequence[str] = ()) -> Counter[str]:
+    """Run a unit; return the names of the tests that pass."""
+    command = ["tclsh", "tests/test_helper.tcl", "--host", LOCALHOST, "--port", str(port), "--durable"]
+    command += [
+        "--single",
+        f"unit/{unit}",
+        "--timeout",
+        "90",
+        *(f for name in skipped for f in ("--skiptest", name)),
+    ]
+    with log.open("wb") as output:
+        subprocess.run(
+            command, cwd=source, stdout=output, stderr=output, env=os.environ | {"TERM": "dumb"}, check=False
+        )
+    return Counter(re.findall(r"^\[ok\]: (.*) \(\d+ ms\)", log.read_text(errors="replace"), re.MULTILINE))
+
+
+@click.command()
+@click.argument("source", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("units", nargs=-1)
+def main(source: Path, units: tuple[str, ...]) -> None:
+    """Print the tests that fail, and the share that passes."""
+    directory = Path(tempfile.mkdtemp(prefix="redis-suite-"))
+    print(f"The logs are in {directory}.")
+    for title, names in ({"chosen": " ".join(units)} if units else UNITS).items():
+        good = total = 0
+        for unit in names.split():
+            own = directory / Path(unit).name
+            own.mkdir()
+            with closing(Oracle(databases=16, directory=own)) as oracle:
+                expected = passed(source, unit, oracle.port, own / "redis.log")
+            with Cluster(
+                own, command=redraft_command("--groups", "3", "--enable-debug-command", "yes")
+            ) as cluster:
+                cluster.wait_until_leaders_stay()
+                failed = expected - passed(source, unit, cluster.nodes[0].port, own / "redraft.log", SKIPPED)
+            good, total = good + (expected - failed).total(), total + expected.total()
+            print(
+                f"{unit}: {(expected - failed).total()} of {expected.total()}",
+                *failed,
+                sep="\n    ",
+                flush=True,
+            )
+        print(f"== {title}: {good} of {total} ({good / max(1, total):.1%})")
+
+
+if __name__ == "__main__":
+    main()
