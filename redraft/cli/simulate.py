@@ -61,6 +61,7 @@ FAILURE_WIDTH = 70
     help="Run only clusters with transactions over several groups, and faults at their steps.",
 )
 @click.option("--scripts", is_flag=True, help="Like --transactions, with most of them as Lua scripts.")
+@click.option("--caches", is_flag=True, help="Runs with tracking clients, eviction and databases.")
 @click.option(
     "--mutations",
     type=click.IntRange(1),
@@ -91,6 +92,7 @@ def simulate(
     busy: bool,
     transactions: bool,
     scripts: bool,
+    caches: bool,
     mutations: int | None,
     names: tuple[str, ...],
     jobs: int | None,
@@ -108,6 +110,7 @@ def simulate(
         only_busy=busy or None,
         transactions=transactions or scripts or None,
         scripts=scripts,
+        caches=caches,
     )
     if seed is not None:
         return _replay(seed, options, trace=trace)
@@ -232,6 +235,8 @@ def _command(seed: int, options: RunOptions) -> str:
         words.append("--busy")
     if options.transactions:
         words.append("--scripts" if options.scripts else "--transactions")
+    if options.caches:
+        words.append("--caches")
     return " ".join(words)
 
 

@@ -14,9 +14,6 @@ import random
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from redraft.accel.scan import key_slot
-from redraft.base.resp import encode_request
-from redraft.replica.request import Request
 from redraft.server.blocked_clients import BlockedClient
 from redraft.simulation.clients import REFUSALS
 from redraft.simulation.cluster import Cluster
@@ -24,20 +21,7 @@ from redraft.simulation.event_queue import MS
 from redraft.simulation.history import Outcome
 from redraft.simulation.invariants import require
 from redraft.simulation.machine import Process
-
-
-class _Push(Request):
-    """An RPUSH whose reply goes to `then`."""
-
-    __slots__ = ("_then",)
-
-    def __init__(self, group: int, data: bytes, then: Callable[[list[bytes]], None]) -> None:
-        super().__init__(group, data, 1, 2, write=True)
-        self._then = then
-
-    def complete(self, replies: list[bytes]) -> None:
-        """See `Request.complete`."""
-        self._then(replies)
+from redraft.simulation.single_commands import names_in_each_group, read_at_leader, send
 
 
 class BlockingCall:
@@ -120,7 +104,7 @@ class Queues:
     """The queues of a run, and the clients that push and pop."""
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
-        self.names = self._names(cluster)
+        self.names = names_in_each_group(cluster, b"queue", 2)
         self.popped = 0
         self._cluster = cluster
         self._rng = rng
@@ -139,22 +123,6 @@ class Queues:
         for _ in range(rng.choice((2, 4, 8))):
             self._schedule_pop()
         self._schedule_push()
-
-    @staticmethod
-    def _names(cluster: Cluster) -> list[bytes]:
-        """Return the names of two queues of each group."""
-        owners = cluster.map.group_of_slot
-        wanted = {group.group_id: 2 for group in cluster.map.groups}
-        names = []
-        for number in range(1_000_000):
-            name = b"queue%d" % number
-            group = owners[key_slot(name)]
-            if wanted.get(group):
-                wanted[group] -= 1
-                names.append(name)
-                if not any(wanted.values()):
-                    break
-        return names
 
     def _trace(self, process: Process, event: str) -> None:
         self._cluster.trace_event(process.number, event)
@@ -181,14 +149,13 @@ class Queues:
         self._trace(process, f"a client pushes {element.decode()} to {name.decode()}")
         self._pushed[element] = Outcome.UNKNOWN
 
-        def then(replies: list[bytes]) -> None:
-            self._trace(process, f"push of {element.decode()}: {replies[0]!r}")
-            if not replies[0].startswith(b"-TIMEOUT"):
-                refused = replies[0].startswith(REFUSALS)
+        def then(reply: bytes) -> None:
+            self._trace(process, f"push of {element.decode()}: {reply!r}")
+            if not reply.startswith(b"-TIMEOUT"):
+                refused = reply.startswith(REFUSALS)
                 self._pushed[element] = Outcome.FAILED if refused else Outcome.OK
 
-        group = process.node.topology.group_of_slot[key_slot(name)]
-        process.submit(_Push(group, encode_request([b"RPUSH", name, element]), then))
+        send(process, [b"RPUSH", name, element], then, write=True)
 
     def _any_process(self) -> Process | None:
         alive = self._cluster.processes
@@ -283,12 +250,7 @@ class Queues:
 
     def _elements(self, name: bytes) -> list[bytes]:
         """Return the elements of a queue from its group's leader."""
-        group = self._cluster.processes[0].node.topology.group_of_slot[key_slot(name)]
-        node = self._cluster.node(self._cluster.leader(group))
-        assert node is not None
-        applier = node.replicas[group].applier
-        request = encode_request([b"LRANGE", name, b"0", b"-1"])
-        return applier.read(request, [(1, 2)], applier.clock_ms)[0].split(b"\r\n")[2::2]
+        return read_at_leader(self._cluster, [b"LRANGE", name, b"0", b"-1"]).split(b"\r\n")[2::2]
 
     def check(self) -> None:
         """Raise ViolationError if an element was lost or duplicated."""

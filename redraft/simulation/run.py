@@ -16,11 +16,12 @@ from redraft.accel.pykeepalive import BUSY_MAX_S
 from redraft.commands import semantics
 from redraft.commands.group_votes import Phase
 from redraft.engine.hash_engine import HashEngine
-from redraft.node import thrifty
+from redraft.node import change_feed, thrifty
 from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.simulation.administration import Administration
 from redraft.simulation.availability import Availability
+from redraft.simulation.caches import Caches, cache_settings
 from redraft.simulation.clients import Clients
 from redraft.simulation.cluster import Cluster
 from redraft.simulation.event_queue import MS
@@ -80,6 +81,8 @@ class RunOptions:
     """Whether there are transactions over several groups (`redraft.simulation.transaction_workload`)."""
     scripts: bool = False
     """Whether most of them are scripts (`redraft.simulation.scripts`)."""
+    caches: bool = False
+    """Whether the cluster is a cache with tracking clients instead (`redraft.simulation.caches`)."""
 
 
 @dataclass
@@ -114,14 +117,16 @@ class Run:
         only_busy = options.only_busy
         if only_busy is None:
             drawn = random.Random(seed * 5 + 3).random() < ONLY_BUSY_PROBABILITY
-            only_busy = drawn and not options.transactions
+            only_busy = drawn and not (options.transactions or options.caches)
+        if options.caches:
+            settings |= cache_settings(rng)
         if only_busy:
             settings |= DEFAULT_TIMES
         own = random.Random(seed * 2 + 2**40)  # so that the transactions do not change other runs
         has_transactions = own.random() < TRANSACTIONS_PROBABILITY
         if options.transactions is not None:
             has_transactions = options.transactions
-        has_transactions = has_transactions and groups > 1 and not only_busy
+        has_transactions = has_transactions and groups > 1 and not (only_busy or options.caches)
         deletes_all = has_transactions and own.random() < DELETES_ALL_PROBABILITY
         self.cluster = Cluster(
             rng.getrandbits(64),
@@ -138,7 +143,7 @@ class Run:
         self._availability = Availability(self.cluster) if only_busy else None
         one_release = has_transactions and own.random() < ONE_RELEASE_PROBABILITY
         for number, machine in self.cluster.machines.items():
-            if only_busy or one_release:
+            if only_busy or one_release or options.caches:
                 machine.semantics = semantics.NEWEST  # older ones have no keepalives and no such transactions
             self.cluster.start(number)
         self.clients = Clients(
@@ -147,10 +152,11 @@ class Run:
             count=rng.choice((4, 8, 12)),
             think_us=rng.choice((2, 10, 40)) * MS * (RARE_REQUESTS if only_busy or has_transactions else 1),
         )
-        if deletes_all:
+        if deletes_all or options.caches:
             self.clients.only_read()
+        self.caches = Caches(self.cluster, own) if options.caches else None
         of_queues = random.Random(seed * 2)  # so that the queues do not change other runs
-        has_queues = of_queues.random() < QUEUES_PROBABILITY and not (only_busy or deletes_all)
+        has_queues = of_queues.random() < QUEUES_PROBABILITY and not (only_busy or deletes_all or self.caches)
         self.queues = Queues(self.cluster, of_queues) if has_queues else None
         self.transactions = (
             Transactions(self.cluster, own, deletes_all=deletes_all, with_scripts=options.scripts)
@@ -188,14 +194,17 @@ class Run:
         self.cluster.on_death = self._process_died
         self.cluster.invariants.on_elected = self._elected
 
+    @property
+    def _workloads(self) -> list[Queues | Transactions | Caches]:
+        return [each for each in (self.queues, self.transactions, self.caches) if each is not None]
+
     def _migrations(self, context: FaultContext, machines: MachineFaults) -> SlotMigrations | None:
         """Create the slot migrations, which most runs with several groups have."""
         rng = random.Random(self.seed * 2 + 1)  # of its own, so that it does not change other runs
         if len(self.cluster.map.groups) < 2 or rng.random() < 0.3 or self._availability is not None:
             return None
         keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
-        keys += self.queues.names if self.queues is not None else ()
-        keys += self.transactions.names if self.transactions is not None else ()
+        keys += [name for workload in self._workloads for name in workload.names]
 
         def write(leader: int, deposed: int) -> None:
             for group in self.clients.keys:
@@ -219,8 +228,13 @@ class Run:
 
     def execute(self) -> Summary:
         """Run; raises ViolationError, or any exception that a bug causes."""
-        # The few clients of a run would seldom make a leader busy enough to be thrifty.
-        with capture_logs(self.cluster.trace), replaced(thrifty, JOINED_MIN=1):
+        # The few clients of a run would seldom make a leader busy enough to be thrifty, and its short
+        # faults would seldom leave a gap in the changes that a node is told.
+        with (
+            capture_logs(self.cluster.trace),
+            replaced(thrifty, JOINED_MIN=1),
+            replaced(change_feed, KEPT_MS=100.0),
+        ):
             try:
                 return self._execute()
             finally:
@@ -234,10 +248,8 @@ class Run:
             events.step()
         self.cluster.trace_event(0, "all faults end")
         self.clients.stop()
-        if self.queues is not None:
-            self.queues.stop()
-        if self.transactions is not None:
-            self.transactions.stop()
+        for workload in self._workloads:
+            workload.stop()
         self.faults.heal()
         self._until(self._converged, "replied to all requests and converged")
         self.clients.read_all()
@@ -245,10 +257,8 @@ class Run:
             self.transactions.read_all()
         self._until(self._converged, "replied to all reads")
         self._check_replicas()
-        if self.queues is not None:
-            self.queues.check()
-        if self.transactions is not None:
-            self.transactions.check()
+        for workload in self._workloads:
+            workload.check()
         found = violations(self.clients.history)
         require(not found, "the history is not linearizable\n" + "\n".join(map(str, found)))
         return self._summary(time.process_time() - started)
@@ -287,7 +297,7 @@ class Run:
         wanted = {group.group_id: group.voters for group in topology.groups}
         if not all(self._agrees(group, wanted.get(group)) for group in (TOPOLOGY_GROUP, *wanted)):
             return False
-        return self.queues is None or self.queues.settled
+        return all(each is None or each.settled for each in (self.queues, self.caches))
 
     def _agrees(self, group: int, placement: tuple[int, ...] | None) -> bool:
         """Whether a group has the right replicas, and all of them have applied the same entries."""
@@ -370,6 +380,8 @@ class Run:
 
     def _fault_counts(self) -> dict[str, int]:
         counts = dict(self.faults.all_counts)
+        if self.caches is not None:
+            counts |= self.caches.counts
         if self.queues is not None:
             counts["pop_from_queue"] = self.queues.popped
         if self.transactions is not None and self._transaction_faults is not None:

@@ -75,7 +75,7 @@ DETECTED_WITH_TRANSACTIONS = {
     "snapshot-without-changed-keys": 129,
     "snapshot-without-votes": 46,
     "timer-unlocks": 18,
-    "unknown-group-counted-as-no": 69,
+    "unknown-group-counted-as-no": 150,
     "unlocking-wakes-nobody": 14,
     "vote-after-an-answer": 18,
     "waiting-transaction-overtaken": 1,

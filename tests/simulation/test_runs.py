@@ -14,7 +14,9 @@ import pytest
 from redraft.commands import execute, semantics
 from redraft.commands.strings import long_string, string_value
 from redraft.node import large_writes, read_path, request_router
+from redraft.node.eviction import Eviction
 from redraft.replica import apply
+from redraft.server.tracking import TrackingTable
 from redraft.simulation.campaign import Failure, Totals, run_seeds
 from redraft.simulation.clients import Pipeline
 from redraft.simulation.run import Run, RunOptions
@@ -61,6 +63,18 @@ def test_simulation_of_busy_nodes_holds_for_fixed_seeds() -> None:
     """They keep their groups; those that hang, are stopped or cut off lose them."""
     totals = check(range(1, 7), RunOptions(only_busy=True))
     assert {"long_write", "long_read", "long_turn"} < totals.fault_counts.keys()
+
+
+def test_simulation_of_caches_holds_for_fixed_seeds() -> None:
+    totals = check(range(1, 5), RunOptions(caches=True))
+    assert totals.fault_counts["invalidate_copy"] > 100 < totals.fault_counts["notify_eviction"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("owner", "name"), [(TrackingTable, "_invalidate"), (Eviction, "tick")])
+def test_simulation_of_caches_detects_a_step_that_is_left_out(owner, name, monkeypatch) -> None:
+    monkeypatch.setattr(owner, name, lambda *_: None)
+    assert any(isinstance(each, Failure) for each in run_seeds(range(1, 40), RunOptions(caches=True), jobs=1))
 
 
 @pytest.mark.slow
