@@ -44,7 +44,14 @@ int64_t redraft_partition(const char *data, int64_t start, const int64_t *comman
 enum { DATABASE_PREFIX_BYTES = 12 };
 
 static inline bool has_database_prefix(const char *key, size_t size) {
-    return size >= DATABASE_PREFIX_BYTES && !memcmp(key, DATABASE_MARK, sizeof DATABASE_MARK - 1);
+    if (size < DATABASE_PREFIX_BYTES || memcmp(key, DATABASE_MARK, sizeof DATABASE_MARK - 1)) return false;
+    uint32_t crc = 0;
+    for (size_t i = 0; i < DATABASE_PREFIX_BYTES; i++) { /* CRC-16/XMODEM, without a table */
+        uint32_t top = (crc >> 8) ^ (uint8_t)key[i];
+        top ^= top >> 4;
+        crc = ((crc << 8) ^ (top << 12) ^ (top << 5) ^ top) & 0xffff;
+    }
+    return crc == 0;
 }
 
 /* By how many times a prefix can make a request longer: an empty key grows from 6 bytes to 19. */

@@ -30,7 +30,7 @@ def prefix_of(database: int) -> bytes:
 
 def has_prefix(key: bytes) -> bool:
     """Whether a stored key is of another database than 0; clients can't use such a name."""
-    return key.startswith(MARK) and len(key) >= PREFIX_BYTES
+    return key.startswith(MARK) and len(key) >= PREFIX_BYTES and not crc_hqx(key[:PREFIX_BYTES], 0)
 
 
 def database_of(key: bytes) -> int:

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 KEPT_FREE_SHARE: Final = 4
 """Of what an entry frees, one part in so many is not for clients, until the group has its size."""
+REQUEST_MS: Final = 250.0
+"""How long a request holds.  A node repeats it at every tick, until it has room or a higher limit."""
 
 
 @dataclass(slots=True)
@@ -40,6 +42,7 @@ class _Shrinking:
     """Writes wait while the group is larger."""
     index: int = 0
     """The last entry that evicts."""
+    asked_ms: float = 0.0
 
 
 class Eviction:
@@ -89,7 +92,8 @@ class Eviction:
         replica = self._gateways[group].replica
         if replica is not None and replica.can_propose:
             begun = _Shrinking(replica.raft.term, 0, replica.applier.keyspace.stored_bytes)
-            self.shrinking.setdefault(group, begun).target = message.stored_bytes
+            shrinking = self.shrinking.setdefault(group, begun)
+            shrinking.target, shrinking.asked_ms = message.stored_bytes, self._context.now_ms()
             self.advance(group)
 
     def advance(self, group: int) -> None:
@@ -100,7 +104,8 @@ class Eviction:
             return
         self._work.touch(gateway)
         leads = replica.can_propose and replica.raft.term == shrinking.term
-        if not (leads and self._propose(gateway, replica, shrinking)):
+        is_wanted = self._context.now_ms() - shrinking.asked_ms < REQUEST_MS
+        if not (leads and is_wanted and self._propose(gateway, replica, shrinking)):
             del self.shrinking[group]
             replica.holds_writes = False
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from redraft.commands.eviction import has_evictable_keys
 from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, STOPPING
@@ -21,12 +21,17 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.node")
 
+LARGE_EXCESS: Final = 0.1
+SHORTFALLS_MAX: Final = 4
+"""For how many measurements a node may exceed its limit by that share, with too few keys to evict."""
+
 
 class Health:
     """One node's; call `measure` now and then only, for adding up memory takes a while."""
 
     __slots__ = (
-        "_committed", "_context", "_disk_full", "_log", "_replicas", "is_lagging", "over_memory",
+        "_committed", "_context", "_disk_full", "_log", "_replicas", "_shortfalls",
+        "is_lagging", "over_memory",
     )  # fmt: skip
 
     def __init__(self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica]) -> None:
@@ -35,6 +40,7 @@ class Health:
         self._disk_full = False
         self._log = node_log
         self.over_memory = False
+        self._shortfalls = 0
         """Whether the keys take more than `maxmemory`, and none can be evicted."""
         self.is_lagging = True
         """Whether a replica has not applied what was committed at the measurement before the last one."""
@@ -61,8 +67,19 @@ class Health:
                 log.error("the disk of %s is full: this node takes no writes until it has space", config.dir)
             else:
                 log.info("the disk of %s has space again: this node takes writes", config.dir)
-        limit = config.maxmemory
-        self.over_memory = bool(limit) and limit < self.used_bytes() and not self.evictable_sizes()
+        excess = self.used_bytes() - config.maxmemory if config.maxmemory else 0
+        self._shortfalls = self._shortfalls + 1 if self._lacks_volatile_keys(excess) else 0
+        self.over_memory = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())
+
+    def _lacks_volatile_keys(self, excess: int) -> bool:
+        """Whether the keys that may be evicted, if of average size, are too few for a large excess."""
+        config = self._context.config
+        if excess <= config.maxmemory * LARGE_EXCESS or not config.maxmemory_policy.startswith("volatile"):
+            return False
+        keyspaces = (replica.applier.keyspace for replica in self._replicas.values())
+        return excess > sum(
+            each.stored_bytes * each.expiring_count // max(1, each.key_count) for each in keyspaces
+        )
 
     def measure_lag(self) -> None:
         """See whether the replicas apply what is committed; after a start that may take long."""

@@ -22,7 +22,7 @@ from redraft.commands.errors import CommandError, error, exec_aborted
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.server import multi, sentinel
 from redraft.server.logins import NO_LOGIN, Hold
-from redraft.server.node_commands.connection import login_name
+from redraft.server.node_commands.connection import login_name, select
 from redraft.server.resp_encoder import encode
 from redraft.topology.users import DEFAULT_USER
 
@@ -185,6 +185,7 @@ def _check_queue(connection: Connection, user: User, transaction: multi.Transact
     for at, (_, handler, request, _) in enumerate(commands):
         if not isinstance(handler, _Refusal) and (denial := user.check(split_request(request))):
             _record(connection, user, denial)
+            transaction.failed |= handler is select  # later commands have the keys of its database already
             what = _NO_LONGER.get(denial.reason)
             text = _RULES_CHANGED + what if what else denial.error(user.name)
             commands[at] = commands[at]._replace(handler=_Refusal(text))

@@ -426,7 +426,7 @@ class Connection(ClientState):
         """Plain commands are about to be submitted."""
         self.calls = self.front.stats.begin(data)
         if self.front.monitors:
-            monitor.show(self.front, data, 0, self.address)
+            monitor.show(self.front, data, 0, self.address, self)
         return self.calls
 
     def _dispatch(self, dispatcher: CommandDispatcher) -> None:
@@ -498,7 +498,7 @@ class Connection(ClientState):
     def submit(self, requests: FanOut) -> None:
         """Do what `fan_out` does, for one that is made already."""
         self.busy = True
-        requests.submit(self._submit)
+        requests.submit(self._submit, self.author)
 
     def send_replies(self, replies: list[bytes]) -> None:
         """The pipeline is complete: send its replies, then go on with what else was read.

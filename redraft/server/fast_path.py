@@ -109,7 +109,7 @@ class FastPath:
         if front.monitors:
             for number, data in bundle.shares():
                 if (connection := front.connections.get(number)) is not None:
-                    monitor.show(front, data, connection.database, connection.address)
+                    monitor.show(front, data, connection.database, connection.address, connection)
         if served.rounds and served.concerning(bundle.data):
             for request in bundle.split():
                 served.after(served.concerning(request.data), partial(front.node.submit, request))

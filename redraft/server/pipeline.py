@@ -387,7 +387,7 @@ class MixedPipeline:
 class _FanOutRequest(Request):
     """The command that a FanOut sends to one group."""
 
-    __slots__ = ("fan_out", "index")
+    __slots__ = ("author", "fan_out", "index")
 
     def __init__(self, fan_out: FanOut, index: int, group: int, data: bytes, proto: int, write: bool) -> None:
         Request.__init__(self, group, data, 1, proto, write)
@@ -424,9 +424,10 @@ class FanOut:
         """The groups that are asked; after the replies those that gave them, as slots may have migrated."""
         return [request.group for request in self._requests]
 
-    def submit(self, submit: Submit) -> None:
-        """Send the requests to their groups."""
+    def submit(self, submit: Submit, author: int = 0) -> None:
+        """Send the requests to their groups; `author` is as in `Request`."""
         for request in self._requests:
+            request.author = author
             submit(request)
 
     def request_done(self, index: int, reply: bytes) -> None:

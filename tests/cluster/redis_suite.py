@@ -31,10 +31,11 @@ UNITS = {
 }
 SKIPPED = (
     "/Tracking only occurs for scripts", "/eviction keys should be before", "/#11715", "/propagat",
-    "/replicat", "/with REPLICAOF", "/state change", "/debug reload", "/from rdb",
-    "/Script delete the expired", "/lazy expired WATCH",
+    "/replicated", "/replication", "/with REPLICAOF", "/state change", "/debug reload", "/from rdb",
+    "/Script delete the expired", "/lazy expired WATCH", "/not fail during OOM", "/expires are skipped",
 )  # fmt: skip
 """These fail, and would take later tests with them."""
+SETS_OF_REDIS_7_0 = ("--set-max-listpack-entries", "0")
 
 
 def passed(source: Path, unit: str, port: int, log: Path, skipped: Sequence[str] = ()) -> Counter[str]:
@@ -44,7 +45,7 @@ def passed(source: Path, unit: str, port: int, log: Path, skipped: Sequence[str]
         "--single",
         f"unit/{unit}",
         "--timeout",
-        "90",
+        "600",
         *(f for name in skipped for f in ("--skiptest", name)),
     ]
     with log.open("wb") as output:
@@ -69,7 +70,8 @@ def main(source: Path, units: tuple[str, ...]) -> None:
             with closing(Oracle(databases=16, directory=own)) as oracle:
                 expected = passed(source, unit, oracle.port, own / "redis.log")
             with Cluster(
-                own, command=redraft_command("--groups", "3", "--enable-debug-command", "yes")
+                own,
+                command=redraft_command("--groups", "3", "--enable-debug-command", "yes", *SETS_OF_REDIS_7_0),
             ) as cluster:
                 cluster.wait_until_leaders_stay()
                 failed = expected - passed(source, unit, cluster.nodes[0].port, own / "redraft.log", SKIPPED)

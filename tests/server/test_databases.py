@@ -9,7 +9,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.databases import DATABASES_MAX, MARK, database_of, name_of, prefix_of
-from redraft.commands.errors import error
+from redraft.commands.errors import TOO_MANY_MEMBERS, error
 from redraft.commands.generic import database_commands
 from redraft.commands.semantics import OLDEST
 from redraft.server.selected_database import RESERVED_NAME
@@ -117,3 +117,30 @@ def test_a_swap_that_is_too_large_for_one_group_is_executed_by_none(monkeypatch,
         client.ask("MSET", "a", "v" * 1000, "b", "v")
         assert b"would rewrite more than" in client.ask("SWAPDB", "0", "1")
         assert client.ask("DBSIZE") == b":2\r\n"
+
+
+def test_a_name_that_only_resembles_a_prefix_is_in_database_0(served):
+    """The first release may have stored it."""
+    client, key = served.client(), MARK + b"-old"
+    client.send(request(b"SET", key, b"1"))
+    assert (client.next(), client.call("DBSIZE"), client.call("FLUSHDB")) == ("OK", 1, "OK")
+    client.send(request(b"EXISTS", key))
+    assert client.next() == 0
+
+
+def test_swaps_of_one_entry_share_its_limit_of_work(monkeypatch):
+    monkeypatch.setattr(database_commands, "VISITS_PER_WRITE", 60_000_000)
+    with Site(groups=1) as site:
+        client = site.client()
+        for words in ("SET a 1", "MULTI", "SWAPDB 0 1", "SWAPDB 0 1"):
+            client.ask(*words.split())
+        assert client.ask("EXEC") == b"*2\r\n+OK\r\n" + error(TOO_MANY_MEMBERS)
+
+
+def test_a_queued_select_that_is_revoked_fails_its_transaction(served):
+    admin, client = served.client(), served.client()
+    admin.call("ACL", "SETUSER", "ada", "on", "nopass", "~*", "+@all")
+    for words in ("AUTH ada any", "MULTI", "SELECT 2", "SET a 1"):
+        client.call(*words.split())
+    admin.call("ACL", "SETUSER", "ada", "-select")
+    assert str(client.call("EXEC")).startswith("EXECABORT")

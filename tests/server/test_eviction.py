@@ -8,12 +8,14 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.keyspace_settings import POLICIES
+from redraft.base.limits import TICK_MS
 from redraft.commands.eviction import Sampler, evict
 from redraft.commands.keyspace import Keyspace
 from redraft.engine import registry
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.hash_engine import HashEngine
 from redraft.engine.value_record import with_deadline
+from redraft.node.eviction import Eviction
 from redraft.topology.slots import SLOTS
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
@@ -113,3 +115,29 @@ def test_the_few_keys_with_deadlines_are_found_on_every_engine(engine, tmp_path,
         keyspace.put(key_slot(b"1"), b"1", with_deadline(b"$v", 999))
         keyspace.commit_command()
         assert (evict(keyspace, 0, chosen), keyspace.key_count, keyspace.next_deadline_ms()) == (2, 498, 999)
+
+
+def test_a_trickle_of_volatile_keys_does_not_lift_the_limit():
+    with ServedCluster(maxmemory=LIMIT, maxmemory_policy="volatile-lru") as served:
+        client = served.client()
+        for turn in range(100):
+            volatile = [["SET", f"{turn}:{n}", 1, "EX", 999] for n in range(8)]
+            pipeline(client, [["SET", turn, VALUE * 10], *volatile])
+            served.run(TICK_MS)
+        assert int(client.info("used_memory")) < 3.5 * LIMIT
+
+
+def test_eviction_ends_when_the_limit_is_raised(served, monkeypatch):
+    """Until then it makes no progress."""
+    client = served.client()
+    fill(client, "key", 100)
+    nodes = served.cluster.nodes.values()
+    with monkeypatch.context() as patch:
+        patch.setattr(Eviction, "_propose", lambda *_: True)
+        client.call("CONFIG", "SET", "maxmemory", 1, "maxmemory-policy", "allkeys-lru")
+        served.run(100)
+        assert any(node.eviction.shrinking for node in nodes)
+        client.call("CONFIG", "SET", "maxmemory", LIMIT)
+        served.run(400)
+    served.run(100)
+    assert client.call("DBSIZE") == 100

@@ -157,3 +157,12 @@ def test_options_and_their_errors_are_those_of_redis(served, redis_server):
         client.post(*words)
         served.run(TICK_MS)
         assert client.reply() == redis_server.ask(words), line
+
+
+@pytest.mark.parametrize("failing", ["NOPE", "GET"])
+def test_a_failing_command_uses_up_client_caching(served, failing):
+    client = tracker(served, 1, "OPTOUT")
+    for words in ("CLIENT CACHING NO", failing, "GET a"):
+        client.call(*words.split())
+    served.client(2).call("SET", "a", 1)
+    assert invalidated(client) == [["a"]]

@@ -27,6 +27,8 @@ from redraft.commands.keyspace import KEY_BYTES, Keyspace
 from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import is_upload
 
+VISITS_PER_WRITE: Final = 19
+"""Writing a key takes about as long as visiting so many members."""
 _HIDDEN_STARTS: Final = frozenset((b"\0", MARK[:1]))
 """The first bytes of uploads and of prefixes."""
 
@@ -113,12 +115,29 @@ def swapdb(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def check_size(ctx: Context, words: list[bytes]) -> None:
-    """Raise CommandError for a FLUSHDB or SWAPDB that writes more than an engine on disk can hold at once."""
-    if not ctx.is_decided and any(size > REWRITTEN_BYTES_MAX for size in accumulate(_sizes(ctx, words))):
+    """Raise CommandError for a FLUSHDB or SWAPDB that is too slow, or writes more than engines can hold."""
+    if ctx.is_decided:
+        return
+    ctx.keyspace.visit(_visits(ctx, words))
+    if any(size > REWRITTEN_BYTES_MAX for size in accumulate(_sizes(ctx, words))):
         raise CommandError(
             b"ERR %b would rewrite more than %d bytes in one group: use SCAN with UNLINK or MOVE. "
             b"Not executed" % (words[0].upper(), REWRITTEN_BYTES_MAX)
         )
+
+
+def _visits(ctx: Context, words: list[bytes]) -> int:
+    """All keys of a slot are looked at, whatever their database."""
+    size_of, name = ctx.keyspace.engine.slot_size, words[0].lower()
+    slots: list[tuple[int, int]] = []
+    if name == b"flushdb" and ctx.keyspace.databases.keys:
+        slots += (
+            each for each in slots_with_keys(ctx, split_database(words)[0]) if each[1] < size_of(each[0])
+        )
+    elif name == b"swapdb":
+        for database in {parse_integer(word) for word in words[1:]}:
+            slots += slots_with_keys(ctx, database) if database is not None else ()
+    return sum(size_of(slot) + count * VISITS_PER_WRITE for slot, count in slots)
 
 
 def _sizes(ctx: Context, words: list[bytes]) -> Iterator[int]:

@@ -34,6 +34,8 @@ class DispatchedCalls:
         """Add a request as it was sent, and with the keys of its database."""
         connection = self._connection
         self._answered.append(sent)
+        if is_refused and connection.tracking is not None:
+            connection.tracking.is_excepted = False
         if is_refused or (is_queued and number != EXEC):
             return
         if is_queued and connection.transaction is not None and not connection.transaction.failed:
@@ -48,7 +50,7 @@ class DispatchedCalls:
         self._executed.append(sent)
         self._stored.append(stored)
         if connection.front.monitors:
-            monitor.show(connection.front, sent, database, connection.address)
+            monitor.show(connection.front, sent, database, connection.address, connection)
         if connection.tracking is not None:
             connection.tracking.on_command(split_request(sent))
 

@@ -29,8 +29,11 @@ def monitor(connection: Connection, _args: list[bytes]) -> Value:
     return OK
 
 
-def show(front: FrontEnd, data: bytes, database: int, source: str) -> None:
-    """Send the monitors some requests; as in Redis, not those for administrators."""
+def show(front: FrontEnd, data: bytes, database: int, source: str, sender: Connection | None = None) -> None:
+    """Send the monitors some requests; as in Redis, not those for administrators.
+
+    A monitor is not shown its own, which would come before their replies.
+    """
     head = f"+{front.node.wall_ms() / 1000:.6f} [{database} {source.translate(_ESCAPES)}] "
     lines = []
     for words in short_requests(data, WORDS_MAX, WORD_BYTES_MAX):
@@ -40,4 +43,5 @@ def show(front: FrontEnd, data: bytes, database: int, source: str) -> None:
             lines.append(f'{head}"{quoted}"\r\n')
     if text := "".join(lines).encode():
         for connection in front.monitors:
-            connection.push(text)
+            if connection is not sender:
+                connection.push(text)

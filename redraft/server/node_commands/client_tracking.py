@@ -42,6 +42,7 @@ class Tracking:
         self.client.begin()
         row = find_row(words)
         if row is None or not row.accepts(len(words)):
+            self.is_excepted = False
             return
         is_tracked = self.is_excepted == (b"optin" in self.modes)
         keys = [words[at] for at in row.key_positions(words)]

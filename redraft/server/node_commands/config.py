@@ -190,7 +190,8 @@ def _checked(front: FrontEnd, changes: dict[str, object], blamed: str) -> Config
     try:
         config = front.config.changed(**changes)
     except ConfigError as error:
-        raise _failed(blamed, str(error)) from None
+        named = (name for name in map(_public, changes) if f"--{name} " in str(error))
+        raise _failed(next(named, blamed), str(error)) from None
     possible = open_files.clients_max()
     if "maxclients" in changes and config.maxclients > possible:
         why = "The operating system is not able to handle the specified number of clients, try with"
