@@ -277,7 +277,10 @@ class Node:
 
     def settings_changed(self) -> None:
         """Let the next command go by the new settings."""
+        was_over_memory = self.health.over_memory
         self.health.measure()
+        if self.health.over_memory != was_over_memory:
+            self.heartbeat.open_round()  # leaders decide about -OOM
         self.key_usage.resize()
         self.change_feed.refresh()
 

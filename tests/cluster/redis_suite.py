@@ -19,7 +19,7 @@ from pathlib import Path
 import click
 
 from tests.cluster.harness import Cluster, redraft_command
-from tests.cluster.ports import LOCALHOST
+from tests.cluster.ports import LOCALHOST, free_ports
 from tests.commands.oracle import Oracle
 
 UNITS = {
@@ -41,6 +41,7 @@ SETS_OF_REDIS_7_0 = ("--set-max-listpack-entries", "0")
 def passed(source: Path, unit: str, port: int, log: Path, skipped: Sequence[str] = ()) -> Counter[str]:
     """Run a unit; return the names of the tests that pass."""
     command = ["tclsh", "tests/test_helper.tcl", "--host", LOCALHOST, "--port", str(port), "--durable"]
+    command += ["--baseport", str(free_ports(1)[0] + 32)]  # it listens 32 below that
     command += [
         "--single",
         f"unit/{unit}",
@@ -69,6 +70,11 @@ def main(source: Path, units: tuple[str, ...]) -> None:
             own.mkdir()
             with closing(Oracle(databases=16, directory=own)) as oracle:
                 expected = passed(source, unit, oracle.port, own / "redis.log")
+            if (
+                "[ok]" not in (said := (own / "redis.log").read_text(errors="replace"))
+                and "The End" not in said
+            ):
+                raise click.ClickException(f"The suite did not run:\n{said}")
             with Cluster(
                 own,
                 command=redraft_command("--groups", "3", "--enable-debug-command", "yes", *SETS_OF_REDIS_7_0),

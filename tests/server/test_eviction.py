@@ -141,3 +141,11 @@ def test_eviction_ends_when_the_limit_is_raised(served, monkeypatch):
         served.run(400)
     served.run(100)
     assert client.call("DBSIZE") == 100
+
+
+def test_a_new_limit_of_a_follower_counts_for_the_next_write(served):
+    client = served.client(min(served.fronts.keys() - {served.cluster.leader(1)}))
+    client.call("SET", "b", 1)
+    for limit, reply in ((1, "OOM"), (0, "OK")):
+        client.call("CONFIG", "SET", "maxmemory", limit)
+        assert str(client.call("SET", "b", 1)).startswith(reply)
