@@ -1,0 +1,228 @@
+"""A campaign: Celery through a rolling restart and a kill -9 of the leader, and the same on a redis-server.
+
+    python -m tests.programs.celery_restarts
+
+Each node has a producer, a queue and a worker of its own, so that a task goes through one node only.
+Workers acknowledge late and note each task in a file; producers send nothing twice.  The exit code is 1 if
+a task through a living node was refused, lost or done twice, or its worker crashed.
+Needs the extra `programs`.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import tempfile
+import threading
+import uuid
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+import celery
+import redis
+from kombu.exceptions import OperationalError
+
+from tests.cluster.harness import Cluster, Node
+from tests.cluster.ports import HOST
+from tests.cluster.processes import DiedError, Process
+from tests.cluster.wait import wait_until
+
+PATIENCE_S = 60
+BACKLOG = 12  # tasks that a producer is ahead of its worker
+STRETCH = 20  # tasks of each worker before, during and after an outage
+TAG = "{tasks}"  # all queues have one leader
+ROW = "{:<14}{:<20}{:<14}{:>9}{:>9}{:>6}{:>7}{:>9}"
+
+app = celery.Celery()
+app.conf.task_acks_late = True
+
+
+@app.task(name="note")
+def note(name: str) -> None:
+    with open(os.environ["TASKS_DONE"], "a") as file:
+        file.write(f"{name}\n")
+
+
+class Counts(NamedTuple):
+    accepted: int
+    refused: int
+    lost: int
+    twice: int
+    crashes: int  # of the worker
+
+    @property
+    def faults(self) -> int:
+        return self.refused + self.lost + self.twice + self.crashes
+
+
+class Lane:
+    """The producer, the queue and the worker of one node."""
+
+    def __init__(self, cluster: Cluster, node: Node) -> None:
+        self.node = node
+        self._queue = f"{TAG}{node.number}"
+        self._file = cluster.directory / f"done-{node.number}"
+        self._file.touch()
+        self._accepted: set[str] = set()
+        self._refused: set[str] = set()
+        self._crashes = 0
+        url = f"redis://{HOST}:{node.port}/0"
+        self.app = celery.Celery(broker=url)
+        command = [
+            *(sys.executable, "-m", "celery", "--app", __spec__.name, "--broker", url, "worker"),
+            *("--queues", self._queue, "--hostname", f"worker-{node.number}", "--concurrency", "1"),
+        ]
+        log = cluster.directory / f"worker-{node.number}.log"
+        environment = {**cluster.environment, "TASKS_DONE": str(self._file)}
+        self.worker = Process(f"worker {node.number}", command, log, environment)
+
+    def close(self) -> None:
+        """Kill the worker together with its child."""
+        if self.worker.running:
+            os.killpg(self.worker.pid, signal.SIGKILL)
+        self.worker.discard()
+
+    def done(self) -> list[str]:
+        return self._file.read_text().split()
+
+    def produce(self, stop: threading.Event) -> None:
+        while not stop.is_set():
+            name = uuid.uuid4().hex
+            try:
+                self._send(name)
+            except (OperationalError, redis.RedisError):
+                self._refused.add(name)
+                self._wait(lambda: stop.is_set() or self.node.living, "its node is started")
+            else:
+                self._accepted.add(name)
+            self._wait(
+                lambda: stop.is_set() or len(self._accepted) - len(self.done()) < BACKLOG, "catches up"
+            )
+
+    def wait_for(self, count: int) -> None:
+        """Start the worker again if it crashes, as Celery 5.7 may when it loses its broker."""
+
+        def reached() -> bool:
+            try:
+                self.worker.check()
+            except DiedError:
+                self._crashes += 1
+                self.worker.start()
+            return len(self.done()) >= count
+
+        self._wait(reached, f"does {count} tasks")
+
+    def drain(self) -> None:
+        """Wait for a task that is not counted, behind all others."""
+        name = uuid.uuid4().hex
+        self._send(name)
+        self._wait(lambda: name in self.done(), "empties its queue")
+
+    def take_counts(self) -> Counts:
+        """Return the counts since the last call."""
+        done, accepted, refused = Counter(self.done()), self._accepted, self._refused
+        self._accepted, self._refused = set(), set()
+        crashes, self._crashes = self._crashes, 0
+        self._file.write_text("")
+        twice = sum(done[name] > 1 for name in accepted | refused)
+        return Counts(len(accepted), len(refused), len(accepted - done.keys()), twice, crashes)
+
+    def _send(self, name: str) -> None:
+        self.app.send_task("note", [name], queue=self._queue, retry=False)
+
+    def _wait(self, condition: Callable[[], bool], what: str) -> None:
+        try:
+            wait_until(condition, timeout_s=PATIENCE_S, what=f"{self.worker.name}: {what}")
+        except AssertionError as error:
+            error.add_note(self.worker.tail())
+            raise
+
+
+@contextmanager
+def lanes_of(cluster: Cluster) -> Iterator[list[Lane]]:
+    lanes = [Lane(cluster, node) for node in cluster.nodes]
+    with ExitStack() as stack:
+        for lane in lanes:
+            lane.worker.start()
+            stack.callback(lane.close)
+        yield lanes
+
+
+def work_a_stretch(lanes: Sequence[Lane]) -> None:
+    for lane, count in [(lane, len(lane.done()) + STRETCH) for lane in lanes]:
+        lane.wait_for(count)
+
+
+def settle(lanes: Sequence[Lane]) -> None:
+    """Let all tasks be done, also those that Celery would deliver again after its visibility timeout."""
+    for lane in [*lanes, *lanes]:  # twice, as a task is noted before it is acknowledged
+        lane.drain()
+    with lanes[0].app.connection_for_write() as connection:
+        channel = connection.default_channel
+        for tag in channel.client.hkeys(channel.unacked_key):
+            channel.qos.restore_by_tag(tag)
+    for lane in lanes:
+        lane.drain()
+
+
+def outage(
+    cluster: Cluster, lanes: Sequence[Lane], node: Node, end: Callable[[Node], None], *labels: str
+) -> bool:
+    """End and restart a node under load, and print the counts; return whether the others had no fault."""
+    stop, living = threading.Event(), [lane for lane in lanes if lane.node is not node]
+    with ThreadPoolExecutor(len(lanes)) as pool:
+        producers = [pool.submit(lane.produce, stop) for lane in lanes]
+        try:
+            work_a_stretch(lanes)
+            end(node)
+            work_a_stretch(living)
+            cluster.restart(node)
+            work_a_stretch(lanes)
+        finally:
+            stop.set()
+            for producer in producers:
+                producer.result()
+    settle(lanes)
+    counts = {lane: lane.take_counts() for lane in lanes}
+    for lane in lanes:
+        through = f"{lane.node.number}, {'living' if lane in living else 'ended'}"
+        print(ROW.format(*labels, through, *counts[lane]), flush=True)
+    return not any(counts[lane].faults for lane in living)
+
+
+def redis_command(number: int, ports: Sequence[int], directory: Path) -> list[str]:
+    directory.mkdir(parents=True)
+    return [
+        *("redis-server", "--bind", HOST, "--port", str(ports[number]), "--dir", str(directory)),
+        *("--appendonly", "yes", "--appendfsync", "always", "--save", ""),
+    ]
+
+
+def main() -> int:
+    print(ROW.format("server", "outage", "through node", *Counts._fields))
+    passed = True
+    with tempfile.TemporaryDirectory() as directory:
+        with Cluster(Path(directory, "redraft")) as cluster, lanes_of(cluster) as lanes:
+            for node in cluster.nodes:
+                passed &= outage(cluster, lanes, node, cluster.terminate, "redraft", f"SIGTERM {node.number}")
+            cluster.wait_until_leaders_stay()
+            passed &= outage(
+                cluster, lanes, cluster.leader_of(TAG), cluster.kill, "redraft", "kill -9 leader"
+            )
+        with (
+            Cluster(Path(directory, "redis"), size=1, command=redis_command) as cluster,
+            lanes_of(cluster) as lanes,
+        ):
+            outage(cluster, lanes, cluster.nodes[0], cluster.terminate, "redis-server", "SIGTERM")
+            outage(cluster, lanes, cluster.nodes[0], cluster.kill, "redis-server", "kill -9")
+    print("No fault through living nodes." if passed else "FAILED: a fault through a living node.")
+    return 0 if passed else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
