@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from redraft import REDIS_VERSION
 from redraft.base.address import Address, AnnouncedAddress
 from redraft.base.databases import DATABASES_MAX
 from redraft.base.keyspace_settings import KeyspaceSettings
@@ -127,6 +128,13 @@ class Settings(KeyspaceSettings):
         0, PORT, NODE, "The port for clients that use Sentinel. 0: none.", low=0, high=PORT_MAX
     )
     sentinel_master_name: str = setting("mymaster", TEXT, NODE, "The name that they ask for.")
+    hello_version: str = setting(
+        REDIS_VERSION,
+        TEXT,
+        NODE,
+        "The version of Redis in the reply to `HELLO`, for "
+        "[clients that ask for a later one](caching.md#client-side-caching).",
+    )
     unixsocket: Path | None = setting(None, OPTIONAL_PATH, NODE, "A Unix socket like the client port.")
     unixsocketperm: int = setting(0, OCTAL, NODE, "Its mode, such as 770. 0: by umask.", low=0, high=0o777)
     log_level: str = setting(

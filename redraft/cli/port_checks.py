@@ -19,6 +19,7 @@ NAMES = {
     "primary_port": "primary",
     "replica_port": "replica",
     "peer_port": "peer",
+    "sentinel_port": "Sentinel",
     "tls_port": "TLS client",
     "tls_primary_port": "TLS primary",
     "tls_replica_port": "TLS replica",
@@ -29,8 +30,8 @@ def check_ports(configs: Iterable[Config], remedy: str) -> None:
     """Raise AddressError if a port of these nodes can't be bound; the message ends with `remedy`."""
     for config in configs:
         for setting, port in config.open_ports.items():
-            is_tls = setting.startswith("tls_")
-            _check(config.host, port, NAMES[setting], f"set another {setting}" if is_tls else remedy)
+            is_optional = setting.startswith(("tls_", "sentinel_"))
+            _check(config.host, port, NAMES[setting], f"set another {setting}" if is_optional else remedy)
 
 
 def _check(host: str, port: int, name: str, remedy: str) -> None:

@@ -54,8 +54,8 @@ PATIENCE_S = 60
 
 @pytest.fixture(scope="module")
 def port() -> int:
-    """The first of the nodes' client ports."""
-    return free_client_port(NODES, LOCALHOST)
+    """The first of the nodes' client ports, which their Sentinel ports follow."""
+    return free_client_port(2 * NODES, LOCALHOST)
 
 
 @pytest.fixture(scope="module")
@@ -66,8 +66,10 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module", autouse=True)
 def url(port: int, directory: Path) -> Iterator[str]:
     """That of the first node."""
-    config = directory / "listeners.toml"
-    config.write_text(f'unixsocket = "{directory}/socket"\n')
+    config = directory / "settings.toml"
+    config.write_text(
+        f'sentinel_port = {port + NODES}\nunixsocket = "{directory}/socket"\nhello_version = "7.4.0"\n'
+    )
     flags = ["--port", str(port), "--dir", str(directory / "data"), "--config", str(config)]
     with subprocess.Popen([sys.executable, "-m", "redraft", "local", *flags]) as process:
         try:
@@ -306,9 +308,8 @@ def test_django_keeps_its_sessions_when_its_cache_is_cleared(site: django.test.C
     assert site.get("/").content == b"all 2, yours 1"
 
 
-def test_redis_py_cache_is_invalidated(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By a write at another node.  Not unchanged: redis-py refuses to cache below version 7.4."""
-    monkeypatch.setattr(redis.connection.CacheProxyConnection, "MIN_ALLOWED_VERSION", "7.2.0")
+def test_redis_py_cache_is_invalidated(port: int) -> None:
+    """By a write at another node."""
     reader = redis.Redis(LOCALHOST, port, protocol=3, cache_config=CacheConfig())
     writer = redis.Redis(LOCALHOST, port + 1)
     writer.set("cached", "old")
@@ -316,6 +317,15 @@ def test_redis_py_cache_is_invalidated(port: int, monkeypatch: pytest.MonkeyPatc
     assert reader.get_cache().size == 1
     writer.set("cached", "new")
     wait_until(lambda: reader.get("cached") == b"new", timeout_s=PATIENCE_S, what="the new value is read")
+
+
+def test_redis_py_sentinel_finds_a_master_and_replicas(port: int) -> None:
+    """A replica reads what the master wrote."""
+    addresses = [(LOCALHOST, port + NODES + number) for number in range(NODES)]
+    sentinel = redis.Sentinel(addresses)
+    wait_until(lambda: sentinel.discover_slaves("mymaster"), timeout_s=PATIENCE_S, what="a replica is named")
+    sentinel.master_for("mymaster").set("discovered", "yes")
+    assert sentinel.slave_for("mymaster").get("discovered") == b"yes"
 
 
 def test_redis_py_writes_through_a_unix_socket(url: str, directory: Path) -> None:

@@ -127,7 +127,7 @@ def hello(connection: Connection, args: list[bytes]) -> Value:
     port = connection.port
     return {
         "server": "redis",
-        "version": REDIS_VERSION,
+        "version": connection.front.config.hello_version,
         "proto": proto,
         "id": connection.number,
         "mode": port.mode,
