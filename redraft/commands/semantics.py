@@ -9,7 +9,7 @@ The code for older versions stays as long as such entries may stand in a log.  A
 version when all its nodes know it (`redraft.node.semantics_upgrade`).
 
 1: release 3bb590a.
-2: the names below with this value.
+2 and 3: the names below with these values.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from __future__ import annotations
 from typing import Final
 
 OLDEST: Final = 1
-NEWEST: Final = 2
+NEWEST: Final = 3
 
 AVOIDED_NODES: Final = 2
 """The replicas of a removed node go to nodes that answer (`redraft.topology.state.Remove`)."""
