@@ -43,21 +43,39 @@ def uses_tls() -> bool:
     return any(_given().values())
 
 
-async def open_stream(host: str, port: int) -> trio.abc.Stream:
-    """Connect as the running command's options say; raises OSError or ConfigError."""
-    if not uses_tls():
-        return await trio.open_tcp_stream(host, port)
-    given = _given()
+def client_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
+    """Return the TLS context of a client with these files; raises ConfigError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if given["cacert"]:
-        load_authorities(context, given["cacert"])
+    if cacert:
+        load_authorities(context, cacert)
     else:
         context.load_default_certs()
-    if given["cert"]:
-        load_certificate(context, given["cert"], given["key"], "")
+    if cert:
+        load_certificate(context, cert, key, "")
+    return context
+
+
+def given_context() -> ssl.SSLContext | None:
+    """Return the TLS context of the running command, None without TLS; raises ConfigError."""
+    given = _given()
+    return client_context(given["cacert"], given["cert"], given["key"]) if uses_tls() else None
+
+
+def given_server_name() -> str | None:
+    """Return the running command's `--sni`."""
+    return _given().get("sni")
+
+
+async def open_stream(host: str, port: int) -> trio.abc.Stream:
+    """Connect as the running command's options say; raises OSError or ConfigError."""
+    context = given_context()
     stream = await trio.open_tcp_stream(host, port)
+    if context is None:
+        return stream
     try:
-        return trio.SSLStream(stream, context, server_hostname=given["sni"] or host, https_compatible=True)
+        return trio.SSLStream(
+            stream, context, server_hostname=given_server_name() or host, https_compatible=True
+        )
     except ValueError:
         await stream.aclose()
         raise click.BadParameter("it is no host name", param_hint="--sni") from None

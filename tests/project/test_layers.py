@@ -14,6 +14,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "redraft"
 LAYERS = (
     "cli",
+    "transfer",
     "simulation",
     "server",
     "node",

@@ -1,0 +1,59 @@
+"""Shows how far a long job is, on standard error: a bar on a terminal, otherwise a line now and then."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Final, Self
+
+import click
+
+LINE_INTERVAL_SECONDS: Final = 5.0
+
+
+class Progress:
+    """A context manager for one job; `unit` is "bytes" or what else is counted, in the plural."""
+
+    def __init__(self, title: str, total: int | None = None, unit: str = "keys") -> None:
+        from rich import console, progress  # noqa: PLC0415 - nodes do not need it
+
+        self._title, self._total, self._unit = title, total, unit
+        self._line_at = time.monotonic() + LINE_INTERVAL_SECONDS
+        self._on_terminal = sys.stderr.isatty()
+        self._bar = progress.Progress(
+            progress.TextColumn("{task.description}", markup=False),
+            progress.BarColumn(),
+            progress.TextColumn("{task.fields[amount]}", markup=False),
+            progress.TimeRemainingColumn(),
+            console=console.Console(stderr=True),
+            transient=True,
+            redirect_stdout=False,
+        )
+        self._task = self._bar.add_task(title, total=total, amount="")
+
+    def __enter__(self) -> Self:
+        if self._on_terminal:
+            self._bar.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._on_terminal:
+            self._bar.stop()
+
+    def update(self, done: int, total: int | None = None, note: str = "") -> None:
+        """Show how much is done so far, and a new total if there is one."""
+        self._total = self._total if total is None else total
+        amount = self._amount(done) + (f", {note}" if note else "")
+        if self._on_terminal:
+            self._bar.update(self._task, completed=done, total=self._total, amount=amount)
+        elif time.monotonic() >= self._line_at:
+            self._line_at = time.monotonic() + LINE_INTERVAL_SECONDS
+            click.echo(f"{self._title}: {amount}", err=True)
+
+    def _amount(self, done: int) -> str:
+        numbers = (done, self._total) if self._total else (done,)
+        if self._unit == "bytes":
+            text = " of ".join(f"{number / 1e6:,.1f}" for number in numbers) + " MB"
+        else:
+            text = " of ".join(f"{number:,}" for number in numbers) + f" {self._unit}"
+        return f"{text} ({min(100, 100 * done // self._total)}%)" if self._total else text
