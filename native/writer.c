@@ -8,6 +8,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "record.h"
@@ -30,6 +31,7 @@ struct redraft_writer {
     int stopping;      /* under the lock */
     _Atomic uint64_t durable;
     _Atomic int error;
+    _Atomic uint64_t sync_counts[REDRAFT_SYNC_BUCKETS], sync_usec;
     int event_fd;
     uint32_t chain; /* the thread's own */
 };
@@ -54,9 +56,24 @@ static int write_all(int fd, const uint8_t *bytes, size_t length, uint64_t offse
     return 0;
 }
 
+static uint64_t now_usec(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return (uint64_t)now.tv_sec * 1000000 + (uint64_t)now.tv_nsec / 1000;
+}
+
+static void count_sync(redraft_writer *writer, uint64_t usec) {
+    int bucket = 0;
+    while (bucket < REDRAFT_SYNC_BUCKETS - 1 && usec >> bucket) bucket++;
+    atomic_fetch_add(&writer->sync_counts[bucket], 1);
+    atomic_fetch_add(&writer->sync_usec, usec);
+}
+
 static int sync_up_to(redraft_writer *writer, int fd, uint64_t sequence) {
+    const uint64_t began = now_usec();
     while (fdatasync(fd) < 0)
         if (errno != EINTR) return errno;
+    count_sync(writer, now_usec() - began);
     atomic_store(&writer->durable, sequence);
     return 0;
 }
@@ -144,6 +161,12 @@ int redraft_writer_submit(redraft_writer *writer, int fd, uint64_t offset, uint8
 uint64_t redraft_writer_durable(redraft_writer *writer) { return atomic_load(&writer->durable); }
 
 int redraft_writer_error(redraft_writer *writer) { return atomic_load(&writer->error); }
+
+uint64_t redraft_writer_sync_times(redraft_writer *writer, uint64_t *counts) {
+    for (int bucket = 0; bucket < REDRAFT_SYNC_BUCKETS; bucket++)
+        counts[bucket] = atomic_load(&writer->sync_counts[bucket]);
+    return atomic_load(&writer->sync_usec);
+}
 
 int redraft_writer_stop(redraft_writer *writer, uint64_t *durable) {
     pthread_mutex_lock(&writer->lock);

@@ -27,6 +27,10 @@ int redraft_writer_submit(redraft_writer *writer, int fd, uint64_t offset, uint8
 uint64_t redraft_writer_durable(redraft_writer *writer);
 int redraft_writer_error(redraft_writer *writer);
 
+/* Store how many syncs took less than 2^n microseconds (redraft/base/histogram.py); return the sum of their times. */
+#define REDRAFT_SYNC_BUCKETS 26
+uint64_t redraft_writer_sync_times(redraft_writer *writer, uint64_t *counts);
+
 /* Write all queued batches, end the thread and free it; return the error and store the durable sequence. */
 int redraft_writer_stop(redraft_writer *writer, uint64_t *durable);
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from redraft.accel._native import ffi as _ffi
 from redraft.accel._native import lib as _lib
+from redraft.base.histogram import Histogram
 
 
 class NativeWriter:
@@ -44,6 +45,13 @@ class NativeWriter:
     def error(self) -> int:
         """Return the errno of the failure that stopped the writer, or 0."""
         return self._outcome[1] if self._outcome is not None else int(_lib.redraft_writer_error(self._writer))
+
+    def sync_times(self) -> Histogram:
+        """Return how long the syncs took; not after `stop`."""
+        assert self._outcome is None
+        counts = _ffi.new("uint64_t[]", _lib.REDRAFT_SYNC_BUCKETS)
+        usec = _lib.redraft_writer_sync_times(self._writer, counts)
+        return Histogram(list(counts), usec)
 
     def step(self) -> None:
         """Do nothing: the thread writes."""

@@ -12,11 +12,13 @@ from __future__ import annotations
 import errno
 import os
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from redraft.accel.record import BATCH_HEADER, batch_seal
+from redraft.base.histogram import Histogram
 
 
 class Writer(Protocol):
@@ -30,6 +32,9 @@ class Writer(Protocol):
 
     def error(self) -> int:
         """Return the errno of the failure that stopped the writer, or 0."""
+
+    def sync_times(self) -> Histogram:
+        """Return how long the syncs took; not after `stop`."""
 
     def step(self) -> None:
         """Write all queued batches, if there is no thread."""
@@ -75,6 +80,7 @@ class PythonWriter:
         self._durable = durable
         self._error = 0
         self._chain = chain
+        self._sync_times = Histogram()
         self._pwrite = pwrite
         self._fdatasync = fdatasync
         self._jobs: deque[_Job] = deque()
@@ -99,6 +105,10 @@ class PythonWriter:
     def error(self) -> int:
         """Return the errno of the failure that stopped the writer, or 0."""
         return self._error
+
+    def sync_times(self) -> Histogram:
+        """Return how long the syncs took; not after `stop`."""
+        return self._sync_times
 
     def step(self) -> None:
         """Write all queued batches and signal the eventfd."""
@@ -139,5 +149,7 @@ class PythonWriter:
             )
             write_all(self._pwrite, job.fd, job.batch, job.offset)
             if following is None or following.fd != job.fd:
+                began_ns = time.monotonic_ns()
                 self._fdatasync(job.fd)
+                self._sync_times.add((time.monotonic_ns() - began_ns) // 1000)
                 self._durable = BATCH_HEADER.unpack_from(job.batch)[2]

@@ -46,6 +46,8 @@ USERS: Final = 2
 """The topology has users (`redraft.topology.users`)."""
 SCRIPTS: Final = 2
 """Write sets (`redraft.commands.write_sets`), and the commands of `redraft.topology.scripts`."""
+VITALS: Final = 3
+"""A peer that knows this version answers `VitalsRequest`; entries are not concerned."""
 WATCHED_KEYS: Final = 2
 """WATCH is about keys, no longer about whole slots (`redraft.commands.keyspace`)."""
 REPLY_LIMITS: Final = 2

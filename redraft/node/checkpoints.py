@@ -147,6 +147,7 @@ class Checkpoints:
                 log.error("group %d: a checkpoint could not be written, and is tried again: %s", group, why)
             # The first failure is no full disk yet: a B+ tree may only need a larger map.
             self._context.checkpoints_fail = failed_before = bool(self._failure)
+            self._context.measurements.snapshots_failed += failed_before
             self._failure = why
             self._retry_ms = self._context.now_ms() + (RETRY_MS if failed_before else TICK_MS)
             return

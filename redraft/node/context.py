@@ -7,6 +7,7 @@ from typing import Protocol
 from redraft.base.config import Config
 from redraft.commands import semantics
 from redraft.node.clock import Clock
+from redraft.node.measurements import Measurements
 from redraft.node.request_clock import RequestClock
 from redraft.replica.request import Request, not_executed
 from redraft.transport.node_messages import Published
@@ -65,6 +66,7 @@ class NodeContext:
         "clock",
         "config",
         "incarnation",
+        "measurements",
         "node_id",
         "now_ms",
         "request_clock",
@@ -87,6 +89,7 @@ class NodeContext:
         self.semantics = semantics.OLDEST
         """The semantics version that the cluster uses, and so the one of new entries."""
         self.stopping = False
+        self.measurements = Measurements()
         self.clients: Clients = NoClients()
 
     @property

@@ -64,8 +64,8 @@ class Controller:
     """One node's: it always reports, and decides while the node leads the topology group."""
 
     __slots__ = (
-        "_context", "_groups_chosen", "_leaders", "_links", "_load", "_planned_ms", "_recent", "_replicas",
-        "_reported_ms", "_stats", "_submit", "_topology", "_unanswered",
+        "_context", "_groups_chosen", "_leaders", "_links", "_load", "_planned_ms", "_replicas",
+        "_reported_ms", "_stats", "_submit", "_topology", "_unanswered", "held", "recent",
     )  # fmt: skip
 
     def __init__(
@@ -93,7 +93,9 @@ class Controller:
         self._stats = ClusterStats(topology.known_members, heartbeat)
         self._reported_ms = self._planned_ms = 0.0
         self._unanswered = 0
-        self._recent: deque[DecisionRecord] = deque(maxlen=DECISIONS_KEPT)
+        self.recent: deque[DecisionRecord] = deque(maxlen=DECISIONS_KEPT)
+        self.held: tuple[str, ...] = ()
+        """What the last plan has put off, and why."""
 
     # ---- inputs ----
 
@@ -132,10 +134,13 @@ class Controller:
     def _decide(self, now_ms: float) -> None:
         if not self.decides:
             self._stats.stop_watching()
+            self.held = ()
             return
         facts = self._stats.facts(now_ms)  # also while it is switched off, so that it keeps watching
         if self._context.config.controller and not self._unanswered:
-            for decision in make_plan(facts, self._thresholds()).decisions:
+            plan = make_plan(facts, self._thresholds())
+            self.held = tuple(plan.held)
+            for decision in plan.decisions:
                 self._carry_out(decision)
 
     def _thresholds(self) -> Thresholds:
@@ -166,13 +171,13 @@ class Controller:
     def _record(self, decision: Decision) -> DecisionRecord:
         """Log and keep a decision; one that was refused just before is not logged again."""
         wall_ms = self._context.clock.wall_ms()
-        for known in self._recent:
+        for known in self.recent:
             if known.decision.action == decision.action and known.outcome not in ("asked", "done"):
                 known.wall_ms = wall_ms
                 return known
         log.info("controller: %s: %s", decision.kind, decision.reason)
         record = DecisionRecord(decision, wall_ms)
-        self._recent.append(record)
+        self.recent.append(record)
         return record
 
     def _put(self, command: Command, record: DecisionRecord) -> None:
@@ -203,7 +208,7 @@ class Controller:
             "off": list(config.controller_off),
             "decisions": [
                 _decision_status(each.decision) | {"wall_ms": round(each.wall_ms), "outcome": each.outcome}
-                for each in self._recent
+                for each in self.recent
             ],
         }
         if not self.decides:

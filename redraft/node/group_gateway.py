@@ -139,6 +139,9 @@ class GroupGateway:
         replica, services = self.replica, self._services
         if replica is None:
             return False
+        while replica.proposed and replica.proposed[0][0] <= replica.raft.commit_index:
+            waited_ms = services.context.now_ms() - replica.proposed.popleft()[1]
+            services.context.measurements.commit_times.add(int(waited_ms * 1000))
         applier = replica.applier
         engine = applier.keyspace.engine
         if self.reads.has_executable:

@@ -14,11 +14,13 @@ log = logging.getLogger("redraft.node")
 class GroupLeaders:
     """Follows the leaders of all groups; `liveness` hears of every change before its next message leaves."""
 
-    __slots__ = ("_changes", "_replicas", "led", "liveness")
+    __slots__ = ("_changes", "_replicas", "led", "liveness", "new_leaders")
 
     def __init__(self, node_id: int, incarnation: int, replicas: Mapping[int, Replica]) -> None:
         self._replicas = replicas
         self._changes = 0
+        self.new_leaders = 0
+        """How often a replica here has learned of a new leader."""
         self.led: dict[int, Replica] = {}
         """The replicas that lead their groups, by group."""
         self.liveness = Liveness(node_id, self._follows, incarnation=incarnation)
@@ -32,6 +34,7 @@ class GroupLeaders:
         """A replica has another leader, or another term, than before."""
         raft, group = replica.raft, replica.group.group_id
         self._changes += 1
+        self.new_leaders += bool(raft.leader_id)
         if replica.leads:
             self.led[group] = replica
             self.liveness.lead(group, raft.term)

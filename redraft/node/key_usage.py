@@ -60,6 +60,7 @@ class KeyUsage:
         """Record the uses here, and tell the peers with the next message to them."""
         if self._unsent:
             message, self._unsent = KeysUsed(bytes(self._unsent)), bytearray()
+            self._context.measurements.slot_uses.add(message.uses)
             self.on_used(0, NO_GROUP, message)
             for peer, link in self._links.by_peer.items():
                 if self._context.semantics >= semantics.CACHING and link.queued_bytes < QUEUED_BYTES_MAX:

@@ -41,6 +41,8 @@ from redraft.transport.node_messages import (
     ReadIndexReply,
     ReadIndexRequest,
     ReadReply,
+    VitalsReply,
+    VitalsRequest,
     Wait,
     Wake,
 )
@@ -92,6 +94,8 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         EvictRequest: node.eviction.on_request,
         ProgressRequest: node.progress.on_request,
         ProgressReply: node.progress.on_reply,
+        VitalsRequest: node.vitals.on_request,
+        VitalsReply: node.vitals.on_reply,
         AclVersion: node.users.on_version,
         Published: node.publisher.on_published,
         LoadReport: lambda peer, _group, message: node.controller.on_report(peer, message),

@@ -81,7 +81,9 @@ class MigrationScheduler:
             migration.tick(now_ms)
             budget_min = -burst * migration.urgency
             while self._budget > budget_min and migration.can_send:
-                self._budget -= migration.send()
+                size = migration.send()
+                self._budget -= size
+                self._context.measurements.migrated_bytes += size
 
     def _follow_topology(self) -> None:
         running = self._migrations

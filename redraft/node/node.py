@@ -35,6 +35,7 @@ from redraft.node.migration_scheduler import MigrationScheduler
 from redraft.node.node_api import NodeApi
 from redraft.node.peer_links import Links, PeerLink
 from redraft.node.peer_progress import PeerProgress
+from redraft.node.peer_vitals import PeerVitals
 from redraft.node.pending_work import PendingWork
 from redraft.node.publisher import Publisher
 from redraft.node.read_rounds import ReadRounds
@@ -175,6 +176,7 @@ class Node:
 
         # What a node does by itself, and for its clients.
         self.progress = PeerProgress(context, replicas, links)
+        self.vitals = PeerVitals(links)
         self.publisher = Publisher(context, links)
         self.blocked_keys = BlockedKeys(
             context, gateways=gateways, replicas=replicas, leaders=leaders, links=links

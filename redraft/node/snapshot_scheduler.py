@@ -201,6 +201,7 @@ class SnapshotScheduler:
 
     def _checkpoint_written(self, replica: Replica) -> None:
         group = replica.group.group_id
+        self._context.measurements.snapshots_written += 1
         self._last_made_ms[group] = self._context.now_ms()
         self._compactor.compact(replica)
         awaited = any(of == group for of, _peer in self._followers)
@@ -238,10 +239,12 @@ class SnapshotScheduler:
         group = builder.header.group
         now_ms = self._context.now_ms()
         if error is not None:
+            self._context.measurements.snapshots_failed += 1
             self._log_failure(group, error.strerror or str(error))
             self.saves.end(has_failed=True)
             self._next_check_ms = now_ms + RETRY_MS
             return
+        self._context.measurements.snapshots_written += 1
         self._last_made_ms[group] = now_ms
         self._failure = ""
         if self._replicas.get(group) is not replica:

@@ -94,6 +94,7 @@ class WritePath:
             replica.propose(
                 heartbeat.group_clock_ms(replica), deny_oom, config.entry_bytes_max, config.entry_settings
             )
+            replica.proposed.append((replica.raft.last_index, self._context.now_ms()))
         return True
 
     def _may_propose(self, replica: Replica) -> bool:

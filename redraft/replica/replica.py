@@ -46,8 +46,8 @@ class Replica:
 
     __slots__ = (
         "_known_leadership", "_known_time", "_random_seed", "_semantics", "_started_index", "applier",
-        "batches", "batches_bytes", "clock", "group", "holds_writes", "quorum_checked", "raft", "synced",
-        "wake_ms",
+        "batches", "batches_bytes", "clock", "group", "holds_writes", "proposed", "quorum_checked", "raft",
+        "synced", "wake_ms",
     )  # fmt: skip
 
     def __init__(
@@ -74,6 +74,8 @@ class Replica:
         """Whether request batches wait for eviction to make room (`redraft.node.eviction`)."""
         self.batches: deque[bytes] = deque()
         self.batches_bytes = 0
+        self.proposed: deque[tuple[int, float]] = deque()
+        """The index and the time of this leader's uncommitted entries with request batches."""
         self._random_seed = random_seed
         self._semantics = semantics
         self._known_leadership = (0, 0)
@@ -120,6 +122,7 @@ class Replica:
         self._known_leadership = leadership
         self.clock = None
         self._started_index = self.raft.last_index
+        self.proposed.clear()
         self.batches.clear()
         self.batches_bytes = 0
         return True

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands.errors import CommandError, unknown_subcommand, wrong_arity
 from redraft.commands.reply import help_text
@@ -15,7 +15,19 @@ from redraft.commands.table.all_commands import COMMANDS_BY_NAME, Command
 from redraft.server.resp_encoder import Encoded, Value, encode
 
 if TYPE_CHECKING:
+    from redraft.server.client_ports import Port
     from redraft.server.connection import Connection
+    from redraft.server.frontend import FrontEnd
+
+
+class Requester(Protocol):
+    """What logins and INFO need of a client: a `Connection`, or a client of the HTTP port."""
+
+    front: FrontEnd
+    port: Port
+    tls: bool
+    address: str
+    local_address: str
 
 
 class Reply(Enum):

@@ -22,6 +22,7 @@ from redraft.base.limits import ACL_LOG_WORD_BYTES_MAX, LOGIN_RETRY_MS
 from redraft.commands.errors import CommandError, error
 from redraft.server import subscriptions
 from redraft.server.channels import ChannelKind
+from redraft.server.handler import Requester
 from redraft.server.node_commands.client import describe
 from redraft.server.selected_database import client_words
 from redraft.topology.users import DEFAULT_USER, EVERYTHING, UserRecord
@@ -79,7 +80,7 @@ class Logins:
         mode = self._front.config.protected_mode
         return self._cluster.is_protected if mode == "auto" else mode == "yes"
 
-    def shuts_out(self, connection: Connection) -> bool:
+    def shuts_out(self, connection: Requester) -> bool:
         """Whether protected mode refuses a client."""
         return not self.needs_password and self.is_protected and not _is_on_this_machine(connection)
 
@@ -110,14 +111,14 @@ class Logins:
 
     def wait_for_turn(self, connection: Connection, name: bytes) -> Hold | None:
         """Return None if a password may be checked now."""
-        due_ms = self._next_try_ms(connection, name)
+        due_ms = self.next_try_ms(connection, name)
         if due_ms > self._front.now_ms:
             return Hold(partial(self._throttled.update, {connection: due_ms}))
         self._throttled.pop(connection, None)
         return None
 
-    def _next_try_ms(self, connection: Connection, name: bytes) -> float:
-        """The local user's password can't be guessed, and health checks must not wait."""
+    def next_try_ms(self, connection: Requester, name: bytes) -> float:
+        """Return from when on a password may be checked; the local user's can't be guessed."""
         return 0.0 if name == LOCAL_USER else self._throttle.next_try_ms(_origin(connection), name)
 
     def tick(self, now_ms: float) -> None:
@@ -136,22 +137,29 @@ class Logins:
 
     def log_in(self, connection: Connection, name: bytes, password: bytes, command: bytes) -> None:
         """Make a connection a user's; raises CommandError, also where a queued AUTH would have to wait."""
-        if name == LOCAL_USER:
-            user = self._local if _is_on_this_machine(connection) else _NOBODY
-        elif not self._cluster.is_current(name):
-            raise CommandError(NOT_CURRENT)
-        elif self._next_try_ms(connection, name) > self._front.now_ms:
-            raise CommandError("TRYAGAIN Too many failed logins from this address")
-        else:
-            user = self.users.get(name, _NOBODY)
-        if not user.accepts(password):
-            self._failed(connection, name, command)
+        user = self.authenticate(connection, name, password)
+        if user is None:
+            self.record(connection, "auth", command, name)
             raise CommandError(LOGIN_FAILED)
         _set_user(connection, user)
         connection.closing |= not _may_stay_subscribed(connection, user)
 
-    def _failed(self, connection: Connection, name: bytes, command: bytes) -> None:
-        self.record(connection, "auth", command, name)
+    def authenticate(self, connection: Requester, name: bytes, password: bytes) -> User | None:
+        """Return the user, or None if the password is wrong; raises CommandError if the login has to wait."""
+        if name == LOCAL_USER:
+            user = self._local if _is_on_this_machine(connection) else _NOBODY
+        elif not self._cluster.is_current(name):
+            raise CommandError(NOT_CURRENT)
+        elif self.next_try_ms(connection, name) > self._front.now_ms:
+            raise CommandError("TRYAGAIN Too many failed logins from this address")
+        else:
+            user = self.users.get(name, _NOBODY)
+        if user.accepts(password):
+            return user
+        self._failed(connection, name)
+        return None
+
+    def _failed(self, connection: Requester, name: bytes) -> None:
         count = self._throttle.failed(_origin(connection), name, self._front.now_ms)
         if count.bit_count() == 1:  # ever more rarely
             # an unknown name may be a password in the wrong field
@@ -164,8 +172,12 @@ class Logins:
     ) -> None:
         """Add a refusal to ACL LOG."""
         context = context or ("toplevel" if connection.transaction is None else "multi")
+        self.record_for("" if connection.closed else describe(connection), reason, subject, name, context)
+
+    def record_for(self, client: str, reason: str, subject: bytes, name: bytes, context: str) -> None:
+        """Like `record`, with a description of the client."""
         event = Event(reason, context, subject[:ACL_LOG_WORD_BYTES_MAX], name[:ACL_LOG_WORD_BYTES_MAX])
-        client = "" if connection.closed else describe(connection)[:ACL_LOG_WORD_BYTES_MAX]
+        client = client[:ACL_LOG_WORD_BYTES_MAX]
         self.denials.add(event, client, int(self._front.node.wall_ms()), self._front.config.acllog_max_len)
 
     # ---- changes of users ----
@@ -242,12 +254,12 @@ def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
 
 
-def _is_on_this_machine(connection: Connection) -> bool:
+def _is_on_this_machine(connection: Requester) -> bool:
     """A node that listens on one address has no loopback clients: its machine's come from that address."""
     host = _host(connection.address)
     return _ip(host).is_loopback or host == _host(connection.local_address)
 
 
-def _origin(connection: Connection) -> str:
+def _origin(connection: Requester) -> str:
     """The address whose failed logins are counted; for IPv6 its /64, which one machine may have."""
     return _ip(_host(connection.address)).packed[:8].hex()

@@ -7,6 +7,7 @@ that other nodes would refuse, never replaces one that works.
 from __future__ import annotations
 
 import ssl
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -41,24 +42,32 @@ class TlsContexts(NamedTuple):
     acceptor: ssl.SSLContext | None = None
     """For nodes that connect to this one."""
     dialer: ssl.SSLContext | None = None
+    expiry: Mapping[str, int] = {}
+    """The Unix time at which the certificates in use expire: `server`, `client`, and the first `ca`."""
 
 
 def load_contexts(config: Config) -> TlsContexts:
     """Read the files that the settings name; raises ConfigError."""
     if config.tls_cert_file is None:
         return TlsContexts()
-    _check_dates(config, config.tls_cert_file)
+    expiry = _expiry("server", [_check_dates(config, config.tls_cert_file)])
     clients = _clients_context(config) if config.tls_port else None
     if not config.has_tls_ca:
-        return TlsContexts(clients)
+        return TlsContexts(clients, expiry=expiry)
     acceptor, dialer = _context(config, server_side=True), _context(config, server_side=False)
+    expiry |= _expiry("ca", acceptor.get_ca_certs())
     if config.tls_cluster == "no":
-        return TlsContexts(clients, acceptor)
+        return TlsContexts(clients, acceptor, expiry=expiry)
     try:
-        _handshake_in_memory(dialer, acceptor)
+        expiry |= _expiry("client", [_handshake_in_memory(dialer, acceptor)[1].getpeercert()])
     except ssl.SSLError as error:
         raise ConfigError(explain(error, own="this node", other="this node")) from None
-    return TlsContexts(clients, acceptor, dialer)
+    return TlsContexts(clients, acceptor, dialer, expiry)
+
+
+def _expiry(kind: str, certificates: Iterable[Mapping[str, object] | None]) -> dict[str, int]:
+    ends = [ssl.cert_time_to_seconds(str(each["notAfter"])) for each in certificates if each]
+    return {kind: min(ends)} if ends else {}
 
 
 def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | None, passphrase: str) -> None:
@@ -135,8 +144,8 @@ def _clients_context(config: Config) -> ssl.SSLContext:
     return context
 
 
-def _check_dates(config: Config, certificate: Path) -> None:
-    """Refuse a certificate that is not valid now, whoever has signed it."""
+def _check_dates(config: Config, certificate: Path) -> Mapping[str, object] | None:
+    """Refuse a certificate that is not valid now, whoever has signed it; return its fields."""
     server = _context(config, server_side=True)
     server.verify_mode = ssl.CERT_NONE
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -144,19 +153,21 @@ def _check_dates(config: Config, certificate: Path) -> None:
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     load_authorities(client, certificate)
     try:
-        _handshake_in_memory(client, server)
+        return _handshake_in_memory(client, server)[0].getpeercert()
     except ssl.SSLError as error:  # all else is for clients to judge
         if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_DATE:
             raise ConfigError(f"The certificate {certificate} {_OUT_OF_DATE[error.verify_code]}.") from None
+        return None
 
 
-def _handshake_in_memory(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
+def _handshake_in_memory(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[ssl.SSLObject, ...]:
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
     while not all(end.version() for end in ends):
         for end in ends:
             with suppress(ssl.SSLWantReadError):
                 end.do_handshake()
+    return ends
 
 
 def _check_readable(path: Path, what: str) -> None:

@@ -82,6 +82,8 @@ from redraft.transport.node_messages import (
     ReadIndexReply,
     ReadIndexRequest,
     ReadReply,
+    VitalsReply,
+    VitalsRequest,
     Wait,
     Wake,
 )
@@ -137,6 +139,8 @@ _PACKED: Final[dict[type[Any], int]] = {
     Serving: 0x54,
     ProgressRequest: 0x55,
     ProgressReply: 0x56,
+    VitalsRequest: 0x5E,
+    VitalsReply: 0x5F,
 }
 
 URGENT: Final = frozenset(

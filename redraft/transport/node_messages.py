@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple, TypeAlias
 
+import msgspec
+
 from redraft.base.limits import GROUP_ID_MAX
 
 NO_GROUP: Final = GROUP_ID_MAX + 1
@@ -128,6 +130,16 @@ class AclVersion(NamedTuple):
     version: int
 
 
+class VitalsRequest(msgspec.Struct, array_like=True):
+    """The receiver should send a `VitalsReply`."""
+
+
+class VitalsReply(msgspec.Struct, array_like=True):
+    """How the sender does (`redraft.monitoring.vitals`)."""
+
+    data: bytes
+
+
 NodeMessage: TypeAlias = (
     ForwardBatch
     | BatchReply
@@ -142,4 +154,6 @@ NodeMessage: TypeAlias = (
     | Published
     | LoadReport
     | AclVersion
+    | VitalsRequest
+    | VitalsReply
 )

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 from redraft.accel.record import BATCH_HEADER_BYTES
 from redraft.base.errors import DirectoryError, StorageFailedError
+from redraft.base.histogram import Histogram
 from redraft.wal.entry_cache import EntryCache
 from redraft.wal.file_system import FileSystem, OsFileSystem
 from redraft.wal.garbage_collector import GarbageCollector
@@ -253,6 +254,15 @@ class WriteAheadLog:
     def sequence(self) -> int:
         """Sequence number of the last batch passed to the writer."""
         return self._sequence
+
+    @property
+    def durable_sequence(self) -> int:
+        """What `take_durable` returned last."""
+        return self._durable
+
+    def sync_times(self) -> Histogram:
+        """Return how long the syncs took."""
+        return self._writer.sync_times()
 
     @property
     def live_bytes(self) -> int:

@@ -47,6 +47,8 @@ from redraft.transport.node_messages import (
     ReadIndexReply,
     ReadIndexRequest,
     ReadReply,
+    VitalsReply,
+    VitalsRequest,
     Wait,
     Wake,
 )
@@ -100,6 +102,8 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (65535, Serving(1, [b"k"]), "6:4 54 00 65535:2 92 01 91 c4 01 6b"),
     (65535, ProgressRequest(), "1:4 55 00 65535:2 90"),
     (65535, ProgressReply({1: 2}, 3), "5:4 56 00 65535:2 92 81 01 02 03"),
+    (65535, VitalsRequest(), "1:4 5e 00 65535:2 90"),
+    (65535, VitalsReply(b"k"), "4:4 5f 00 65535:2 91 c4 01 6b"),
     (65535, AclVersion(4), "8:4 4c 00 65535:2 4:8"),
     (9, CancelWait(4), "8:4 4b 00 9:2 4:8"),
 ]

@@ -12,14 +12,14 @@ import platform
 import resource
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from redraft import REDIS_VERSION, __version__
 from redraft.base.address import NOT_ANNOUNCED, AnnouncedAddress
 from redraft.server.channels import ChannelKind
 from redraft.server.cluster_addresses import endpoints
-from redraft.server.handler import Handler
+from redraft.server.handler import Handler, Requester
 from redraft.server.node_commands.info_memory import memory_fields
 from redraft.server.node_commands.info_zeros import ZERO_FIELDS
 from redraft.server.resp_encoder import Text, Value
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 Fields = dict[str, object]
 
 
-def _server(connection: Connection) -> Fields:
+def _server(connection: Requester) -> Fields:
     front = connection.front
     uptime = int((front.now_ms - front.started_ms) / 1000)
     me = next(each for each in front.node.members if each.node_id == front.node.node_id)
@@ -64,7 +64,7 @@ def _server(connection: Connection) -> Fields:
     }
 
 
-def _clients(connection: Connection) -> Fields:
+def _clients(connection: Requester) -> Fields:
     front = connection.front
     return {
         "connected_clients": len(front.connections),
@@ -87,7 +87,7 @@ def _clients(connection: Connection) -> Fields:
     }
 
 
-def _stats(connection: Connection) -> Fields:
+def _stats(connection: Requester) -> Fields:
     front = connection.front
     operations, kib_in, kib_out = front.rates
     return {
@@ -121,7 +121,7 @@ def _stats(connection: Connection) -> Fields:
     }
 
 
-def _replication(connection: Connection) -> Fields:
+def _replication(connection: Requester) -> Fields:
     front = connection.front
     leaders = front.leaders
     fields: Fields = {"role": connection.port.role}
@@ -153,7 +153,7 @@ def role(connection: Connection, _args: list[bytes]) -> Value:
     return ["slave", str(fields["master_host"]), int(str(fields["master_port"])), state, 0]
 
 
-def _replicas(connection: Connection) -> list[AnnouncedAddress]:
+def _replicas(connection: Requester) -> list[AnnouncedAddress]:
     node = connection.front.node
     return [
         endpoints(each, connection.front.leaders.tls_ports, tls=connection.tls)
@@ -162,7 +162,7 @@ def _replicas(connection: Connection) -> list[AnnouncedAddress]:
     ]
 
 
-def _persistence(connection: Connection) -> Fields:
+def _persistence(connection: Requester) -> Fields:
     saves, now_ms = connection.front.node.saves, connection.front.now_ms
     status = "err" if saves.has_failed else "ok"
     seconds = -1 if saves.began_ms is None else int((now_ms - saves.began_ms) / 1000)
@@ -182,7 +182,7 @@ def _persistence(connection: Connection) -> Fields:
     }
 
 
-def _commandstats(connection: Connection) -> Fields:
+def _commandstats(connection: Requester) -> Fields:
     return {
         f"cmdstat_{name.decode()}": f"calls={each.calls},usec={each.usec},"
         f"usec_per_call={each.usec / max(1, each.calls):.2f},"
@@ -191,14 +191,14 @@ def _commandstats(connection: Connection) -> Fields:
     }
 
 
-def _errorstats(connection: Connection) -> Fields:
+def _errorstats(connection: Requester) -> Fields:
     return {
         f"errorstat_{code.decode()}": f"count={count}"
         for code, count in sorted(connection.front.stats.errors.items())
     }
 
 
-def _latencystats(connection: Connection) -> Fields:
+def _latencystats(connection: Requester) -> Fields:
     percents = connection.front.config.latency_tracking_info_percentiles
     return {
         f"latency_percentiles_usec_{name.decode()}": ",".join(
@@ -209,7 +209,7 @@ def _latencystats(connection: Connection) -> Fields:
     }
 
 
-def _cpu(_connection: Connection) -> Fields:
+def _cpu(_connection: Requester) -> Fields:
     thread = resource.getrusage(resource.RUSAGE_THREAD)
     own, children = resource.getrusage(resource.RUSAGE_SELF), resource.getrusage(resource.RUSAGE_CHILDREN)
     return {
@@ -222,16 +222,16 @@ def _cpu(_connection: Connection) -> Fields:
     }
 
 
-def _cluster(_connection: Connection) -> Fields:
+def _cluster(_connection: Requester) -> Fields:
     """All ports answer CLUSTER, and `redis-cli --cluster` looks here whether they do."""
     return {"cluster_enabled": 1}
 
 
-def _nothing(_connection: Connection) -> Fields:
+def _nothing(_connection: Requester) -> Fields:
     return {}
 
 
-SECTIONS: dict[str, Callable[[Connection], Fields]] = {
+SECTIONS: dict[str, Callable[[Requester], Fields]] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": memory_fields,
@@ -253,8 +253,17 @@ _NOT_BY_DEFAULT = ("commandstats", "latencystats")
 def info(connection: Connection, args: list[bytes]) -> Value:
     """INFO [section ...]."""
     wanted = {arg.decode("ascii", "replace").lower() for arg in args[1:]} or {"default"}
+    return Text(
+        "\r\n".join(
+            f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
+            for title, fields in sections(connection, wanted)
+        )
+    )
+
+
+def sections(connection: Requester, wanted: set[str]) -> Iterator[tuple[str, Fields]]:
+    """Yield the title and the fields of each section that is wanted."""
     node_fields, offsets = connection.front.node.info(), connection.front.stats.offsets
-    texts = []
     for title, fields_of in SECTIONS.items():
         section = title.lower()
         if not (
@@ -266,9 +275,7 @@ def info(connection: Connection, args: list[bytes]) -> Value:
         for name, value in node_fields.get(section, {}).items():
             fields.setdefault(name, max(0, value + offsets[name]) if isinstance(value, int) else value)
         fields |= dict.fromkeys(ZERO_FIELDS.get(section, "").split(), 0)
-        lines = "".join(f"{name}:{value}\r\n" for name, value in fields.items())
-        texts.append(f"# {title}\r\n{lines}")
-    return Text("\r\n".join(texts))
+        yield title, fields
 
 
 def _status(connection: Connection, _args: list[bytes]) -> Value:

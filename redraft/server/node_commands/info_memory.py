@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.commands.reply import double
 from redraft.replica.stored_scripts import EVALUATED, LIBRARIES, LOADED
+from redraft.server.handler import Requester
 from redraft.server.resp_encoder import Encoded, Value
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -39,7 +40,7 @@ def resident_bytes() -> int:
         return int(file.read().split()[1]) * _PAGE_BYTES
 
 
-def memory_fields(connection: Connection) -> dict[str, object]:
+def memory_fields(connection: Requester) -> dict[str, object]:
     """Return the fields that the node does not have itself."""
     front, catalog = connection.front, connection.front.scripts.catalog
     used, resident, lua = front.node.used_bytes(), resident_bytes(), front.scripts.interpreters.memory_bytes

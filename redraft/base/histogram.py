@@ -1,0 +1,22 @@
+"""Durations, counted in buckets that double."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+BUCKETS: Final = 26
+"""Bucket n counts what took less than 2**n microseconds, the last one all from 16.8 s on."""
+
+
+@dataclass(slots=True)
+class Histogram:
+    """Each duration is in one bucket; `usec` is their sum."""
+
+    counts: list[int] = field(default_factory=lambda: [0] * BUCKETS)
+    usec: int = 0
+
+    def add(self, usec: int, count: int = 1) -> None:
+        """Count a duration."""
+        self.counts[min(usec.bit_length(), BUCKETS - 1)] += count
+        self.usec += usec * count
