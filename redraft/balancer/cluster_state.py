@@ -20,6 +20,8 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from redraft.balancer.thresholds import Thresholds
+from redraft.base.locality import is_within
+from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import can_forget_group
 from redraft.topology.records import GroupRecord, MigrationRecord, Topology
 
@@ -69,6 +71,8 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     topology: Topology
     nodes: Mapping[int, NodeFacts]
     groups: Mapping[int, GroupFacts]
+    leader_locality: str = ""
+    """Where leaders should be, "" if anywhere."""
 
 
 class ClusterState:
@@ -90,6 +94,7 @@ class ClusterState:
         self.by_id = {record.group_id: record for record in self.groups}
         self.replication_factor = facts.topology.replication_factor
         self._classify_nodes()
+        self.domains = failure_domains(facts.topology.nodes, self._preferred_nodes())
         self._count_replicas()
         self._find_changes()
 
@@ -114,6 +119,17 @@ class ClusterState:
         self.unloaded = {node.node_id for node in present if node.cpu < busy}
         loads = [node.cpu for node in present if node.dead_ms <= 0]
         self.mean_cpu = sum(loads) / len(loads) if loads else 0.0
+
+    def _preferred_nodes(self) -> frozenset[int]:
+        wanted = self.facts.leader_locality
+        return (
+            frozenset(
+                node.node_id
+                for node in self.facts.topology.nodes
+                if wanted and is_within(node.locality, wanted) and not (node.draining or node.leaving)
+            )
+            - self.dead
+        )
 
     def _count_replicas(self) -> None:
         self.replicas: Counter[int] = Counter()
@@ -187,10 +203,16 @@ class ClusterState:
         return sum(voter in self.alive for voter in voters)
 
     def best_leader(self, nodes: Iterable[int]) -> int:
-        """Return the node to prefer as a leader: usable, unloaded, preferred by the fewest groups."""
+        """Return the best leader: usable, well located, unloaded, preferred by the fewest groups."""
         return min(
             nodes,
-            key=lambda node: (node not in self.usable, node not in self.unloaded, self.leads[node], node),
+            key=lambda node: (
+                node not in self.usable,
+                node not in self.domains.preferred,
+                node not in self.unloaded,
+                self.leads[node],
+                node,
+            ),
         )
 
     def format_replicas(self, node: int) -> str:

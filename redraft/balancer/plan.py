@@ -19,6 +19,8 @@ class DecisionKind(StrEnum):
     """A group lacks a replica: the node that had it is dead, or the group never had enough."""
     DRAIN = "drain"
     """An operator drains a node."""
+    LOCALITIES = "localities"
+    """Replicas of a group share a failure domain, or its leader is not where leaders should be."""
     REPLICAS = "replicas"
     """Some nodes have more replicas than others."""
     LEADERS = "leaders"

@@ -4,6 +4,7 @@ The rules are tried by priority, and the plan has the decisions of the first one
 
     restore    replace the replicas of dead nodes; rules below wait while some can't be replaced yet
     drain      move replicas off drained nodes
+    localities move replicas apart that share a failure domain, and leaders to where they should be
     replicas   spread replicas evenly over the nodes
     leaders    spread preferred leaders evenly over the nodes, while no replica or slot is moving
     slots      move slots from groups with much data or load to groups with little
@@ -11,7 +12,7 @@ The rules are tried by priority, and the plan has the decisions of the first one
 
 Changes (replicas that move, migrations of slots, splits) never overlap on a group or a node, and there are no
 more of them than `changes_at_once`; only `restore` has its own limit (`redraft.balancer.repair`).  While the
-nodes are busy, `restore` is the only rule.  Equal facts give equal plans, ties included.
+nodes are busy, only `restore` and `localities` act.  Equal facts give equal plans, ties included.
 
 A plan is small and soon out of date.  Whoever carries it out asks for the next one with new facts; a decision
 that was lost or refused is found again.
@@ -26,6 +27,7 @@ from typing import Final
 
 from redraft.balancer.cluster_state import ClusterFacts, ClusterState
 from redraft.balancer.load_balance import move_slots
+from redraft.balancer.localities import follow_localities
 from redraft.balancer.plan import DecisionKind, Plan, RuleResult
 from redraft.balancer.repair import restore
 from redraft.balancer.replica_balance import drain, spread_leaders, spread_replicas
@@ -40,10 +42,10 @@ def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
     for kind, rule in _RULES:
         if kind in thresholds.switched_off:
             continue
-        reason = "" if kind is DecisionKind.RESTORE else _why_wait(cluster)
+        reason = "" if kind is DecisionKind.RESTORE else _why_wait(cluster, kind)
         if reason:
-            held.append(reason)
-            break
+            held += [] if reason in held else [reason]
+            continue
         result = rule(cluster)
         held += result.held
         if result.decisions or result.urgent:
@@ -51,11 +53,11 @@ def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
     return Plan((), tuple(held))
 
 
-def _why_wait(cluster: ClusterState) -> str:
-    """Return why only `restore` may begin changes now, "" if all rules may."""
+def _why_wait(cluster: ClusterState, kind: DecisionKind) -> str:
+    """Return why a rule may not begin changes now, "" if it may."""
     if cluster.changes_left <= 0:
         return f"changes in progress: {cluster.changes}; others wait for them."
-    if cluster.mean_cpu >= cluster.thresholds.busy_cpu:
+    if cluster.mean_cpu >= cluster.thresholds.busy_cpu and kind is not DecisionKind.LOCALITIES:
         return f"the nodes use {cluster.mean_cpu:.0%} of their cores: only lost replicas are replaced."
     return ""
 
@@ -63,6 +65,7 @@ def _why_wait(cluster: ClusterState) -> str:
 _RULES: Final[tuple[tuple[DecisionKind, Callable[[ClusterState], RuleResult]], ...]] = (
     (DecisionKind.RESTORE, restore),
     (DecisionKind.DRAIN, drain),
+    (DecisionKind.LOCALITIES, follow_localities),
     (DecisionKind.REPLICAS, spread_replicas),
     (DecisionKind.LEADERS, spread_leaders),
     (DecisionKind.SLOTS, move_slots),

@@ -45,7 +45,7 @@ def restore(cluster: ClusterState) -> RuleResult:
         if migrations or (reconfiguring >= cluster.thresholds.restores_at_once and not counted):
             waiting += 1
             continue
-        decisions.append(_replace(cluster, lost, _target(cluster, record)))
+        decisions.append(_replace(cluster, lost, _target(cluster, lost)))
         reconfiguring += not counted
     held = [f"groups that lack a replica and wait for others to be restored: {waiting}."] if waiting else []
     if without_target:
@@ -76,9 +76,9 @@ def _lost_replicas(cluster: ClusterState) -> list[LostReplica]:
     return sorted(found, key=lambda lost: (lost.spare, lost.record.group_id))
 
 
-def _target(cluster: ClusterState, record: GroupRecord) -> int:
-    """Return the node with the fewest replicas; one under load only if there is no other."""
-    free = cluster.usable.difference(record.voters)
+def _target(cluster: ClusterState, lost: LostReplica) -> int:
+    """Return the node with the fewest replicas in the best failure domains; one under load comes last."""
+    free = cluster.domains.best(cluster.usable, set(lost.record.voters) - {lost.dead})
     return min(free, key=lambda node: (node not in cluster.unloaded, cluster.replicas[node], node))
 
 

@@ -3,7 +3,7 @@
 These rules count replicas, they don't weigh them; that groups are about equal in size and load is up to
 `redraft.balancer.load_balance`.  A replica moves from a node with more to one with fewer, at least
 `replicas_apart` apart, so every move makes the numbers more equal and nothing moves back and forth, whatever
-happens in between.
+happens in between.  No move undoes what `redraft.balancer.localities` does.
 
 A node with more replicas than another has one that the other lacks, so a single move is always enough.  For
 preferred leaders it may take a chain of groups from node to node; the shortest is chosen (`_leader_chain`).
@@ -30,7 +30,7 @@ def drain(cluster: ClusterState) -> RuleResult:
         stuck = 0
         for record in sorted(cluster.hosted.get(node, ()), key=lambda each: each.voters[0] != node):
             ready = cluster.changes_left > 0 and cluster.can_change(record)
-            target = _target(cluster, record) if ready else 0
+            target = _target(cluster, record, node) if ready else 0
             if target:
                 decisions.append(_move_drained(cluster, record, node, target))
             elif cluster.usable.issubset(record.voters):
@@ -44,9 +44,10 @@ def drain(cluster: ClusterState) -> RuleResult:
     return RuleResult(decisions, held)
 
 
-def _target(cluster: ClusterState, record: GroupRecord) -> int:
+def _target(cluster: ClusterState, record: GroupRecord, source: int) -> int:
     """Return the node with the fewest replicas that can be given this one, 0 if there is none."""
-    return next((node for node in cluster.receivers() if node not in record.voters), 0)
+    best = cluster.domains.best(cluster.usable, set(record.voters) - {source})
+    return next((node for node in cluster.receivers() if node in best), 0)
 
 
 def _move_drained(cluster: ClusterState, record: GroupRecord, node: int, target: int) -> Decision:
@@ -126,8 +127,10 @@ def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[
 
     In the end each node has the mean, rounded up or down.  If more replicas have to leave nodes than have to
     arrive at nodes, only nodes above the rounded-up mean give one; otherwise only nodes below the
-    rounded-down mean get one.
+    rounded-down mean get one.  With failure domains of unequal size the mean says nothing.
     """
+    if cluster.domains.has_localities:
+        return alive, cluster.receivers()
     counts = cluster.replicas
     low, more = divmod(sum(counts[node] for node in cluster.usable), len(cluster.usable) or 1)
     high = low + (more > 0)
@@ -142,7 +145,7 @@ def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[
 def _best_move(cluster: ClusterState, source: int, targets: list[int]) -> ReplicaMove | None:
     best: ReplicaMove | None = None
     for record in cluster.hosted.get(source, ()):
-        target = next((node for node in targets if node not in record.voters), 0)
+        target = _first_suitable(cluster, record, source, targets)
         if not target or (best is not None and cluster.replicas[target] > best.replicas):
             continue
         if cluster.can_change(record):
@@ -151,6 +154,14 @@ def _best_move(cluster: ClusterState, source: int, targets: list[int]) -> Replic
             this = ReplicaMove(cluster.replicas[target], keeps, size, record.group_id, target)
             best = this if best is None else min(best, this)
     return best
+
+
+def _first_suitable(cluster: ClusterState, record: GroupRecord, source: int, targets: list[int]) -> int:
+    """Return the first target that suits the group as well as the source does, 0 if none does."""
+    if not cluster.domains.has_localities:
+        return next((node for node in targets if node not in record.voters), 0)
+    suitable = cluster.domains.substitutes(record.voters, source, or_equal=True)
+    return next(filter(suitable.__contains__, targets), 0)
 
 
 # ---- leaders ----
@@ -204,11 +215,13 @@ def _leader_chain(cluster: ClusterState) -> list[tuple[GroupRecord, int]]:
 def _leader_edges(cluster: ClusterState) -> dict[int, dict[int, GroupRecord]]:
     """Return, by preferred leader and by other voter, the first group whose leadership could pass there."""
     edges: dict[int, dict[int, GroupRecord]] = {}
+    preferred = cluster.domains.preferred
     for record in cluster.groups:
         if cluster.is_stable(record):
             to = edges.setdefault(record.voters[0], {})
             for voter in record.voters[1:]:
-                if voter not in to and voter in cluster.usable:
+                leaves = record.voters[0] in preferred and voter not in preferred
+                if voter not in to and voter in cluster.usable and not leaves:
                     to[voter] = record
     return edges
 

@@ -90,7 +90,8 @@ def _new_voters(cluster: ClusterState) -> tuple[int, ...]:
     """Return the voters for a new group, the leader first; () if too few nodes have room for one."""
     limits, wanted = cluster.thresholds, min(cluster.replication_factor, len(cluster.regular))
     ready = cluster.usable - cluster.changing_nodes
-    leaders = [node for node in ready & cluster.unloaded if cluster.leads[node] < limits.groups_led_max]
+    located = ready.intersection(cluster.domains.best(cluster.usable, ()))
+    leaders = [node for node in located & cluster.unloaded if cluster.leads[node] < limits.groups_led_max]
     replicas_max = limits.groups_led_max * wanted
     others = [node for node in ready if cluster.replicas[node] < replicas_max]
     if not leaders:
@@ -100,5 +101,6 @@ def _new_voters(cluster: ClusterState) -> tuple[int, ...]:
         (node for node in others if node != leader),
         key=lambda node: (node not in cluster.unloaded, cluster.replicas[node], node),
     )
-    voters = (leader, *followers[: wanted - 1])
-    return voters if len(voters) == wanted else ()
+    voters = cluster.domains.extend((leader,), followers, wanted)
+    is_crowded = any(cluster.domains.substitutes(voters, voter) & cluster.usable for voter in voters)
+    return voters if len(voters) == wanted and not is_crowded else ()

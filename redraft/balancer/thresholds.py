@@ -40,7 +40,7 @@ class Thresholds:
 
     busy_cpu: float = 0.75
     """A node that uses this share of its core is busy: it is given nothing but replicas of dead nodes.  While
-    the living nodes use as much on average, lost replicas are replaced and nothing else is done."""
+    the living nodes use as much on average, only `restore` and `localities` act."""
 
     replicas_apart: int = 2
     """A replica moves between nodes whose numbers differ by this much; below 2 it would move back."""

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, cast
 from redraft.base.address import Address, AnnouncedAddress, parse_address, parse_addresses, parse_announced
 from redraft.base.entry_settings import parse_event_classes
 from redraft.base.errors import ConfigError
+from redraft.base.locality import parse_locality
 
 SIZE_UNITS = {
     "": 1,
@@ -183,6 +184,7 @@ PERCENTILES = SettingType(
 )
 TEXT = SettingType("a text", "TEXT", _text)
 WORD = SettingType("a word", "WORD", _lower_case)
+LOCALITY = SettingType("a locality", "KEY=VALUE,...", parse_locality)
 LOG_LEVEL = WORD._replace(parse=_log_level)
 YES_OR_NO = SettingType("yes or no", "yes|no", _yes_or_no, lambda value: "yes" if value else "no")
 WORDS = SettingType("a list of words separated by commas", "WORD,...", _words, ",".join)

@@ -29,6 +29,7 @@ from redraft.base.setting_types import (
     ADDRESS,
     ADDRESSES,
     COUNT,
+    LOCALITY,
     LOG_LEVEL,
     MILLISECONDS,
     NAMES,
@@ -63,7 +64,7 @@ NODE, STORAGE, CLUSTER, CONTROLLER, CONSENSUS, CLIENTS, MEMORY, LOG = (
 )
 USERS = "Users and passwords"
 TLS = "TLS"
-CONTROLLER_KINDS = ("restore", "drain", "replicas", "leaders", "slots", "split")
+CONTROLLER_KINDS = ("restore", "drain", "localities", "replicas", "leaders", "slots", "split")
 """The kinds of decisions of the controller (`redraft.balancer.plan.DecisionKind`), by priority."""
 
 
@@ -99,6 +100,13 @@ class Settings(KeyspaceSettings):
         the node under another one than it listens on (NAT, containers). `HOST` keeps the ports, `HOST:PORT`
         sets the client port and shifts the other two by as much, `HOST:PORT:PRIMARY:REPLICA` sets all three.
         Default: the host of `advertise`. Other nodes use `advertise`, not this.""",
+    )
+    locality: str = setting(
+        "",
+        LOCALITY,
+        NODE,
+        """Where the node stands, the widest tier first: `region=eu,zone=a`. The replicas of a group are kept
+        in different [failure domains](localities.md).""",
     )
     primary_port: int = setting(
         0,
@@ -276,6 +284,14 @@ class Settings(KeyspaceSettings):
         choices=CONTROLLER_KINDS,
         live=True,
     )
+    leader_locality: str = setting(
+        "",
+        LOCALITY,
+        CONTROLLER,
+        "Keep leaders on nodes whose `locality` has these tiers, such as `region=eu`, while they can lead.",
+        live=True,
+        cluster_wide=True,
+    )
     controller_interval_ms: int = setting(
         1000, MILLISECONDS, CONTROLLER, "The time between two runs of the controller.", low=TICK_MS, live=True
     )
@@ -320,7 +336,7 @@ class Settings(KeyspaceSettings):
         PERCENT,
         CONTROLLER,
         """The CPU use (of one core) from which on a node is given no replicas or slots. If the nodes are this
-        busy on average, the controller only replaces lost replicas.""",
+        busy on average, the controller only replaces lost replicas and follows localities.""",
         low=1,
         high=100,
         live=True,

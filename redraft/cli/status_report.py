@@ -35,6 +35,7 @@ class NodeRow(msgspec.Struct):
     leaving: bool = False
     draining: bool = False
     tls_port: int = 0
+    locality: str = ""
 
     @property
     def client_address(self) -> Address:

@@ -44,12 +44,15 @@ def print_report(report: Report, source: Address, console: Console) -> None:
 
 def nodes_table(report: Report) -> Table:
     """Return a table with a row for each node; the other ports are those for primary, replica and peers."""
-    table = _table("node", "address", "state", "leads groups", "other ports", "round trip", "id")
+    has_localities = any(row.locality for row in report.nodes)
+    where = ("address", "locality") if has_localities else ("address",)
+    table = _table("node", *where, "state", "leads groups", "other ports", "round trip", "id")
     for row in report.nodes:
         leads = [group.id for group in report.groups if group.leader == row.id]
         table.add_row(
             str(row.id),
             Text(row.address, style="bold" if row.alive else "dim"),
+            *([Text(row.locality or "-")] if has_localities else []),
             _state(row),
             format_numbers(leads) or "-",
             f"{row.primary_port} {row.replica_port} {row.peer_port}"

@@ -21,6 +21,7 @@ import trio
 from redraft.base.address import Address
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
+from redraft.commands import semantics
 from redraft.engine.registry import opener
 from redraft.node.acl_file import Users, configured_users
 from redraft.node.bootstrap import Bootstrap, InitialCluster
@@ -198,6 +199,8 @@ def _node(
 ) -> Node:
     identity = directory.identity
     descriptor = bootstrap.descriptor()
+    if config.locality and not bootstrap.first_start and directory.semantics < semantics.LOCALITIES:
+        log.warning("locality has no effect until all nodes have run this release for upgrade_delay_ms")
     startup = StartupState(
         cluster.node_id,
         cluster.topology,

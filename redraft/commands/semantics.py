@@ -31,6 +31,10 @@ DATABASES: Final = 2
 """There are other databases than 0 (`redraft.base.databases`)."""
 GEO_EXTREMES: Final = 2
 """Geospatial commands accept any size and any score; COUNT with ANY is sorted by ASC and DESC."""
+LOCALITIES: Final = 3
+"""Members have localities (`redraft.topology.state.SetLocality`)."""
+ADDRESS_CHANGES: Final = 3
+"""A member's address can change (`redraft.topology.state.SetAddress`)."""
 LONG_STRINGS: Final = 2
 """Long strings are stored in pieces (`redraft.commands.strings.long_string`)."""
 GROUP_TRANSACTIONS: Final = 2

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from redraft.balancer.cluster_state import ClusterFacts
 from redraft.balancer.load_reports import decode_report, encode_report
 from redraft.balancer.plan import Decision, DecisionKind
 from redraft.balancer.policy import make_plan
@@ -136,12 +137,16 @@ class Controller:
             self._stats.stop_watching()
             self.held = ()
             return
-        facts = self._stats.facts(now_ms)  # also while it is switched off, so that it keeps watching
+        facts = self._facts(now_ms)  # also while it is switched off, so that it keeps watching
         if self._context.config.controller and not self._unanswered:
             plan = make_plan(facts, self._thresholds())
             self.held = tuple(plan.held)
             for decision in plan.decisions:
                 self._carry_out(decision)
+
+    def _facts(self, now_ms: float) -> ClusterFacts:
+        wanted = self._context.config.leader_locality
+        return msgspec.structs.replace(self._stats.facts(now_ms), leader_locality=wanted)
 
     def _thresholds(self) -> Thresholds:
         return replace(thresholds_of(self._context.config), groups_max=self._groups_max())
@@ -213,7 +218,7 @@ class Controller:
         }
         if not self.decides:
             return status
-        facts = self._stats.facts(self._context.now_ms())
+        facts = self._facts(self._context.now_ms())
         thresholds = self._thresholds()
         plan = make_plan(facts, thresholds)
         return status | {

@@ -13,12 +13,14 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from redraft.commands import semantics
 from redraft.raft.progress import ProgressState
 from redraft.topology.placement_steps import is_settled, next_step, reachable_voters
 from redraft.topology.state import (
     TOPOLOGY_GROUP,
     Announce,
     Forget,
+    SetLocality,
     Settled,
     can_forget_node,
     topology_group_placement,
@@ -102,13 +104,16 @@ class Reconciler:
                 self._reconcile(records[group], replicas[group])
 
     def _announce(self, topology: Topology) -> None:
-        """Put this node's addresses into the topology where they have changed."""
+        """Put this node's addresses and locality into the topology where they have changed."""
         own = topology.node(self._context.node_id)
         if own is None:
             return
         ports = own.primary_port, own.replica_port, own.peer_port
         if ports != self._ports or own.announced != self._announced:
             self._client.put(Announce(own.node_id, *self._ports, self._announced))
+        locality = self._context.config.locality
+        if own.locality != locality and self._context.semantics >= semantics.LOCALITIES:
+            self._client.put(SetLocality(own.node_id, locality))
 
     def _reconcile(self, record: GroupRecord, replica: Replica) -> None:
         raft = replica.raft

@@ -70,6 +70,7 @@ def _node_status(node: Node, node_id: int) -> dict[str, Any]:
         "id": node_id,
         "hex_id": member.hex_id,
         "address": member.address,
+        "locality": record.locality if record is not None else "",
         "primary_port": member.primary_port,
         "replica_port": member.replica_port,
         "peer_port": member.peer_port,

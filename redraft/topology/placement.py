@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
+from redraft.topology.failure_domains import FailureDomains
+
 Placements = dict[int, tuple[int, ...]]
 """By group id."""
 
@@ -45,12 +47,15 @@ def fill_groups(
 
 
 def place_new_group(
-    placements: Mapping[int, tuple[int, ...]], nodes: Sequence[int], replication_factor: int
+    placements: Mapping[int, tuple[int, ...]],
+    nodes: Sequence[int],
+    replication_factor: int,
+    domains: FailureDomains,
 ) -> tuple[int, ...]:
     """Return the placement of a new group on some of `nodes`.
 
     The leader is the node that is preferred by the fewest groups, the others are those with the fewest
-    replicas.
+    replicas in other failure domains.
     """
     load, leads = Counter(dict.fromkeys(nodes, 0)), Counter(dict.fromkeys(nodes, 0))
     for voters in placements.values():
@@ -58,15 +63,20 @@ def place_new_group(
         leads.update(voters[:1])
     leader = min(nodes, key=lambda node: (leads[node], load[node], node))
     others = sorted((node for node in nodes if node != leader), key=lambda node: (load[node], node))
-    return (leader, *others[: replication_factor - 1])
+    return domains.extend((leader,), others, replication_factor)
 
 
 def replace_node(
-    placements: Mapping[int, tuple[int, ...]], node_id: int, remaining: Sequence[int], avoid: Sequence[int]
+    placements: Mapping[int, tuple[int, ...]],
+    node_id: int,
+    remaining: Sequence[int],
+    avoid: Sequence[int],
+    domains: FailureDomains,
 ) -> Placements:
     """Replace a node in all placements, each time by the node of `remaining` with the fewest replicas.
 
-    Nodes to `avoid` are taken only if there is no other.
+    Nodes to `avoid` are taken only if there is no other.  Failure domains count before the number of
+    replicas.
 
     A group of which all remaining nodes have a replica gets one replica less; no placement becomes empty.
     Where `node_id` was the preferred leader, the voter preferred by the fewest groups becomes it.
@@ -81,7 +91,9 @@ def replace_node(
         voters = placements[group]
         if node_id in voters:
             free = [node for node in remaining if node not in voters]
-            replacement = sorted(free, key=lambda node: (node in avoid, load[node], node))[:1]
+            answering = [node for node in free if node not in avoid]
+            best = domains.best(answering or free, set(voters) - {node_id})
+            replacement = sorted(best, key=lambda node: (load[node], node))[:1]
             load.update(replacement)
             first = voters[0]
             at = voters.index(node_id)

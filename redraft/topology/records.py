@@ -42,6 +42,13 @@ class NodeRecord(msgspec.Struct, frozen=True):
     leaving: bool = False
     announced: AnnouncedAddress = NOT_ANNOUNCED
     draining: bool = False
+    stored_locality: str | msgspec.UnsetType = field(name="locality", default=msgspec.UNSET)
+    """Not encoded unless there is one, so that releases without localities get the same bytes."""
+
+    @property
+    def locality(self) -> str:
+        """Where the node stands (`redraft.base.locality`), "" if it has not said so."""
+        return self.stored_locality or ""
 
     @property
     def address(self) -> str:

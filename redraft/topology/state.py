@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from redraft.base.address import NOT_ANNOUNCED, AnnouncedAddress
 from redraft.base.limits import NODES_MAX
 from redraft.topology.cluster_map import ClusterMap
+from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import (
     CreateGroup,
     DropGroup,
@@ -60,6 +61,7 @@ from redraft.topology.users import CONFLICT, ChangeUsers, change_users
 TOPOLOGY_GROUP: Final = 0
 TOPOLOGY_VOTERS_MAX: Final = 5
 """More voters would make every change slower and survive no likelier failure; other nodes are learners."""
+TOPOLOGY_VOTERS_FEW: Final = 3
 VOTERS_MAX: Final = 7
 
 
@@ -85,6 +87,21 @@ class Announce(msgspec.Struct, frozen=True, tag="announce"):
     replica_port: int
     peer_port: int
     announced: AnnouncedAddress = NOT_ANNOUNCED
+
+
+class SetLocality(msgspec.Struct, frozen=True, tag="set_locality"):
+    """Set where a member stands."""
+
+    node_id: int
+    locality: str
+
+
+class SetAddress(msgspec.Struct, frozen=True, tag="set_address"):
+    """Set a member's address.  Another member may still be recorded there: nodes can swap addresses."""
+
+    node_id: int
+    host: str
+    client_port: int
 
 
 class Remove(msgspec.Struct, frozen=True, tag="remove"):
@@ -151,6 +168,8 @@ class ChangeSettings(msgspec.Struct, frozen=True, tag="change_settings"):
 Command = (
     Join
     | Announce
+    | SetLocality
+    | SetAddress
     | Remove
     | Drain
     | Forget
@@ -218,13 +237,19 @@ def initial_topology(initial: ClusterMap, replication_factor: int) -> Topology:
 
 
 def topology_group_placement(topology: Topology) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return (voters, learners) of the topology group: the first members vote, all others are learners.
+    """Return (voters, learners) of the topology group: the first members of each failure domain vote.
 
-    Leaving nodes don't vote, and drained ones only where there are too few others.
+    Leaving nodes don't vote, and drained ones only where there are too few others.  In zones a, a, b, c three
+    voters survive the loss of any zone and four do not, so three vote.
     """
-    staying = [node for node in topology.nodes if not node.leaving]
-    staying.sort(key=lambda node: node.draining)
-    voters = tuple(node.node_id for node in staying[:TOPOLOGY_VOTERS_MAX])
+    domains = failure_domains(topology.nodes)
+    voters: tuple[int, ...] = ()
+    for draining in (False, True):
+        staying = [node.node_id for node in topology.nodes if not node.leaving and node.draining == draining]
+        voters = domains.extend(voters, staying, TOPOLOGY_VOTERS_MAX)
+    few = voters[: max(TOPOLOGY_VOTERS_FEW, topology.replication_factor)]
+    if len(domains.critical(few)) < len(domains.critical(voters)):
+        voters = few
     return voters, tuple(node.node_id for node in topology.nodes if node.node_id not in voters)
 
 
@@ -233,7 +258,7 @@ def apply(topology: Topology, command: Command, index: int) -> tuple[Topology, A
     match command:
         case Join():
             return _join(topology, command, index)
-        case Announce():
+        case Announce() | SetLocality() | SetAddress():
             return _announce(topology, command, index)
         case Remove():
             return _remove(topology, command, index)
@@ -293,17 +318,25 @@ def _join(topology: Topology, command: Join, index: int) -> tuple[Topology, Answ
     return joined, node.node_id
 
 
-def _announce(topology: Topology, command: Announce, index: int) -> tuple[Topology, Answer]:
+def _announce(
+    topology: Topology, command: Announce | SetLocality | SetAddress, index: int
+) -> tuple[Topology, Answer]:
     node = topology.node(command.node_id)
     if node is None:
         return topology, _unknown_node(topology, command.node_id)
-    announced = replace(
-        node,
-        primary_port=command.primary_port,
-        replica_port=command.replica_port,
-        peer_port=command.peer_port,
-        announced=command.announced,
-    )
+    match command:
+        case SetLocality():
+            announced = replace(node, stored_locality=command.locality or msgspec.UNSET)
+        case SetAddress():
+            announced = replace(node, host=command.host, client_port=command.client_port)
+        case Announce():
+            announced = replace(
+                node,
+                primary_port=command.primary_port,
+                replica_port=command.replica_port,
+                peer_port=command.peer_port,
+                announced=command.announced,
+            )
     if announced == node:
         return topology, topology.epoch
     return replace(topology, epoch=index, nodes=_with_node(topology.nodes, announced)), index
@@ -319,7 +352,13 @@ def _remove(topology: Topology, command: Remove, index: int) -> tuple[Topology, 
     if not staying:
         return topology, Refused(f"Node {node.node_id} is the last one: a cluster needs at least one node.")
     undrained = [each for each in staying if each not in _drained(topology)]
-    placements = replace_node(_placements(topology), node.node_id, undrained or staying, command.avoid)
+    placements = replace_node(
+        _placements(topology),
+        node.node_id,
+        undrained or staying,
+        command.avoid,
+        failure_domains(topology.nodes),
+    )
     return (
         replace(
             topology,
@@ -500,7 +539,12 @@ def _change_users(topology: Topology, command: ChangeUsers, index: int) -> tuple
 def _new_placement(topology: Topology) -> tuple[int, ...]:
     staying = [node.node_id for node in topology.nodes if not node.leaving]
     undrained = [node for node in staying if node not in _drained(topology)]
-    return place_new_group(_placements(topology), undrained or staying, topology.replication_factor)
+    return place_new_group(
+        _placements(topology),
+        undrained or staying,
+        topology.replication_factor,
+        failure_domains(topology.nodes),
+    )
 
 
 def _placements(topology: Topology) -> dict[int, tuple[int, ...]]:

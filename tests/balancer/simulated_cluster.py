@@ -91,6 +91,7 @@ class SimulatedCluster:
     def __init__(self, topology: Topology, thresholds: Thresholds | None = None) -> None:
         self.topology = topology
         self.thresholds = thresholds or Thresholds()
+        self.leader_locality = ""
         self.now_ms = 0.0
         self.died_ms: dict[int, float] = {}
         self.draining: set[int] = set()
@@ -155,7 +156,7 @@ class SimulatedCluster:
             ),
             migrations=tuple(move for move, _due in self.migrations.values()),
         )
-        return ClusterFacts(topology, nodes, groups)
+        return ClusterFacts(topology, nodes, groups, self.leader_locality)
 
     def _told(self, group: GroupRecord) -> GroupFacts:
         held, requests, keys = self.loads.get(group.group_id, (0.0, 0.0, 0.0))

@@ -295,3 +295,17 @@ def test_cluster_keeps_the_number_of_groups_that_was_chosen(groups: int) -> None
     for node in cluster.nodes.values():
         node.api.reconfigure(node.context.config.changed(controller_groups_max=3))
     assert cluster.run(60_000, until=lambda: len(topology_of(cluster).groups) == 3)
+
+
+def test_cluster_with_localities_survives_a_zone() -> None:
+    """Nodes announce where they stand; replicas and leaders follow, and so does the topology group."""
+    cluster = cluster_of(4, 3, leader_locality="zone=a")
+    for node, zone in zip(cluster.nodes.values(), "aabc", strict=True):
+        node.api.reconfigure(cluster.config.changed(locality=f"zone={zone}"))
+    cluster.run(1000)
+    come_to_rest(cluster)
+    assert cluster.run(20_000, until=lambda: {cluster.leader(group) for group in (1, 2, 3)} == {1, 2})
+    assert [row["locality"][-1] for row in cluster.nodes[3].api.status()["nodes"]] == list("aabc")
+    cluster.crash(1)
+    cluster.crash(2)
+    assert cluster.run(5000, until=lambda: all(cluster.leader(group) for group in range(4)))

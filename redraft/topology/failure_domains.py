@@ -1,0 +1,96 @@
+"""Which nodes fail together, and so which nodes suit a group best.
+
+Every prefix of a locality is a failure domain: `region=eu,zone=a` is in `region=eu` and in its zone.  A node
+without a locality shares no domain.  A placement has a cost for each two replicas in one domain, far more in
+a narrow domain than in a wide one, and the least of all if no replica is where leaders should be.
+
+Domains are nested, and each further replica in one costs more than the last.  So adding the cheapest node
+again and again gives a cheapest placement, and any other placement can be improved by moving one replica.
+
+The topology's state machine depends on these choices: changing them needs a new semantics version.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from itertools import accumulate
+from typing import Final
+
+from redraft.base.locality import tiers_of
+from redraft.topology.records import NodeRecord
+
+TIER_FACTOR: Final = 32
+"""More than a group has pairs of replicas: one pair in a domain costs more than all in wider ones."""
+RANKINGS_KEPT: Final = 8192
+"""Enough for all replicas of all groups; the controller asks for the same ones in each plan."""
+
+
+class FailureDomains:
+    """The members by locality.  Without localities all nodes suit equally well."""
+
+    def __init__(self, nodes: Sequence[NodeRecord], preferred: frozenset[int]) -> None:
+        self.preferred = preferred
+        """The nodes on which leaders should be; empty if that does not matter."""
+        self.has_localities = any(node.locality for node in nodes)
+        self._domains = {
+            node.node_id: tuple(accumulate(tiers_of(node.locality), "{},{}".format)) for node in nodes
+        }
+        self._members: dict[str, list[int]] = {}
+        for node, domains in self._domains.items():
+            for domain in domains:
+                self._members.setdefault(domain, []).append(node)
+        self._ranking = lru_cache(RANKINGS_KEPT)(self._rank)
+
+    def best(self, candidates: Iterable[int], beside: Iterable[int]) -> list[int]:
+        """Return the candidates that suit best beside these replicas, in their order."""
+        taken = frozenset(beside)
+        free = [node for node in candidates if node not in taken]
+        if not free or not self.has_localities:
+            return free
+        rank = next(rank for rank in self._ranking(taken) if not set(rank).isdisjoint(free))
+        return [node for node in free if node in rank]
+
+    def extend(self, voters: tuple[int, ...], candidates: Sequence[int], count: int) -> tuple[int, ...]:
+        """Add candidates until there are `count` voters; of those that suit equally well, the first."""
+        while len(voters) < count and (best := self.best(candidates, voters)):
+            voters = (*voters, best[0])
+        return voters
+
+    def substitutes(self, voters: Sequence[int], voter: int, *, or_equal: bool = False) -> set[int]:
+        """Return the other nodes that would suit a group better than one of its voters."""
+        found: set[int] = set()
+        for rank in self._ranking(frozenset(voters) - {voter}):
+            if or_equal or voter not in rank:
+                found.update(rank)
+            if voter in rank:
+                break
+        return found - {voter}
+
+    def critical(self, voters: Sequence[int]) -> list[str]:
+        """Return the domains without which these voters have no majority."""
+        counts = Counter(domain for voter in voters for domain in self._domains[voter])
+        return [domain for domain, count in counts.items() if 2 * count >= len(voters)]
+
+    def _rank(self, beside: frozenset[int]) -> list[list[int]]:
+        """Return all other nodes by what they would cost beside these, the cheapest first."""
+        costs = dict.fromkeys(self._domains, 0)
+        for node in self.preferred if self.preferred.isdisjoint(beside) else ():
+            costs[node] -= 1
+        for voter in beside:
+            for tier, domain in enumerate(self._domains[voter], start=1):
+                cost = TIER_FACTOR**tier
+                for node in self._members[domain]:
+                    costs[node] += cost
+        ranks: dict[int, list[int]] = {}
+        for node, cost in costs.items():
+            if node not in beside:
+                ranks.setdefault(cost, []).append(node)
+        return [ranks[cost] for cost in sorted(ranks)]
+
+
+@lru_cache(maxsize=4)
+def failure_domains(nodes: tuple[NodeRecord, ...], preferred: frozenset[int] = frozenset()) -> FailureDomains:
+    """Return the domains of these members, with the rankings that were computed for them before."""
+    return FailureDomains(nodes, preferred)
