@@ -6,7 +6,7 @@
 #include <stdint.h>
 
 /* cffi: begin */
-uint64_t redraft_crc64(const uint8_t *data, size_t length);
+uint64_t redraft_crc64(const uint8_t *data, size_t length, uint64_t crc);
 /* cffi: end */
 
 #endif

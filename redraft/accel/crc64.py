@@ -19,17 +19,16 @@ def _table_entry(byte: int) -> int:
 _TABLE = [_table_entry(byte) for byte in range(256)]
 
 
-def crc64_python(data: bytes) -> int:
+def crc64_python(data: bytes, crc: int = 0) -> int:
     """Return the checksum of `data`, computed in Python."""
-    crc = 0
     for byte in data:
         crc = _TABLE[(crc ^ byte) & 0xFF] ^ crc >> 8
     return crc
 
 
-def crc64(data: bytes) -> int:
-    """Return the checksum of `data`."""
+def crc64(data: bytes, crc: int = 0) -> int:
+    """Return the checksum of `data`; `crc` is that of the bytes before it."""
     if NATIVE is None:
-        return crc64_python(data)
-    checksum: int = NATIVE.lib.redraft_crc64(data, len(data))
+        return crc64_python(data, crc)
+    checksum: int = NATIVE.lib.redraft_crc64(data, len(data), crc)
     return checksum

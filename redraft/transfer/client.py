@@ -24,6 +24,7 @@ RETRY_LAST_SECONDS: Final = 1.0
 RECEIVE_BYTES: Final = 256 * KIB
 SEND_BYTES: Final = MIB
 """The timeout counts for each part of this size, so a long request may take any time."""
+SCAN_KEYS: Final = 1000
 ERROR_CHARACTERS_MAX: Final = 400
 
 _TEMPORARY: Final = ("CLUSTERDOWN", "TRYAGAIN", "TIMEOUT", "LOADING", "BUSY ", "NOMASTERLINK", "MASTERDOWN")
@@ -66,6 +67,8 @@ class Endpoint:
     """What messages call it."""
     login_hint: str = ""
     """The sentence that follows a refused login."""
+    client_name: str = ""
+    """What CLIENT LIST shows for connections to it."""
 
     def __str__(self) -> str:
         return f"{self.role} at {self.address.client}"
@@ -112,6 +115,38 @@ class Client:
     def call_all(self, commands: Sequence[Command]) -> list[Any]:
         """Return the replies to commands; raises for the first error reply."""
         return [self.checked(reply) for reply in self.pipeline(commands)]
+
+    def info(self, *sections: str) -> dict[str, str]:
+        """Return the fields of sections of INFO."""
+        text = b"\n".join(self.call_all([("INFO", section) for section in sections])).decode(errors="replace")
+        return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+
+    def databases(self) -> dict[int, int]:
+        """Return the number of keys of each database that has some."""
+        counts = self.info("keyspace")
+        return {
+            int(name[2:]): int(text.split(",")[0].removeprefix("keys="))
+            for name, text in counts.items()
+            if name[2:].isdecimal()
+        }
+
+    def call_in(self, database: int, commands: Sequence[Command]) -> list[Any]:
+        """Do `call_all` in a database, with retries: the commands must be safe to repeat."""
+
+        def attempt() -> list[Any]:
+            self.select(database)
+            return self.call_all(commands)
+
+        return self.retry(attempt)
+
+    def scan(self, database: int, *options: Word, cursor: int = 0) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield the keys of a database in pages, each with the cursor of the next; the last with 0."""
+        while True:
+            [(following, keys)] = self.call_in(database, [("SCAN", cursor, "COUNT", SCAN_KEYS, *options)])
+            cursor = int(following)
+            yield cursor, keys
+            if not cursor:
+                return
 
     def checked(self, reply: Any, subject: str = "") -> Any:
         """Return a reply that is no error, else raise; `subject` says what was asked for."""
@@ -191,12 +226,14 @@ class Client:
                     self._socket, server_hostname=endpoint.server_name or host
                 )
             self._socket.settimeout(endpoint.timeout_s)
-        if endpoint.login:
-            try:
+        try:
+            if endpoint.login:
                 self.call("AUTH", *map(os.fsencode, endpoint.login))
-            except TransferError:
-                self.close()
-                raise
+            if endpoint.client_name:
+                self.call("CLIENT", "SETNAME", endpoint.client_name)
+        except TransferError:
+            self.close()
+            raise
         return self._socket
 
     @contextmanager
@@ -210,8 +247,12 @@ class Client:
 
 def encode(commands: Sequence[Command]) -> bytes:
     """Return commands as clients send them."""
-    pack: Callable[[Any], bytes] = hiredis.pack_command  # whose stub allows only one word
-    return b"".join([pack(tuple(words)) for words in commands])
+    return b"".join(map(encode_command, commands))
+
+
+def encode_command(words: Command) -> bytes:
+    """Return one command as clients send it."""
+    return hiredis.pack_command(tuple(words))  # type: ignore[arg-type, no-any-return]  # a wrong stub
 
 
 def _explained(error: Exception, endpoint: Endpoint) -> TransferError:

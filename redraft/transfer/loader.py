@@ -1,25 +1,27 @@
 """Writes keys to a running cluster, replacing those of the same names.
 
-One batch is under way while the next one is prepared.  Writing a batch twice does no harm, so it is sent
-again after any temporary failure.
+Records are taken in windows, and a window is written in pipelines; one is under way while the next one is
+prepared.  The commands for a key begin by replacing it, so after any temporary failure the window is written
+again from its start.  Other clients may see a collection before it is complete.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from functools import partial
-from itertools import chain, groupby
+from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from redraft.base.limits import MIB
-from redraft.commands.rdb.payload import FormatError, PayloadReader
-from redraft.transfer.client import Client, Command, Endpoint, TransferError, UnavailableError, encode
+from redraft.base.limits import CLIENT_READ_BYTES, MIB
+from redraft.transfer.client import Client, Endpoint, encode_command
 from redraft.transfer.records import KeyRecord, quoted
+from redraft.transfer.values import commands_for
 
-BATCH_KEYS_MAX: Final = 4000
-BATCH_BYTES: Final = MIB
+WINDOW_KEYS_MAX: Final = 10_000
+WINDOW_BYTES: Final = 4 * MIB
+PIPELINE_BYTES: Final = CLIENT_READ_BYTES * 7 // 8
+"""A node executes no more than one read of its socket at a time, and a full one leaves the fast path."""
 
 
 def load(
@@ -29,17 +31,20 @@ def load(
 
     `on_progress` is told how many records, from the first one on, the cluster has acknowledged.
     """
-    written = 0
     with Client(endpoint) as client:
-        sent: _Batch | None = None
-        for batch in chain(_batches(records), [None]):
-            if sent is not None:
-                sent.complete(client)
-                written += len(sent.keys)
-                if sent.ends_window:
-                    on_progress(written)
-            if sent := batch:
-                sent.begin(client)
+        return load_with(client, records, on_progress)
+
+
+def load_with(
+    client: Client, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None
+) -> int:
+    """Do what `load` does, with a client that `records` and `on_progress` may use too."""
+    written, database_of = 0, attrgetter("database")
+    for window in _windows(records):
+        for database, alike in groupby(sorted(window, key=database_of), database_of):
+            client.retry(partial(_write, client, database, list(alike)))
+        written += len(window)
+        on_progress(written)
     return written
 
 
@@ -50,72 +55,45 @@ def load_libraries(endpoint: Endpoint, sources: Iterable[bytes]) -> None:
             client.retry(partial(client.call, "FUNCTION", "LOAD", "REPLACE", source))
 
 
-class _Batch:
-    """Keys that are written by one pipeline."""
-
-    def __init__(self, records: list[KeyRecord]) -> None:
-        self.keys = [record.key for record in records]
-        self.ends_window = False
-        self._database = records[0].database
-        self._requests = encode([_command(record) for record in records])
-
-    def begin(self, client: Client) -> None:
-        with suppress(UnavailableError):
-            self._send(client)
-            return
-        client.close()  # so that `complete` tries again
-
-    def complete(self, client: Client) -> None:
-        try:
-            self._receive(client)
-        except UnavailableError:
-            client.retry(partial(self._write, client))
-
-    def _write(self, client: Client) -> None:
-        self._send(client)
-        self._receive(client)
-
-    def _send(self, client: Client) -> None:
-        client.select(self._database)
-        client.send(self._requests)
-
-    def _receive(self, client: Client) -> None:
-        for key, reply in zip(self.keys, client.receive(len(self.keys)), strict=True):
-            if isinstance(reply, Exception):
-                client.checked(reply, f"the key {quoted(key)} of database {self._database}")
-
-
-def _batches(records: Iterable[KeyRecord]) -> Iterator[_Batch]:
-    """Yield a batch for each database of a window of records, in which databases may alternate."""
-    database = attrgetter("database")
-    for window in _windows(records):
-        batches = [_Batch(list(alike)) for _, alike in groupby(sorted(window, key=database), database)]
-        batches[-1].ends_window = True
-        yield from batches
-
-
 def _windows(records: Iterable[KeyRecord]) -> Iterator[list[KeyRecord]]:
     window: list[KeyRecord] = []
     size = 0
     for record in records:
         window.append(record)
         size += len(record.key) + len(record.payload)
-        if size >= BATCH_BYTES or len(window) == BATCH_KEYS_MAX:
+        if size >= WINDOW_BYTES or len(window) == WINDOW_KEYS_MAX:
             yield window
             window, size = [], 0
     if window:
         yield window
 
 
-def _command(record: KeyRecord) -> Command:
-    _, key, expires_at_ms, payload = record
-    deadline = 0 if expires_at_ms is None else max(1, expires_at_ms)
-    if payload[0]:
-        return (b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL")
-    reader = PayloadReader(payload)
-    reader.byte()
-    try:
-        value = reader.string()
-    except FormatError:
-        raise TransferError(f"The value of the key {quoted(key)} is damaged.") from None
-    return (b"SET", key, value, b"PXAT", deadline) if deadline else (b"SET", key, value)
+def _write(client: Client, database: int, records: list[KeyRecord]) -> None:
+    def confirm(keys: list[bytes]) -> None:
+        for key, reply in zip(keys, client.receive(len(keys)), strict=True):
+            if isinstance(reply, Exception):
+                client.checked(reply, f"the key {quoted(key)} of database {database}")
+
+    client.select(database)
+    under_way: list[bytes] = []
+    for keys, requests in _pipelines(records):
+        confirm(under_way)
+        client.send(requests)
+        under_way = keys
+    confirm(under_way)
+
+
+def _pipelines(records: list[KeyRecord]) -> Iterator[tuple[list[bytes], bytes]]:
+    """Yield the key of each command of a pipeline, and its bytes."""
+    keys: list[bytes] = []
+    requests: list[bytes] = []
+    size = 0
+    for record in records:
+        for request in map(encode_command, commands_for(record)):
+            size += len(request)
+            if size > PIPELINE_BYTES and keys:
+                yield keys, b"".join(requests)
+                keys, requests, size = [], [], len(request)
+            keys.append(record.key)
+            requests.append(request)
+    yield keys, b"".join(requests)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from redraft.commands.rdb.payload import FOOTER_BYTES
+
 SHOWN_BYTES_MAX: Final = 100
 
 
@@ -16,6 +18,11 @@ class KeyRecord(NamedTuple):
     """Unix time."""
     payload: bytes
     """The value as DUMP returns it."""
+
+    @property
+    def contents(self) -> bytes:
+        """The payload without its version and checksum."""
+        return self.payload[:-FOOTER_BYTES]
 
 
 def quoted(name: bytes) -> str:

@@ -12,6 +12,7 @@ from redraft.accel.crc64 import crc64, crc64_python
 def test_crc64_c_and_python_agree(data: bytes) -> None:
     """Both return the same checksum for any data."""
     assert crc64(data) == crc64_python(data)
+    assert crc64(data) == crc64(data[7:], crc64(data[:7])) == crc64_python(data[7:], crc64(data[:7]))
 
 
 def test_crc64_is_jones() -> None:

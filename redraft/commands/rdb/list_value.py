@@ -10,6 +10,7 @@ Type 1 is written, because every Redis can read it.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from redraft.accel.payload import encode_length, encode_strings
@@ -33,14 +34,16 @@ def write(ctx: Context, key: bytes) -> bytes:
     return bytes((_PLAIN,)) + encode_length(len(values)) + encode_strings(values)
 
 
+def read_elements(type_: int, reader: PayloadReader) -> Iterable[bytes]:
+    """Parse the elements, those of a large list node by node; raises FormatError."""
+    if type_ == _ZIPLIST:
+        return read_ziplist(reader.string())
+    return (element for _ in range(reader.count()) for element in _read_part(type_, reader))
+
+
 def read(type_: int, reader: PayloadReader) -> StoreValue:
     """Parse a list; raises FormatError."""
-    values: list[bytes] = []
-    if type_ == _ZIPLIST:
-        values = read_ziplist(reader.string())
-    else:
-        for _ in range(reader.count()):
-            values += _read_part(type_, reader)
+    values = list(read_elements(type_, reader))
     if not values:
         raise FormatError
 

@@ -18,12 +18,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from mmap import mmap
 from typing import Any, Final
 
 from redraft.accel.crc64 import crc64
+from redraft.accel.lzf import decompress
 from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.commands.context import Context
-from redraft.commands.rdb.lzf import decompress
 
 VERSION: Final = 10
 """The version that is written: Redis 7.0's."""
@@ -45,6 +46,7 @@ _INTEGERS: Final = {
     _INT32: struct.Struct("<i"),
 }
 _FOOTER: Final = struct.Struct("<HQ")
+FOOTER_BYTES: Final = _FOOTER.size
 _CHECKSUM_BYTES: Final = 8
 _WORD: Final = struct.Struct(">I")
 _LONG: Final = struct.Struct(">Q")
@@ -59,10 +61,15 @@ class PayloadReader:
 
     __slots__ = ("_at", "_data", "_room")
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, data: bytes | mmap, room: float = UNPACKED_BYTES_MAX) -> None:
         self._data = data
         self._at = 0
-        self._room = UNPACKED_BYTES_MAX
+        self._room = room
+
+    @property
+    def offset(self) -> int:
+        """How many bytes were read; more than there are after an attempt to read beyond the end."""
+        return self._at
 
     @property
     def is_at_end(self) -> bool:
@@ -78,7 +85,11 @@ class PayloadReader:
 
     def byte(self) -> int:
         """Return the next byte."""
-        return self.take(1)[0]
+        self._at += 1
+        try:
+            return self._data[self._at - 1]
+        except IndexError:
+            raise FormatError from None
 
     def fields(self, layout: struct.Struct) -> tuple[Any, ...]:
         """Return the fields that `layout` describes."""
@@ -109,6 +120,19 @@ class PayloadReader:
         if value is None:
             raise FormatError
         return value
+
+    def skip_string(self) -> None:
+        """Go past a string without copying or decompressing it."""
+        first = self.byte()
+        if first in _INTEGERS:
+            size = _INTEGERS[first].size
+        elif first == _LZF:
+            size, _ = self.length(), self.length()
+        else:
+            size = self._length(first)
+        self._at += size
+        if self._at > len(self._data):
+            raise FormatError
 
     def reserve(self, size: int) -> None:
         """Count bytes that the value needs in addition to those in the payload."""

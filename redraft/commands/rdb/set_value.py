@@ -9,6 +9,7 @@ Type 2 is written, because every Redis can read it.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from redraft.accel.payload import encode_length, encode_strings
@@ -31,13 +32,17 @@ def write(ctx: Context, key: bytes) -> bytes:
     return bytes((_PLAIN,)) + encode_length(collection.size) + members
 
 
+def read_members(type_: int, reader: PayloadReader) -> Iterable[bytes]:
+    """Parse the members, those of a large set one by one; raises FormatError."""
+    if type_ == _PLAIN:
+        return (reader.string() for _ in range(reader.count()))
+    packed = reader.string()
+    return read_intset(packed) if type_ == _INTSET else read_listpack(packed)
+
+
 def read(type_: int, reader: PayloadReader) -> StoreValue:
     """Parse a set; raises FormatError."""
-    if type_ == _PLAIN:
-        members = [reader.string() for _ in range(reader.count())]
-    else:
-        packed = reader.string()
-        members = read_intset(packed) if type_ == _INTSET else read_listpack(packed)
+    members = list(read_members(type_, reader))
     names = [hashed_name(member) for member in distinct(members)]
 
     def store(ctx: Context, key: bytes) -> None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 import struct
+from collections.abc import Iterable
 from typing import Final
 
 from redraft.accel.payload import RAW, encode_length, encode_strings
@@ -26,7 +27,7 @@ _TEXTS, _DOUBLES, _ZIPLIST, _LISTPACK = 3, 5, 12, 17
 TYPES: Final = (_TEXTS, _DOUBLES, _ZIPLIST, _LISTPACK)
 
 _DOUBLE: Final = struct.Struct("<d")
-_NAMED: Final = {253: math.nan, 254: math.inf, 255: -math.inf}
+NAMED_SCORES: Final = {253: math.nan, 254: math.inf, 255: -math.inf}
 
 
 def write(ctx: Context, key: bytes) -> bytes:
@@ -40,16 +41,20 @@ def write(ctx: Context, key: bytes) -> bytes:
     return bytes((_DOUBLES,)) + encode_length(zset.member_count) + elements
 
 
-def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a sorted set; raises FormatError."""
+def read_members(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, float]]:
+    """Parse the members and their scores, those of a large set one by one; raises FormatError."""
     if type_ in {_TEXTS, _DOUBLES}:
         take = _text if type_ == _TEXTS else _double
-        elements = [(reader.string(), take(reader)) for _ in range(reader.count())]
-        distinct([member for member, _ in elements])
-    else:
-        packed = reader.string()
-        listed = pairs(read_ziplist(packed) if type_ == _ZIPLIST else read_listpack(packed))
-        elements = [(member, _number(score)) for member, score in listed]
+        return ((reader.string(), take(reader)) for _ in range(reader.count()))
+    packed = reader.string()
+    listed = pairs(read_ziplist(packed) if type_ == _ZIPLIST else read_listpack(packed))
+    return [(member, _number(score)) for member, score in listed]
+
+
+def read(type_: int, reader: PayloadReader) -> StoreValue:
+    """Parse a sorted set; raises FormatError."""
+    elements = list(read_members(type_, reader))
+    distinct([member for member, _ in elements])
     scores = [score for _, score in elements]
     if any(map(math.isnan, scores)):
         raise FormatError
@@ -68,7 +73,7 @@ def _double(reader: PayloadReader) -> float:
 
 def _text(reader: PayloadReader) -> float:
     length = reader.byte()
-    named = _NAMED.get(length)
+    named = NAMED_SCORES.get(length)
     return named if named is not None else _number(reader.take(length).strip())
 
 

@@ -50,7 +50,7 @@ _WORD_OVERHEAD_BYTES: Final = 16
 class _ParsedConsumer:
     name: bytes
     seen_ms: int
-    active_ms: int
+    active_ms: int = field(compare=False)  # the type that is written lacks it
     ids: list[bytes]
 
 
@@ -64,14 +64,15 @@ class _ParsedGroup:
 
 
 @dataclass(slots=True)
-class _ParsedStream:
-    """A parsed stream, which `_store` stores."""
+class StreamMetadata:
+    """All of a parsed stream but its entries."""
 
-    entries: list[tuple[bytes, list[bytes]]]
-    last: bytes = MIN_ID
+    length: int
+    last: bytes
     max_deleted: bytes = MIN_ID
     added: int = 0
     groups: list[_ParsedGroup] = field(default_factory=list)
+    groups_offset: int = field(default=0, compare=False)
 
 
 # ---- writing ----
@@ -159,32 +160,55 @@ def _encode_group(group: ConsumerGroup) -> bytes:
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
     """Parse a stream; raises FormatError."""
-    found = _ParsedStream([])
+    entries = list(read_entries(reader))
+    found = read_metadata(type_, reader)
+    ids = [entry_id for entry_id, _ in entries]
+    if (
+        found.length != len(ids)
+        or found.added < found.length
+        or max(found.max_deleted, *ids[-1:], MIN_ID) > found.last
+        or any(low >= high for low, high in pairwise(ids))
+        or len({group.name for group in found.groups}) != len(found.groups)
+    ):
+        raise FormatError
+    return lambda ctx, key: _store(ctx, key, entries, found)
+
+
+def read_entries(reader: PayloadReader) -> Iterator[tuple[bytes, list[bytes]]]:
+    """Parse the entries node by node: their IDs, and their fields and values; raises FormatError."""
     for _ in range(reader.length()):
         master, packed = reader.string(), reader.string()
         if len(master) != ID_BYTES:
             raise FormatError
-        _read_node(reader, master, read_listpack(packed), found.entries)
-    length = reader.length()
-    found.last = _read_id(reader)
+        entries: list[tuple[bytes, list[bytes]]] = []
+        _read_node(reader, master, read_listpack(packed), entries)
+        yield from entries
+
+
+def skip_entries(reader: PayloadReader) -> None:
+    """Go past the entries; raises FormatError."""
+    for _ in range(2 * reader.length()):
+        reader.skip_string()
+
+
+def read_metadata(type_: int, reader: PayloadReader) -> StreamMetadata:
+    """Parse what follows the entries; raises FormatError."""
+    found = StreamMetadata(reader.length(), _read_id(reader))
     if type_ == _TYPE_5_0:
-        found.added = length
+        found.added = found.length
     else:
         _read_id(reader)  # the ID of the first entry is redundant
         found.max_deleted = _read_id(reader)
         found.added = reader.length()
-    ids = [entry_id for entry_id, _ in found.entries]
-    if (
-        length != len(ids)
-        or found.added < length
-        or max(found.max_deleted, *ids[-1:], MIN_ID) > found.last
-        or any(low >= high for low, high in pairwise(ids))
-    ):
-        raise FormatError
+    found.groups_offset = reader.offset
     found.groups = [_read_group(type_, reader) for _ in range(reader.length())]
-    if len({group.name for group in found.groups}) != len(found.groups):
-        raise FormatError
-    return lambda ctx, key: _store(ctx, key, found)
+    return found
+
+
+def without_entries(type_: int, groups: bytes) -> bytes:
+    """Return the type and value of a stream that never had an entry, given its encoded groups."""
+    numbers = 4 if type_ == _TYPE_5_0 else 9
+    return bytes((type_,)) + encode_length(0) * numbers + groups
 
 
 def _read_node(
@@ -280,10 +304,10 @@ def _read_group(type_: int, reader: PayloadReader) -> _ParsedGroup:
     return group
 
 
-def _store(ctx: Context, key: bytes, found: _ParsedStream) -> None:
+def _store(ctx: Context, key: bytes, entries: list[tuple[bytes, list[bytes]]], found: StreamMetadata) -> None:
     """Store a parsed stream in a key."""
     stream = Stream(Collection.new(ctx, key, STREAM))
-    for entry_id, words in found.entries:
+    for entry_id, words in entries:
         stream.append(entry_id, words)
     stream.last_id, stream.max_deleted_id, stream.entries_added = found.last, found.max_deleted, found.added
     for each in found.groups:

@@ -5,18 +5,35 @@
     copy    = 3 bits length, 5 bits distance; one more byte of length if it is 7; one byte of distance
 
 A copy is two bytes longer than its length, and its source is one byte further back than its distance.
+`decompress_python` is the specification of `native/lzf.c`.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+from redraft.accel.native import NATIVE
+
+_GROWTH_MAX: Final = 88  # three bytes stand for up to 264
 _LITERAL_END: Final = 0x20
 _LONG: Final = 7
 
 
 def decompress(data: bytes, size: int) -> bytes | None:
     """Return the decompressed data, None if it is not exactly `size` bytes."""
+    if size > _GROWTH_MAX * len(data):
+        return None
+    if NATIVE is None:
+        return decompress_python(data, size)
+    out = NATIVE.ffi.new("char[]", size)
+    if not NATIVE.lib.redraft_lzf_decompress(data, len(data), out, size):
+        return None
+    value: bytes = NATIVE.ffi.unpack(out, size)
+    return value
+
+
+def decompress_python(data: bytes, size: int) -> bytes | None:
+    """Do what `decompress` does, in Python."""
     out = bytearray()
     at = 0
     end = len(data)
