@@ -5,18 +5,26 @@
 #include "../engine/bytes.c" /* compiled into this module too: extension modules can't link to each other */
 
 enum { NAME_BYTES_MAX = 32, USE_BYTES = 8, BUCKET_CELLS = 8, COUNTER_NEW = 5, COUNTER_MAX = 255 };
+enum { SHORT_WORD_BYTES = 256 }; /* more than a word whose length has two digits */
+enum { PREFETCHED_BYTES = 8 * USE_BYTES };
 
 /* ---- requests: the scanner has checked them, so this only stays within the bytes ---- */
 
-static size_t take_length(slice *rest) {
+static inline size_t take_length(slice *rest) {
     size_t at = 1, number = 0;
+    if (rest->size > SHORT_WORD_BYTES && rest->data[1] != '-' && (rest->data[2] == '\r' || rest->data[3] == '\r')) {
+        number = rest->data[at++] & 0xf;
+        if (rest->data[at] != '\r') number = number * 10 + (rest->data[at++] & 0xf);
+        *rest = skip(*rest, at + 2);
+        return number;
+    }
     for (; at < rest->size && rest->data[at] != '\r'; at++) number = number * 10 + (rest->data[at] & 0xf);
     bool is_valid = at + 2 <= rest->size && rest->data[1] != '-' && number <= rest->size - at - 2;
     *rest = skip(*rest, at + 2 < rest->size ? at + 2 : rest->size);
     return is_valid ? number : 0;
 }
 
-static slice take_word(slice *rest) {
+static inline slice take_word(slice *rest) {
     size_t size = take_length(rest);
     slice word = {rest->data, size};
     *rest = skip(*rest, size + 2 < rest->size ? size + 2 : rest->size);
@@ -164,11 +172,17 @@ static uint64_t score_of(const table *t, uint64_t cell) {
 
 static uint64_t mark_of(uint64_t use) { return use >> 22; }
 
-static uint64_t *find_cell(const table *t, uint64_t use) {
-    uint64_t *bucket = t->cells + ((use & UINT32_MAX) * BUCKET_CELLS & (t->count - 1)), worst = 0;
+static uint64_t *bucket_of(const table *t, uint64_t use) {
+    return t->cells + ((use & UINT32_MAX) * BUCKET_CELLS & (t->count - 1));
+}
+
+/* The key's own cell ranks highest.  No branch depends on the cells: the processor could not predict it. */
+static inline uint64_t *find_cell(const table *t, uint64_t use) {
+    uint64_t *bucket = bucket_of(t, use), worst = 0;
+#pragma GCC unroll 8
     for (int i = 0; i < BUCKET_CELLS; i++) {
-        if (bucket[i] >> 40 == mark_of(use)) return bucket + i;
-        uint64_t rank = score_of(t, bucket[i]) * BUCKET_CELLS + (BUCKET_CELLS - 1 - i); /* the first of equal ones */
+        uint64_t score = score_of(t, bucket[i]) | -(uint64_t)(bucket[i] >> 40 == mark_of(use));
+        uint64_t rank = score * BUCKET_CELLS + (BUCKET_CELLS - 1 - i); /* the first of equal ones */
         worst = rank > worst ? rank : worst;
     }
     return bucket + (BUCKET_CELLS - 1 - worst % BUCKET_CELLS);
@@ -183,6 +197,11 @@ static PyObject *record_uses(PyObject *Py_UNUSED(module), PyObject *args) {
     if (!PyArg_ParseTuple(args, "Yy#y#OI", &cells, &uses, &size, &slots, &slot_count, &rules, &seed)) return NULL;
     if (!open_table(&t, cells, rules)) return NULL;
     for (; size >= USE_BYTES; size -= USE_BYTES, uses += USE_BYTES) {
+        if (size >= PREFETCHED_BYTES + USE_BYTES) {
+            const uint64_t *later = bucket_of(&t, __builtin_bswap64(read_u64(uses + PREFETCHED_BYTES)));
+            __builtin_prefetch(later);
+            __builtin_prefetch(later + BUCKET_CELLS - 1);
+        }
         uint64_t use = __builtin_bswap64(read_u64(uses)), counter = COUNTER_NEW;
         if (use >> 32 >= (uint64_t)slot_count || !slots[use >> 32]) continue;
         uint64_t *cell = find_cell(&t, use);

@@ -105,7 +105,9 @@ class FastPath:
         front, served = self._front, self._front.node.served_keys
         front.commands += bundle.count
         front.bytes_in += len(bundle.data)
-        bundle.calls = front.stats.begin(bundle.data)
+        # Reads are counted when no client waits for that; a new key must not look unused to eviction.
+        bundle.calls = front.stats.begin(bundle.data) if bundle.write else None
+        bundle.began_ms = front.node.now_ms()
         if front.monitors:
             for number, data in bundle.shares():
                 if (connection := front.connections.get(number)) is not None:
@@ -125,7 +127,9 @@ class FastPath:
             )
             return self._front.connections.get(next(islice(numbers, nth, None)))
 
-        self._front.stats.end(bundle.calls, replies, client_of)
+        calls = bundle.calls or self._front.stats.begin(bundle.data)
+        calls.began_ms = bundle.began_ms
+        self._front.stats.end(calls, replies, client_of)
 
     def _gather(self) -> Events:
         """Go on receiving while the expected clients keep coming and nothing else happens; return what did.
@@ -175,9 +179,10 @@ class FastPath:
 class Bundle(Request):
     """The commands of attached connections for one group; `members` says which are whose."""
 
-    __slots__ = ("_fast_path", "calls", "connections", "members")
+    __slots__ = ("_fast_path", "began_ms", "calls", "connections", "members")
     is_bundle = True
-    calls: Calls
+    calls: Calls | None
+    began_ms: float
 
     def __init__(self, fast_path: FastPath, bundled: Bundled) -> None:
         # the hot path: saves the call of Request.__init__
