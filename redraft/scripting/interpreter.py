@@ -77,8 +77,8 @@ class Interpreter:
         self._scripts: set[bytes] = set()
         self._libraries: set[bytes] = set()
         callbacks: dict[bytes, Callable[..., Any]] = {
-            b"call": lambda proto, *words: self._host.call(proto, _words(*words)),
-            b"is_allowed": lambda _proto, *words: self._host.is_allowed(_words(*words)),
+            b"call": lambda proto, request, *words: self._host.call(proto, _words(request, words)),
+            b"is_allowed": lambda _proto, request, *words: self._host.is_allowed(_words(request, words)),
             b"seed": lambda: self._host.seed(),  # noqa: PLW0108 - each program has its own
             b"checkpoint": lambda: self._checkpoint(),  # noqa: PLW0108 - likewise
             b"abort": self._abort,
@@ -188,7 +188,7 @@ class Interpreter:
         raise AbortError(error(b"ERR %b. Not executed" % reason if reason else OUT_OF_MEMORY))
 
 
-def _words(request: bytes, *words: bytes) -> list[bytes]:
+def _words(request: bytes, words: tuple[bytes, ...]) -> list[bytes]:
     return split_request(request) if request else list(words)
 
 

@@ -39,7 +39,7 @@ from redraft.base.limits import (
     UNAUTHENTICATED_INPUT_BYTES_MAX,
 )
 from redraft.commands.errors import BIG_INLINE, UNBALANCED_QUOTES, error, protocol_error
-from redraft.commands.semantics import GROUP_TRANSACTIONS
+from redraft.commands.semantics import GROUP_TRANSACTIONS, SCRIPTS
 from redraft.commands.table.all_commands import CONTAINERS
 from redraft.server import command_checks, inline_commands, multi, subscriptions
 from redraft.server.client_state import ClientState
@@ -51,6 +51,7 @@ from redraft.server.node_commands.client import REPLIES_OFF, REPLIES_ON
 from redraft.server.output_buffer import OutputBuffer, join_small
 from redraft.server.partial_command import PartialCommand
 from redraft.server.pipeline import FanOut, SingleGroupPipeline, SplitPipeline
+from redraft.server.scripts import client_calls as scripts
 from redraft.transport.tls_socket import AnySocket, TlsSocket
 
 if TYPE_CHECKING:
@@ -414,6 +415,14 @@ class Connection(ClientState):
         elif group == 0:
             self._count(data[offset:consumed])
             SplitPipeline(self, *self._scanner.partition(data, offset)).submit(self._submit)
+        elif (
+            count == 1
+            and last in scripts.CALLS
+            and not one_by_one
+            and front.node.semantics >= SCRIPTS
+            and scripts.is_call(last, scanner.commands()[4])
+        ):
+            scripts.execute_call(self, data[offset:consumed])
         else:
             self.busy = False
             self._dispatch(CommandDispatcher(data, offset, self.port))

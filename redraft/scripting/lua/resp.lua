@@ -4,12 +4,14 @@ local shared = ...
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
 local next, rawget, tonumber, type = next, rawget, tonumber, type
 
+local OK = "+OK\r\n"
 local DEPTH_MAX = 1000 -- a table may contain itself
 local BULK, INTEGER, STATUS, ERROR, ARRAY, MAP, SET, DOUBLE, BOOLEAN, VERBATIM = byte("$:+-*%~,#=", 1, -1)
 local BIG_NUMBER, ATTRIBUTES = byte("(|", 1, -1)
 
 -- Returns the value of the reply that begins at a position, and the position after it.
 local function decode(data, at)
+  if data == OK then return { ok = "OK" }, at + #OK end
   local kind, line_end = byte(data, at), find(data, "\r", at, true)
   local line = sub(data, at + 1, line_end - 1)
   at = line_end + 2
@@ -64,7 +66,7 @@ local function encode_tagged(value, proto)
   local found = field(value, "err", "string")
   if found then return "-" .. one_line(string.match(found, "^.*[^\r\n]") or "") .. "\r\n" end
   found = field(value, "ok", "string")
-  if found then return "+" .. one_line(found) .. "\r\n" end
+  if found then return found == "OK" and OK or "+" .. one_line(found) .. "\r\n" end
   found = field(value, "double", "number")
   if found then return proto == 3 and format(",%.17g\r\n", found) or bulk(format("%.17g", found)) end
   found = field(value, "big_number", "string")

@@ -15,6 +15,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.client_ports import RouteQuery
 from redraft.server.diagnostics import monitor
+from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.handler import run_at_once
 from redraft.server.node_commands import HANDLERS
 from redraft.server.scripts.batch import Job
@@ -103,6 +104,21 @@ def redirect(connection: Connection, call: Call) -> bytes:
         )
     )
     return where if isinstance(where, bytes) else b""
+
+
+def execute_call(connection: Connection, request: bytes) -> None:
+    """Run a script that came alone, and reply: the usual case, which needs no dispatcher."""
+    front, call = connection.front, Call(request, connection.proto, connection.database)
+    connection.calls = Calls(front.node.now_ms(), {call.name: 1}, request, request)
+    if front.monitors:
+        monitor.show(front, request, connection.database, connection.address, connection)
+    if elsewhere := redirect(connection, call):
+        call.failure, call.keys = elsewhere, []
+
+    def then(result: list[bytes] | bytes) -> None:
+        connection.send_replies([result] if isinstance(result, bytes) else result)
+
+    front.scripts.submit([Job(_Caller(connection), [call], then)])
 
 
 def execute_calls(connection: Connection, requests: Sequence[bytes]) -> None:

@@ -43,7 +43,7 @@ class Fiber:
         self._node = node
         self._is_running = False
         self._results: list[Any] = []
-        self._slice_end_ms = 0.0
+        self.slice_end_ms = 0.0
 
     def start(self, function: Callable[[], None]) -> None:
         """Run it until it waits or ends."""
@@ -55,7 +55,7 @@ class Fiber:
         if self._is_running:  # the result was there at once
             return
         self._is_running = True
-        self._slice_end_ms = self._node.now_ms() + SCRIPT_SLICE_MS
+        self.slice_end_ms = self._node.now_ms() + SCRIPT_SLICE_MS
         while self._results:
             self._greenlet.parent = getcurrent()
             begin = self._greenlet.switch(self._results.pop())
@@ -72,7 +72,7 @@ class Fiber:
     @property
     def should_pause(self) -> bool:
         """Whether it has kept the node from its other work for long enough."""
-        return self._node.now_ms() > self._slice_end_ms
+        return self._node.now_ms() > self.slice_end_ms
 
     def pause(self) -> None:
         """Wait for the node's next tick."""

@@ -84,7 +84,10 @@ class RunningScript:
 
     def checkpoint(self) -> None:
         """Give way if it is time; raises AbortError if the script was killed, or ConflictError."""
-        duration_ms = self.duration_ms
+        now_ms = self._long.node.now_ms()
+        duration_ms = now_ms - self._since_ms
+        if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._fiber.slice_end_ms:
+            return  # only a long script can have been killed
         if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:
             if self not in self._long.running:
                 self._long.running.append(self)
