@@ -53,11 +53,11 @@ class Config(Settings):
 
     def _fill_in(self) -> None:
         fill = object.__setattr__
-        limits = [getattr(self, name) for name in EntrySettings._fields[:-1]]
+        limits = {name: getattr(self, name) for name in EntrySettings._fields if name != "event_classes"}
         fill(
             self,
             "entry_settings",
-            EntrySettings._make([*limits, published_classes(self.notify_keyspace_events)]),
+            EntrySettings(**limits, event_classes=published_classes(self.notify_keyspace_events)),
         )
         if self.advertise is None:
             fill(self, "advertise", self.listen)

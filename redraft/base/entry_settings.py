@@ -27,8 +27,12 @@ class EntrySettings(NamedTuple):
     hll_sparse_max_bytes: int = 3000
     event_classes: str = ""
     """The letters of the classes that are published."""
+    list_max_listpack_size: int = -2
+    stream_node_max_bytes: int = 4096
 
 
+FIRST_FIELDS: Final = 10
+"""How many fields there are in entries of semantics version 2."""
 DEFAULT_SETTINGS: Final = EntrySettings()
 
 

@@ -34,7 +34,7 @@ _NUMBER: dict[str, Any] = {"low": 0, "high": 2**63 - 1, **_CLUSTER}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyspaceSettings:
-    """All have the names and defaults of Redis."""
+    """All but `active_expire` have the names and defaults of Redis."""
 
     maxmemory_policy: str = setting(
         "noeviction",
@@ -46,6 +46,13 @@ class KeyspaceSettings:
     )
     maxmemory_samples: int = setting(
         5, COUNT, EVICTION, "Keys that are compared for each one that is evicted.", low=1, high=64, **_CLUSTER
+    )
+    active_expire: bool = setting(
+        True,
+        YES_OR_NO,
+        EVICTION,
+        "Delete expired keys in the background. Without it they take memory until a command meets one.",
+        **_CLUSTER,
     )
     lfu_log_factor: int = setting(
         10,
@@ -99,8 +106,20 @@ class KeyspaceSettings:
         100,
         COUNT,
         ENCODINGS,
-        "Trimming with `~` deletes multiples of so many entries. 0: the default.",
+        "Entries of a stream's node: trimming with `~` deletes whole nodes. 0: the default.",
         **_NUMBER,
+    )
+    stream_node_max_bytes: int = setting(
+        4096, SIZE, ENCODINGS, "Bytes of such a node. 0: no limit.", **_NUMBER
+    )
+    list_max_listpack_size: int = setting(
+        -2,
+        COUNT,
+        ENCODINGS,
+        "Elements of a compact list, 4,096 at most. -1 to -5: 64, 128, 256, 512 and 1,024.",
+        low=-(2**31),
+        high=2**31 - 1,
+        **_CLUSTER,
     )
     hll_sparse_max_bytes: int = setting(
         3000, SIZE, ENCODINGS, "The size at which a HyperLogLog becomes dense.", **_NUMBER

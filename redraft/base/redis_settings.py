@@ -26,7 +26,7 @@ ALIASES: Final = _table("""
 """Other names of settings, and of those below."""
 
 FIXED: Final = _table("""
-    appendfsync=always appendonly=yes save= sanitize-dump-payload=yes replica-serve-stale-data=no
+    appendfsync=always appendonly=yes sanitize-dump-payload=yes replica-serve-stale-data=no
     replica-read-only=yes masterauth= hz=50
 """)
 """CONFIG SET accepts any value, and CONFIG GET goes on showing what is true."""
@@ -44,7 +44,7 @@ IGNORED: Final = _table("""
     cluster-replica-validity-factor=10 cluster-require-full-coverage=yes crash-log-enabled=yes
     crash-memcheck-enabled=yes dynamic-hz=yes ignore-warnings= jemalloc-bg-thread=yes key-load-delay=0
     lazyfree-lazy-eviction=no lazyfree-lazy-expire=no lazyfree-lazy-server-del=no lazyfree-lazy-user-del=no
-    lazyfree-lazy-user-flush=no list-compress-depth=0 list-max-listpack-size=-2
+    lazyfree-lazy-user-flush=no list-compress-depth=0
     loading-process-events-interval-bytes=2097152 locale-collate= masteruser= maxmemory-eviction-tenacity=10
     min-replicas-max-lag=10 min-replicas-to-write=0 no-appendfsync-on-rewrite=no oom-score-adj=no
     oom-score-adj-values=0+200+800 proc-title-template={title}+{listen-addr}+{server-mode}
@@ -55,7 +55,7 @@ IGNORED: Final = _table("""
     replica-announce-ip= replica-announce-port=0 replica-announced=yes replica-ignore-disk-write-errors=no
     replica-ignore-maxmemory=yes replica-lazy-flush=no replica-priority=100 shutdown-on-sigint=default
     shutdown-on-sigterm=default shutdown-timeout=10 stop-writes-on-bgsave-error=yes
-    stream-node-max-bytes=4096 tls-prefer-server-ciphers=no tls-session-cache-size=20480
+    tls-prefer-server-ciphers=no tls-session-cache-size=20480
     tls-session-cache-timeout=300 tls-session-caching=yes use-exit-on-panic=no watchdog-period=0
 """)
 """They tune what does not exist here.  CONFIG GET shows what CONFIG SET has got, until a restart."""
@@ -70,3 +70,9 @@ IMMUTABLE: Final = _table("""
     syslog-facility=local0 syslog-ident=redis tls-ciphersuites= tls-dh-params-file= tls-replication=no
 """)
 """CONFIG SET refuses another value: as Redis does, or because an operator would rely on its effect."""
+
+HIDDEN: Final = frozenset((
+    "cluster-ping-interval", "key-load-delay", "loading-process-events-interval-bytes",
+    "rdb-key-save-delay", "use-exit-on-panic", "watchdog-period",
+))  # fmt: skip
+"""CONFIG GET shows them by their names only, not by a pattern."""

@@ -118,6 +118,13 @@ def show_size(count: int) -> str:
     return str(count)
 
 
+def _save_points(text: str) -> tuple[int, ...]:
+    numbers = tuple(map(int, text.replace(",", " ").split()))
+    if len(numbers) % 2 or 0 in numbers[::2] or any(number < 0 for number in numbers):
+        raise ValueError(text)
+    return numbers
+
+
 def _text(value: str) -> str:
     return value.strip()
 
@@ -181,6 +188,12 @@ OCTAL = SettingType("an octal number", "MODE", lambda text: int(text, 8), "{:o}"
 EVENT_LETTERS = SettingType("some of the letters Ag$lshzxeKEtmdn", "LETTERS", parse_event_classes)
 PERCENTILES = SettingType(
     "numbers from 0 to 100", "P ...", _percentiles, lambda value: " ".join(f"{each:g}" for each in value)
+)
+SAVE_POINTS = SettingType(
+    "pairs of seconds and writes, such as 3600 1 300 100",
+    "SECONDS WRITES ...",
+    _save_points,
+    lambda value: " ".join(map(str, value)),
 )
 TEXT = SettingType("a text", "TEXT", _text)
 WORD = SettingType("a word", "WORD", _lower_case)

@@ -41,6 +41,7 @@ from redraft.base.setting_types import (
     PATH,
     PERCENT,
     PORT,
+    SAVE_POINTS,
     SECONDS,
     SIZE,
     TEXT,
@@ -672,6 +673,13 @@ class Settings(KeyspaceSettings):
         """Take a snapshot of a group, and compact its log, when the log has grown by this size or by the size
         of the last snapshot, whichever is larger.""",
         low=1 * KIB,
+    )
+    save: tuple[int, ...] = setting(
+        (),
+        SAVE_POINTS,
+        LOG,
+        "Also run `BGSAVE` after so many seconds with so many writes. Writes are durable without it.",
+        live=True,
     )
     snapshot_interval: int = setting(
         3600,

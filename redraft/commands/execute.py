@@ -144,6 +144,12 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         reply = handler(ctx, words)
     except CommandError as refused:
         keyspace.undo_command()
+        if (
+            refused.reply.startswith(b"-WRONGTYPE")
+            and command is not None
+            and command.kind is CommandKind.READ
+        ):
+            keyspace.hits += 1
         return refused.reply
     except (ExpiredKeyError, NeededKeysError, MemoryError, CorruptionError, OSError):
         raise

@@ -62,6 +62,7 @@ def _limits_of(settings: EntrySettings) -> bytes:
         set_integers=min(settings.set_max_intset_entries, PACKED_MEMBERS_MAX),
         zset_members=min(settings.zset_max_listpack_entries, PACKED_MEMBERS_MAX),
         zset_bytes=min(settings.zset_max_listpack_value, PACKED_STRING_BYTES_MAX),
+        list_elements=elements.packed_elements_max(settings),
     ).pack()
 
 

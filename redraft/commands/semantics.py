@@ -19,6 +19,8 @@ from typing import Final
 OLDEST: Final = 1
 NEWEST: Final = 3
 
+NODE_SIZES: Final = 3
+"""The settings `active_expire`, `list_max_listpack_size` and `stream_node_max_bytes`."""
 AVOIDED_NODES: Final = 2
 """The replicas of a removed node go to nodes that answer (`redraft.topology.state.Remove`)."""
 CLOCK_OFFSET: Final = 2

@@ -200,7 +200,7 @@ class GroupGateway:
     def expire_keys(self) -> None:
         """At the leader: propose the removal of keys whose deadline has passed."""
         replica = self.replica
-        if replica is not None and replica.can_propose:
+        if replica is not None and replica.can_propose and self._services.context.config.active_expire:
             deadline_ms = replica.applier.keyspace.next_deadline_ms()
             if deadline_ms is not None and deadline_ms <= self._services.heartbeat.group_clock_ms(replica):
                 self.propose_expiry(replica)

@@ -130,6 +130,13 @@ class HostedReplicas:
         self._loader.commit_staged(group)
         return True
 
+    def reload(self, replica: Replica) -> None:
+        """Replace a replica's state by the same from disk; raises what `ReplicaLoader.reload` does."""
+        self.before_release(replica)
+        replica.applier = self._loader.reload(replica)
+        self._gateways[replica.group.group_id].state_replaced()
+        self._work.stepped(replica)
+
     # ---- end ----
 
     def drop(self, replica: Replica, index: int, term: int) -> bool:

@@ -40,6 +40,7 @@ from redraft.node.pending_work import PendingWork
 from redraft.node.publisher import Publisher
 from redraft.node.read_rounds import ReadRounds
 from redraft.node.reconciler import Reconciler
+from redraft.node.reloads import Reloads
 from redraft.node.replica_loader import ReplicaLoader
 from redraft.node.replica_storage import ReplicaStorage
 from redraft.node.request_router import RequestRouter
@@ -126,6 +127,7 @@ class Node:
             context, self.hosted, store=store, loader=loader, links=links, work=work
         )
         self.hosted.before_release = self.snapshots.cancel
+        self.reloads = Reloads(self.hosted, self.snapshots)
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
         long_reads = LongReads(context.now_ms)
         self.change_feed = ChangeFeed(context, gateways, links, heartbeat)
@@ -311,6 +313,7 @@ class Node:
             for group in self.leaders.led:
                 self.gateways[group].expire_keys()
                 self.gateways[group].follow_wall_clocks()
+        self.reloads.tick()
         self.snapshots.tick(now_ms)
         if now_ms - self._balanced_ms >= BALANCE_MS:
             self._balanced_ms = now_ms

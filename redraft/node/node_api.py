@@ -41,6 +41,7 @@ class NodeApi:
         self.used_bytes = node.health.used_bytes
         self.progress = node.progress
         self.saves = node.snapshots.saves
+        self.reloads = node.reloads
         self.controller = node.controller
         self.transactions = node.transactions
         self.wall_ms = node.heartbeat.wall_ms
@@ -54,6 +55,15 @@ class NodeApi:
     def is_over_memory(self) -> bool:
         """Whether any node is over `maxmemory`."""
         return self.heartbeat.is_any_over_memory(member.node_id for member in self.members)
+
+    def is_group_over_memory(self, group: int) -> bool:
+        """Whether this node votes in a group of which a voter is over `maxmemory`."""
+        gateway = self._node.gateways.get(group)
+        return (
+            gateway is not None
+            and self.node_id in gateway.group.voters
+            and self.heartbeat.is_over_memory(gateway.group)
+        )
 
     @property
     def quorum_size(self) -> int:

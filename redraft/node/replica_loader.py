@@ -20,6 +20,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError
+from redraft.base.limits import APPLY_SLICE_BYTES
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, RaftOptions
 from redraft.raft.entry import HardState
@@ -44,7 +45,7 @@ log = logging.getLogger("redraft.node")
 
 
 class ReplicaLoader:
-    """One node's; of a replica that runs it touches only the state that is staged beside it."""
+    """One node's; of a replica that runs it touches only the state that is staged or reloaded."""
 
     __slots__ = ("_context", "_liveness", "_log", "_rng", "_snapshots", "_startup", "_storage")
 
@@ -129,6 +130,22 @@ class ReplicaLoader:
                 f"{snapshots.directory.parent} ends with entry {applied_index}: what is between is missing."
             )
         return applier, header
+
+    def reload(self, replica: Replica) -> Applier:
+        """Close a replica's engine, and return its state from disk and the log.
+
+        Raises CorruptionError, StorageFailedError and DirectoryError.
+        """
+        old = replica.applier
+        self._storage.release(replica.group.group_id)
+        new, _header = self._load(replica.group, replica.raft.log)
+        while new.applied_index < old.applied_index:
+            new.apply_slice(old.applied_index, APPLY_SLICE_BYTES)
+            new.keyspace.digest_requested = False
+        new.reads, new.writes, new.evicted_keys = old.reads, old.writes, old.evicted_keys
+        new.keyspace.hits, new.keyspace.misses = old.keyspace.hits, old.keyspace.misses
+        new.keyspace.transactions.releases = old.keyspace.transactions.releases
+        return new
 
     def _stored_state(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """A group's state as its engine has it; empty, without a header, where that is in memory."""

@@ -54,6 +54,9 @@ class ReplicaStorage(Protocol):
     def discard_staged(self, group: int) -> None:
         """Remove the staged state, if any.  It must no longer be in use."""
 
+    def release(self, group: int) -> None:
+        """Close a group's state, so that it can be opened again.  It must no longer be in use."""
+
     def drop(self, group: int) -> None:
         """Remove a group's state.  It must no longer be in use.  Raises DirectoryError if that fails."""
 
@@ -82,6 +85,9 @@ class MemoryStorage:
 
     def discard_staged(self, group: int) -> None:
         """See `ReplicaStorage.discard_staged`."""
+
+    def release(self, group: int) -> None:
+        """See `ReplicaStorage.release`."""
 
     def drop(self, group: int) -> None:
         """See `ReplicaStorage.drop`."""
@@ -156,6 +162,11 @@ class DiskStorage:
     def discard_staged(self, group: int) -> None:
         """See `ReplicaStorage.discard_staged`."""
         self._close(self._staged.pop(group, None))
+
+    def release(self, group: int) -> None:
+        """See `ReplicaStorage.release`."""
+        if group in self._current:
+            self._current.pop(group)[1].close()
 
     def drop(self, group: int) -> None:
         """See `ReplicaStorage.drop`."""

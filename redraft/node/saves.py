@@ -26,6 +26,24 @@ class Saves:
         self.last_seconds = -1
         self.has_failed = False
         self.count = 0
+        self._ended_ms = context.now_ms()
+        self._writes: dict[int, int] = {}
+        """By group, the writes that were applied when the last save began."""
+
+    def begin_if_due(self, replicas: Mapping[int, Replica]) -> None:
+        """Follow the setting `save`."""
+        points = self._context.config.save
+        if not points or self.began_ms is not None:
+            return
+        passed_s = (self._context.now_ms() - self._ended_ms) / 1000
+        written = sum(
+            abs(each.applier.writes - self._writes.get(group, 0)) for group, each in replicas.items()
+        )
+        if any(
+            passed_s >= seconds and written >= writes
+            for seconds, writes in zip(points[::2], points[1::2], strict=True)
+        ):
+            self.begin()
 
     def begin(self) -> None:
         """Save what the replicas have applied by the next tick."""
@@ -35,7 +53,9 @@ class Saves:
         self, replicas: Mapping[int, Replica], saved_index: Callable[[Replica], int]
     ) -> list[Replica]:
         """Return the replicas that are still to be saved; the save ends when there are none."""
-        self._wanted = self._wanted or {group: each.applier.applied_index for group, each in replicas.items()}
+        if not self._wanted:
+            self._writes = {group: each.applier.writes for group, each in replicas.items()}
+            self._wanted = {group: each.applier.applied_index for group, each in replicas.items()}
         left = [each for group, each in replicas.items() if saved_index(each) < self._wanted.get(group, 0)]
         if not left:
             self.end(has_failed=False)
@@ -45,7 +65,9 @@ class Saves:
         """End the save, if one is under way."""
         if self.began_ms is not None:
             self.last_seconds = int((self._context.now_ms() - self.began_ms) / 1000)
-            self.began_ms, self.has_failed = None, has_failed
-            if not has_failed:
+            self.began_ms, self.has_failed, self._ended_ms = None, has_failed, self._context.now_ms()
+            if has_failed:
+                self._writes = {}
+            else:
                 self.count += 1
                 self.last_unix_s = int(self._context.clock.wall_ms() / 1000)

@@ -122,6 +122,7 @@ class SnapshotScheduler:
         elif self._writer is None and self.checkpoints.may_begin and now_ms >= self._next_check_ms:
             self._next_check_ms = now_ms + CHECK_MS
             self._compactor.compact_delayed()
+            self.saves.begin_if_due(self._replicas)
             due = self._find_due()
             if due is not None:
                 self.make(due)

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
+from redraft.base.entry_settings import DEFAULT_SETTINGS, FIRST_FIELDS, EntrySettings
 from redraft.base.errors import OutdatedError
 from redraft.commands import semantics
 
@@ -123,7 +123,9 @@ def encode_payload(
         pieces.append(LENGTH.pack(len(batch)))
         pieces.append(batch)
     if has_settings:
-        encoded = msgspec.msgpack.encode(settings)
+        encoded = msgspec.msgpack.encode(
+            settings if version >= semantics.NODE_SIZES else settings[:FIRST_FIELDS]
+        )
         pieces += (encoded, LENGTH.pack(len(encoded)))
     return b"".join(pieces)
 

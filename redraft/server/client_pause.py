@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 _LIKE_WRITES: Final = frozenset(
     (
+        b"migrate",
         b"pfcount",
         b"publish",
         b"spublish",

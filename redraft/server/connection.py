@@ -376,7 +376,11 @@ class Connection(ClientState):
         front = self.front
         has_waited, self._has_waited = self._has_waited, False
         served = front.node.served_keys
-        if served.rounds and not has_waited and (rounds := served.concerning(data)):
+        if (
+            served.rounds
+            and not has_waited
+            and (rounds := served.concerning(multi.with_executed(self, data)))
+        ):
             self._buffer, self._offset, self.busy = data, offset, True
             served.after(rounds, self._end_wait)
             return

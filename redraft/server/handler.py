@@ -9,10 +9,11 @@ from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Protocol
 
-from redraft.commands.errors import CommandError, unknown_subcommand, wrong_arity
+from redraft.commands.errors import NOT_IN_TRANSACTION, CommandError, unknown_subcommand, wrong_arity
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, Command
 from redraft.server.resp_encoder import Encoded, Value, encode
+from redraft.server.scripts.fiber import Fiber
 
 if TYPE_CHECKING:
     from redraft.server.client_ports import Port
@@ -62,6 +63,24 @@ def run_at_once(connection: Connection, handler: Handler, args: list[bytes]) -> 
         connection.may_wait = True
     assert reply is not None
     return reply
+
+
+def run_in_fiber(connection: Connection, steps: Callable[[Fiber], Value]) -> Reply:
+    """Reply with the result of a function that waits in between; it may raise CommandError."""
+    if not connection.may_wait:
+        raise CommandError(NOT_IN_TRANSACTION)
+
+    def reply() -> None:
+        try:
+            data = encode(steps(fiber), connection.proto)
+        except CommandError as error:
+            data = error.reply
+        connection.reply(data)
+
+    connection.busy = True
+    fiber = Fiber(connection.front.node)
+    fiber.start(reply)
+    return Reply.LATER
 
 
 def container(name: bytes, handlers: Mapping[bytes, Handler], *, alone: Handler | None = None) -> Handler:

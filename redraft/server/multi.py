@@ -134,6 +134,15 @@ def _add_watched(connection: Connection, group: int, keys: Sequence[bytes], inde
             connection.front.buffered_bytes += len(key) + WATCHED_KEY_COST
 
 
+def with_executed(connection: Connection, data: bytes) -> bytes:
+    """Return requests, and if they may have an EXEC also the watched keys and the queue, as lines."""
+    if (connection.transaction or connection.watched) is None or b"\nexec\r" not in data.lower():
+        return data
+    watched = connection.watched.keys if connection.watched is not None else ()
+    queued = connection.transaction.commands if connection.transaction is not None else ()
+    return b"\r\n".join([*watched, data, *(command.request for command in queued)])
+
+
 def _forget_watched(connection: Connection) -> None:
     if connection.watched is not None:
         connection.front.buffered_bytes -= connection.watched.size

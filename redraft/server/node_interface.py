@@ -17,6 +17,7 @@ from redraft.node.context import Clients
 from redraft.node.heartbeat import Contact
 from redraft.node.lanes import Lanes
 from redraft.node.peer_progress import PeerProgress
+from redraft.node.reloads import Reloads
 from redraft.node.saves import Saves
 from redraft.node.served_keys import ServedKeys
 from redraft.node.transaction_driver import Choose, Decided, Parts, Then
@@ -207,6 +208,11 @@ class Node(Groups, Protocol):
     served_keys: ServedKeys
     progress: PeerProgress
     saves: Saves
+    reloads: Reloads
+
+    def is_group_over_memory(self, group: int) -> bool:
+        """Whether this node knows that a group refuses writes with -OOM."""
+        ...
 
     @property
     def quorum_size(self) -> int:

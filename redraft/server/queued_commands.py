@@ -71,7 +71,7 @@ NOT_QUEUED = frozenset(COMMAND_IDS[name] for name in (b"multi", b"discard", b"wa
 NOT_ALLOWED = frozenset((
     b"subscribe", b"unsubscribe", b"psubscribe", b"punsubscribe", b"ssubscribe", b"sunsubscribe",
     b"acl|deluser", b"acl|load", b"acl|setuser", b"function", b"script", b"save", b"shutdown",
-    b"client|reply", b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|migration",
+    b"migrate", b"client|reply", b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|migration",
     b"redraft|cancel-move", b"redraft|create-group", b"redraft|digest", b"redraft|drain-node",
     b"redraft|drop-group", b"redraft|merge-groups", b"redraft|move-group", b"redraft|move-slots",
     b"redraft|remove-node", b"redraft|split-group", b"redraft|undrain-node",
@@ -161,6 +161,12 @@ def _queue(connection: Connection, command: ScannedCommand) -> bytes:
     assert transaction is not None
     request, number, slot = command.request, command.number, command.slot
     where = _destination(connection, command)
+    if (
+        isinstance(where, int)
+        and COMMANDS[number].denied_on_oom
+        and connection.front.node.is_group_over_memory(where)
+    ):
+        where = error(OVER_MEMORY)
     if isinstance(where, bytes):
         transaction.failed = True
         return where

@@ -30,9 +30,9 @@ UNITS = {
     "scripts": "scripting functions",
 }
 SKIPPED = (
-    "/Tracking only occurs for scripts", "/eviction keys should be before", "/#11715", "/propagat",
-    "/replicated", "/replication", "/with REPLICAOF", "/state change", "/debug reload", "/from rdb",
-    "/Script delete the expired", "/lazy expired WATCH", "/not fail during OOM", "/expires are skipped",
+    "/Tracking only occurs for scripts", "/eviction keys should be before", "/#11715", "/replicated",
+    "/propagat(?!e correctly)", "/replication", "/with REPLICAOF", "/state change", "/key already expired",
+    "/Script delete the expired", "/expires are skipped",
 )  # fmt: skip
 """These fail, and would take later tests with them."""
 SETS_OF_REDIS_7_0 = ("--set-max-listpack-entries", "0")

@@ -244,6 +244,9 @@ class FakeNode:
         self.saves = Saves(alone[0])
         self.quorum_size = 2
 
+    def is_group_over_memory(self, _group: int) -> bool:
+        return self.is_over_memory
+
     def keys_used(self, uses: bytes) -> None:
         pass
 

@@ -65,3 +65,9 @@ def test_rewrite_changes_only_what_was_set(tmp_path, encoding):
         assert client.ask("CONFIG", "REWRITE") == b"+OK\r\n"
     assert path.read_text() == '# mine\nMaxMemory = "1mb" # why\ngroups = 4\ntimeout = 7\n'
     assert (load_config(file=path).maxmemory, path.stat().st_mode & 0o777) == (1 << 20, 0o640)
+
+
+def test_a_hidden_name_matches_no_pattern(site):
+    client = site.client()
+    assert client.ask("CONFIG", "GET", "key-load-*") == b"*0\r\n"
+    assert client.ask("CONFIG", "GET", "KEY-load-delay").startswith(b"*2")

@@ -33,6 +33,7 @@ def test_calls_errors_and_lookups_are_counted_as_by_redis(served, redis_server):
         "GET b",
         "GET",
         "LPUSH a f",
+        "HGET a f",
         "LLEN c",
         "HSET h f v",
         "HGET h g",

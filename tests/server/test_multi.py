@@ -316,7 +316,7 @@ def test_client_list_shows_transactions(one: Site) -> None:
     client.ask("SET", "a", "1")
     line = other.ask("CLIENT", "LIST", "ID", str(client.connection.number)).decode()
     assert " flags=x " in line
-    assert " multi=1 watch=2 " in line
+    assert {"multi=1", "watch=2"} < set(line.split())
     info = other.ask("INFO", "clients")
     assert b"watching_clients:1\r\n" in info
     assert b"total_watched_keys:2\r\n" in info

@@ -16,21 +16,34 @@ from itertools import compress
 from typing import Final, cast
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset
+from redraft.base.entry_settings import EntrySettings
 from redraft.commands.collections.collection import Collection
-from redraft.commands.collections.packed import LENGTHS, pack_strings, string_at, unpack_strings
+from redraft.commands.collections.packed import (
+    LENGTHS,
+    PACKED_MEMBERS_MAX,
+    pack_strings,
+    string_at,
+    unpack_strings,
+)
 from redraft.commands.context import Context
 from redraft.commands.keyspace import Keyspace
 from redraft.engine.value_record import LIST
 
 PACKED_ELEMENTS_MAX: Final = 128
 PACKED_BYTES_MAX: Final = 255
-"""The limits of a packed list: its elements, and the length of each."""
+"""The limits of a packed list: its elements by default, and the length of each."""
 
 FIRST_POSITION: Final = 1 << 63
 READ_BATCH_SIZE: Final = 1000
 """Elements that a search reads at once; more are read as a range."""
 
 _name: Final = struct.Struct(">Q").pack
+
+
+def packed_elements_max(settings: EntrySettings) -> int:
+    """Return the elements of a packed list; each negative step doubles them, as it does Redis's bytes."""
+    size = settings.list_max_listpack_size
+    return min(size or 1, PACKED_MEMBERS_MAX) if size >= 0 else (PACKED_ELEMENTS_MAX << min(-size, 5)) // 4
 
 
 class Elements(Collection):
@@ -228,7 +241,7 @@ class Elements(Collection):
 
     def _stays_packed(self, added: int, longest: int) -> bool:
         """Return whether a packed list has room for more elements, of some length; if not, unpack it."""
-        if self.size + added <= PACKED_ELEMENTS_MAX and longest <= PACKED_BYTES_MAX:
+        if self.size + added <= packed_elements_max(self._keyspace.settings) and longest <= PACKED_BYTES_MAX:
             return True
         self.unpack(self._names(0, self.size), unpack_strings(self.packed, 0, self.size))
         return False

@@ -32,7 +32,7 @@ def xadd(ctx: Context, args: list[bytes]) -> bytes:
         return NIL[ctx.proto]
     added = _new_id(stream.last_id, requested, ctx.to_unix(ctx.now_ms), sequence_given=sequence_given)
     stream.append(added, args[at + 1 :])
-    if trimming is not None and trimming.apply(stream, ctx.keyspace.settings):
+    if trimming is not None and trimming.apply(ctx, stream):
         ctx.keyspace.notify(b"xtrim", args[1])
     stream.save()
     return stream_id.id_reply(added)
@@ -90,7 +90,7 @@ def xtrim(ctx: Context, args: list[bytes]) -> bytes:
     stream = Stream.find(ctx, args[1])
     if stream is None:
         return ZERO
-    deleted = trimming.apply(stream, ctx.keyspace.settings)
+    deleted = trimming.apply(ctx, stream)
     if deleted:
         stream.save()
     return integer(deleted)

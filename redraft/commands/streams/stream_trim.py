@@ -10,19 +10,33 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
+from redraft.accel.words import split_request
+from redraft.base.entry_settings import DEFAULT_SETTINGS
+from redraft.commands import semantics
 from redraft.commands.arguments import integer
+from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX, CommandError
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.stream import Stream
 
 LIMIT_NODES: Final = 100
 """Nodes that `~` deletes at most, unless LIMIT is given."""
+_ENTRY_BYTES: Final = 8
+_VALUE_BYTES: Final = 3
+"""What an entry and each of its values take in a node besides their own bytes, about."""
 
 
-def node_entries(settings: EntrySettings) -> int:
-    """Return the number of entries in a node of Redis's tree."""
-    return settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries
+def node_entries(ctx: Context, stream: Stream) -> int:
+    """Return the number of entries in a node of Redis's tree, if all are as large as the oldest."""
+    settings = ctx.keyspace.settings
+    entries = settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries
+    if ctx.semantics < semantics.NODE_SIZES or not settings.stream_node_max_bytes:
+        return entries
+    if (oldest := stream.entry(stream.first_id)) is None:
+        return entries
+    values = split_request(oldest)[1::2]  # a node has the names of the fields once
+    size = _ENTRY_BYTES + sum(map(len, values)) + _VALUE_BYTES * len(values)
+    return max(1, min(entries, settings.stream_node_max_bytes // size))
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,15 +48,18 @@ class Trim:
     approximate: bool = False
     limit: int | None = None
 
-    def apply(self, stream: Stream, settings: EntrySettings) -> int:
+    def apply(self, ctx: Context, stream: Stream) -> int:
         """Delete the excess entries; return their number."""
         if self.entries_max is not None:
             excess = max(0, stream.length - self.entries_max)
         else:
             excess = stream.count_before(self.lowest)
         if self.approximate and excess:
-            node = node_entries(settings)
-            excess = min(excess, LIMIT_NODES * node if self.limit is None else self.limit or excess)
+            node = node_entries(ctx, stream)
+            full_node = (
+                ctx.keyspace.settings.stream_node_max_entries or DEFAULT_SETTINGS.stream_node_max_entries
+            )
+            excess = min(excess, LIMIT_NODES * full_node if self.limit is None else self.limit or excess)
             if excess < stream.length:
                 excess -= excess % node
         if excess:

@@ -63,7 +63,7 @@ def _existing_stream(ctx: Context, key: bytes) -> Stream:
 def xinfo_stream(ctx: Context, args: list[bytes]) -> bytes:
     """XINFO STREAM key [FULL [COUNT count]]."""
     stream = _existing_stream(ctx, args[2])
-    nodes = -(-stream.length // node_entries(ctx.keyspace.settings))
+    nodes = -(-stream.length // node_entries(ctx, stream))
     pairs = [
         (b"length", integer(stream.length)),
         (b"radix-tree-keys", integer(nodes)),

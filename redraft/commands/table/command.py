@@ -164,7 +164,7 @@ _FLAG_CATEGORY = (
 _ADMINISTRATIVE = frozenset((b"role", b"lastsave"))
 """In that category without the flag."""
 _DANGEROUS = frozenset(
-    (b"keys", b"flushall", b"flushdb", b"swapdb", b"restore", b"info", b"sort", b"sort_ro")
+    (b"keys", b"flushall", b"flushdb", b"swapdb", b"migrate", b"restore", b"info", b"sort", b"sort_ro")
 )
 
 

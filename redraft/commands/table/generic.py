@@ -14,7 +14,9 @@ from redraft.commands.generic import (
     object_encoding,
     sort,
 )
+from redraft.commands.generic.migrate_options import migrated_keys
 from redraft.commands.rdb import dump_restore
+from redraft.commands.semantics import SCRIPTS
 from redraft.commands.table.command import Command, make_command
 from redraft.commands.table.key_specs import computed_keys, single_key
 
@@ -181,6 +183,15 @@ GENERIC: tuple[Command, ...] = (
         since="2.6.0", summary="Returns the serialized value of a key", usage="key",
         complexity="O(N) where N is the size of the value", tips="nondeterministic_output",
         handler=dump_restore.dump,
+    ),
+    _generic(
+        "migrate", -6, "write movablekeys", (3, 3, 1),
+        key_specs=(computed_keys(migrated_keys, "RW access delete"),),
+        since="2.6.0", summary="Moves keys to another server",
+        usage="host port key destination-db timeout [COPY] [REPLACE] "
+        "[AUTH password | AUTH2 username password] [KEYS key [key ...]]",
+        complexity="O(N) where N is the size of the values", tips="nondeterministic_output",
+        local=True, semantics=SCRIPTS,
     ),
     _generic(
         "restore", -4, "write denyoom", _ONE, "OW update",

@@ -7,6 +7,7 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 from redraft.base.databases import name_of
+from redraft.commands.generic.migrate_options import migrate_options
 from redraft.commands.table.command import Command
 
 SHOWN_WORDS_MAX: Final = 32
@@ -50,6 +51,8 @@ def redacted(row: Command, words: list[bytes]) -> list[bytes]:
         hidden = range(1, len(words))
     elif row.name in {b"acl|setuser", b"acl|dryrun"}:
         hidden = range(2, len(words))
+    elif row.name == b"migrate":
+        hidden = [at for name, positions in migrate_options(words) if name != b"keys" for at in positions]
     elif row.name == b"hello":
         hidden = [at + step for at, word in enumerate(words) if word.lower() == b"auth" for step in (1, 2)]
     elif row.name == b"config|set":

@@ -21,6 +21,7 @@ from redraft.server.node_commands import (
     info,
     info_memory,
     keyspace,
+    migrate,
     pubsub,
     scripting,
 )
@@ -44,6 +45,7 @@ HANDLERS: dict[bytes, Handler] = {
     b"info": info.info,
     b"latency": container(b"latency", latency.SUBCOMMANDS),
     b"memory": info_memory.memory_stats,  # groups execute the other subcommands
+    b"migrate": migrate.migrate,
     b"module": container(b"module", {b"list": lambda _connection, _args: []}),
     b"monitor": monitor.monitor,
     b"role": info.role,

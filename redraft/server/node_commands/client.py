@@ -54,6 +54,8 @@ def describe(connection: Connection) -> str:
     if (tracking := connection.tracking) is not None:
         flags += "t" + "R" * tracking.is_broken + "B" * (b"bcast" in tracking.modes)
     waiting, unread = connection.output_bytes, connection.input_bytes
+    if connection.calls is not None and not connection.busy:  # the command that is being executed
+        unread += len(connection.calls.answered)
     fields = {
         "id": connection.number,
         "addr": connection.address,
@@ -68,7 +70,6 @@ def describe(connection: Connection) -> str:
         "psub": len(names(connection, ChannelKind.PATTERN)),
         "ssub": len(names(connection, ChannelKind.SHARD)),
         "multi": len(transaction.commands) if transaction is not None else -1,
-        "watch": len(watched.keys) if watched is not None else 0,
         "qbuf": unread,
         "qbuf-free": 0,
         "argv-mem": 0,
@@ -86,6 +87,7 @@ def describe(connection: Connection) -> str:
         "resp": connection.proto,
         "lib-name": connection.lib_name.decode("ascii"),
         "lib-ver": connection.lib_version.decode("ascii"),
+        "watch": len(watched.keys) if watched is not None else 0,
     }
     return " ".join(f"{name}={value}" for name, value in fields.items())
 

@@ -17,7 +17,7 @@ from redraft.acl.rules import with_password
 from redraft.base.config import Config
 from redraft.base.config_rewrite import rewrite_config
 from redraft.base.errors import ConfigError
-from redraft.base.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE
+from redraft.base.redis_settings import ALIASES, FIXED, HIDDEN, IGNORED, IMMUTABLE
 from redraft.base.setting_types import SIZE
 from redraft.base.settings import SETTING_BY_NAME, SETTINGS
 from redraft.commands import semantics
@@ -54,6 +54,7 @@ _LIMIT_FIELDS = {
         "pubsub_output_buffer_soft_seconds",
     ),
 }
+_SINCE_NODE_SIZES = frozenset(("active_expire", "list_max_listpack_size", "stream_node_max_bytes"))
 _ELSEWHERE = frozenset((*_LIMIT_FIELDS["normal"], *_LIMIT_FIELDS["pubsub"], "listen"))
 
 
@@ -92,7 +93,7 @@ def _get(connection: Connection, args: list[bytes]) -> Value:
     found = {
         name for name in shown if any(compile_pattern(pattern).match(name.encode()) for pattern in patterns)
     }
-    return {name: shown[name] for name in sorted(found)}
+    return {name: shown[name] for name in sorted(found) if name not in HIDDEN or name.encode() in patterns}
 
 
 def sets_password(args: list[bytes]) -> bool:
@@ -121,7 +122,8 @@ def _set(connection: Connection, args: list[bytes]) -> Value | Reply:
     config = _checked(front, changes, _quoted(args[2]))
     stored = {name: getattr(config, name) for name in changes if SETTING_BY_NAME[name].cluster_wide}
     own = {name: value for name, value in changes.items() if name not in stored}
-    if not stored or not connection.may_wait or front.node.semantics < semantics.CLUSTER_SETTINGS:
+    needed = semantics.NODE_SIZES if stored.keys() & _SINCE_NODE_SIZES else semantics.CLUSTER_SETTINGS
+    if not stored or not connection.may_wait or front.node.semantics < needed:
         for name in (name for name, value in stored.items() if value != getattr(front.config, name)):
             if connection.may_wait:
                 raise CommandError(not_upgraded(b"config set " + _public(name).encode()))

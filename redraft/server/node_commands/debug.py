@@ -4,21 +4,39 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.commands import arguments
 from redraft.commands.errors import NOT_FLOAT, CommandError, unknown_subcommand
 from redraft.commands.reply import bulk, help_text
+from redraft.node.reloads import Reloads
+from redraft.server.handler import Reply, run_in_fiber
+from redraft.server.node_commands import config
+from redraft.server.node_commands.debug_keys import KeyInspector
 from redraft.server.resp_encoder import OK, Encoded, Members, Push, Text, Value, encode
+from redraft.server.scripts.fiber import Fiber
 
 if TYPE_CHECKING:
     from redraft.server.connection import Connection
 
 _HELP: Final = (
+    b"DIGEST",
+    b"    Returns Redis's digest of all keys.",
+    b"DIGEST-VALUE <key> [<key> ...]",
+    b"    Returns Redis's digest of each value.",
+    b"LOADAOF",
+    b"    Loads this node's replicas again from their snapshots and the log.",
+    b"OBJECT <key>",
+    b"    Describes a value.",
     b"PROTOCOL <type>",
     b"    Replies with a sample of a type of RESP.",
     b"QUICKLIST-PACKED-THRESHOLD <size>",
     b"    Has no effect: lists have no such nodes.",
+    b"RELOAD [NOSAVE]",
+    b"    SAVE, then LOADAOF.",
+    b"SET-ACTIVE-EXPIRE <0|1>",
+    b"    Changes the setting active-expire of the cluster.",
     b"SET-DISABLE-DENY-SCRIPTS <0|1>",
     b"    Lets the scripts of this node call DEBUG.",
     b"SLEEP <seconds>",
@@ -26,7 +44,7 @@ _HELP: Final = (
 )
 
 
-def debug(connection: Connection, args: list[bytes]) -> Value:
+def debug(connection: Connection, args: list[bytes]) -> Value | Reply:
     """DEBUG subcommand [argument]."""
     if connection.front.config.enable_debug_command != "yes":
         raise CommandError("ERR DEBUG command not allowed. Start the node with --enable-debug-command yes.")
@@ -35,6 +53,9 @@ def debug(connection: Connection, args: list[bytes]) -> Value:
             return Encoded(help_text(b"DEBUG", _HELP))
         case b"protocol", [name]:
             return _sample(name.lower(), connection.proto)
+        case b"set-active-expire", [on]:
+            value = b"yes" if arguments.integer(on) else b"no"
+            return config.SUBCOMMANDS[b"set"](connection, [b"CONFIG", b"SET", b"active-expire", value])
         case b"set-disable-deny-scripts", [on]:
             connection.front.scripts.allows_debug = bool(arguments.integer(on))
             return OK
@@ -45,7 +66,37 @@ def debug(connection: Connection, args: list[bytes]) -> Value:
                 time.sleep(float(seconds))
                 return OK
             raise CommandError(NOT_FLOAT)
+    return run_in_fiber(connection, partial(_in_fiber, connection, args))
+
+
+def _in_fiber(connection: Connection, args: list[bytes], fiber: Fiber) -> Value:
+    keys, node = KeyInspector(connection, fiber), connection.front.node
+    match [word.lower() for word in args[1:]]:
+        case [b"digest"]:
+            return keys.digest()
+        case [b"digest-value", *_]:
+            return keys.digest_values(args[2:])
+        case [b"object", _]:
+            return keys.describe(args[2])
+        case [b"reload"]:
+            node.saves.begin()
+            while node.saves.began_ms is not None:
+                fiber.pause()
+            if node.saves.has_failed:
+                raise CommandError("ERR The save has failed: see the node's log")
+            return _reload(node.reloads, fiber)
+        case [b"loadaof"] | [b"reload", b"nosave"]:
+            return _reload(node.reloads, fiber)
     raise CommandError(unknown_subcommand(b"debug", args[1]))
+
+
+def _reload(reloads: Reloads, fiber: Fiber) -> Value:
+    reloads.begin()
+    while reloads.left:
+        fiber.pause()
+    if reloads.failure:
+        raise CommandError(f"ERR A replica keeps its state in memory: {reloads.failure}")
+    return OK
 
 
 def _sample(name: bytes, proto: int) -> Value:

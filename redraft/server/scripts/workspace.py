@@ -105,6 +105,7 @@ class Workspace:
         except CommandError as refused:
             keyspace.undo_command()
             reply = refused.reply
+            keyspace.hits += command.kind is CommandKind.READ and reply.startswith(b"-WRONGTYPE")
         else:
             if command.kind is CommandKind.READ:
                 count_lookups(ctx, command, words)

@@ -1,0 +1,23 @@
+"""The options of MIGRATE, which decide where its keys are."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+_ARGUMENTS: Final = {b"auth": 1, b"auth2": 2}
+
+
+def migrate_options(words: Sequence[bytes]) -> Iterator[tuple[bytes, range]]:
+    """Yield each option in lower case with the positions of its arguments, which may be missing."""
+    at = 6
+    while at < len(words):
+        name = words[at].lower()
+        end = len(words) if name == b"keys" else at + 1 + _ARGUMENTS.get(name, 0)
+        yield name, range(at + 1, end)
+        at = end
+
+
+def migrated_keys(words: Sequence[bytes]) -> Sequence[int]:
+    """Return the positions of the keys."""
+    return dict(migrate_options(words)).get(b"keys", (3,))

@@ -1,0 +1,155 @@
+"""DEBUG OBJECT, DIGEST and DIGEST-VALUE, from ordinary reads.
+
+The digests are those of Redis, so they compare data with a redis-server's.  They are not of one instant:
+nobody should write meanwhile.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from functools import reduce
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final
+
+import hiredis
+
+from redraft.accel.scan import key_slot
+from redraft.base.databases import prefix_of
+from redraft.base.resp import encode_request
+from redraft.commands.errors import NO_SUCH_KEY, SLOT_UNSERVED, CommandError
+from redraft.commands.generic.keyspace_commands import parse_cursor
+from redraft.commands.rdb.payload import add_footer
+from redraft.commands.semantics import DATABASES
+from redraft.server.pipeline import FanOut
+from redraft.server.resp_encoder import Status, Value
+from redraft.server.scripts.fiber import Fiber
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+
+SCANNED_KEYS: Final = 100
+"""How many values are in memory at a time, about."""
+_NOTHING: Final = bytes(20)
+_TYPES: Final = {
+    b"string": (0, b"GET", []),
+    b"list": (1, b"LRANGE", [b"0", b"-1"]),
+    b"set": (2, b"SMEMBERS", []),
+    b"zset": (3, b"ZRANGE", [b"0", b"-1", b"WITHSCORES"]),
+    b"hash": (4, b"HGETALL", []),
+    b"stream": (6, b"XRANGE", [b"-", b"+"]),
+}
+"""Redis's number for a type, and the command that reads a value, with its arguments."""
+
+
+class KeyInspector:
+    """Runs in a fiber; methods raise CommandError."""
+
+    def __init__(self, connection: Connection, fiber: Fiber) -> None:
+        self._connection = connection
+        self._node = connection.front.node
+        self._fiber = fiber
+
+    def describe(self, name: bytes) -> Value:
+        """DEBUG OBJECT key: a value has no address here."""
+        key = prefix_of(self._connection.database) + name
+        has_clock = not self._node.config.maxmemory_policy.endswith("lfu")
+        questions = [
+            [b"OBJECT", word, key]
+            for word in (b"REFCOUNT", b"ENCODING", b"IDLETIME" if has_clock else b"FREQ")
+        ]
+        found = self._read([(key_slot(key), words) for words in ([b"DUMP", key], *questions)])
+        if None in found:
+            raise CommandError(NO_SUCH_KEY)
+        dump, references, encoding, use = found
+        lru = (int(self._node.wall_ms() / 1000) - use) % (1 << 24) if has_clock else use
+        length = len(dump) - len(add_footer(b"")) - 1  # without the byte of its type
+        return Status(
+            f"Value refcount:{references} encoding:{encoding.decode()} serializedlength:{length} "
+            f"lru:{lru} lru_seconds_idle:{use if has_clock else 0}"
+        )
+
+    def digest_values(self, names: list[bytes]) -> Value:
+        """DEBUG DIGEST-VALUE [key ...]."""
+        prefix = prefix_of(self._connection.database)
+        found = [self._digests({prefix + name: _NOTHING}) or [_NOTHING] for name in names]
+        return [Status(digest.hex()) for (digest,) in found]
+
+    def digest(self) -> Value:
+        """DEBUG DIGEST: of all databases."""
+        total = _NOTHING
+        for database in range(self._node.config.databases if self._node.semantics >= DATABASES else 1):
+            for nth, digest in enumerate(self._digests_in(prefix_of(database))):
+                total = _add(total if nth else _mix(total, database.to_bytes(4)), digest)
+        return Status(total.hex())
+
+    def _digests_in(self, prefix: bytes) -> Iterator[bytes]:
+        cursor = b"0"
+        while True:
+            words = [b"SCAN", cursor, b"COUNT", b"%d" % SCANNED_KEYS, *([prefix] if prefix else [])]
+            ((cursor, names),) = self._read([(parse_cursor(cursor)[0], words)])
+            yield from self._digests({prefix + name: _mix(_NOTHING, name) for name in names})
+            if cursor == b"0" or self._connection.closed:
+                return
+
+    def _digests(self, starts: dict[bytes, bytes]) -> list[bytes]:
+        """Continue a digest for each key that exists."""
+        kinds = self._read([(key_slot(key), [b"TYPE", key]) for key in starts])
+        found = {key: kind for key, kind in zip(starts, kinds, strict=True) if kind in _TYPES}
+        values = self._read(
+            [(key_slot(key), [_TYPES[kind][1], key, *_TYPES[kind][2]]) for key, kind in found.items()]
+        )
+        times = self._read([(key_slot(key), [b"PTTL", key]) for key in found])
+        digests = []
+        for (key, kind), value, time_ms in zip(found.items(), values, times, strict=True):
+            if value is not None:
+                digest = _with_value(starts[key], kind, value)
+                digests.append(_add(digest, b"!!expire!!") if time_ms >= 0 else digest)
+        return digests
+
+    def _read(self, commands: list[tuple[int, list[bytes]]]) -> list[Any]:
+        """Return the parsed replies to commands, each for the group of a slot."""
+        requests = [(self._node.group_of_slot[slot], encode_request(words)) for slot, words in commands]
+        if not requests:
+            return []
+        if not all(group for group, _ in requests):
+            raise CommandError(SLOT_UNSERVED)
+        reader, values = hiredis.Reader(), []
+        for reply in self._fiber.wait(
+            lambda then: FanOut(requests, 2, False, then).submit(self._node.submit)
+        ):
+            if reply.startswith(b"-"):
+                raise CommandError.of(reply)
+            reader.feed(reply)
+            values.append(reader.gets())
+        return values
+
+
+def _with_value(digest: bytes, kind: bytes, value: Any) -> bytes:
+    digest = _mix(digest, _TYPES[kind][0].to_bytes(4))
+    match kind:
+        case b"string":
+            return _mix(digest, value)
+        case b"list":
+            return reduce(_mix, value, digest)
+        case b"set":
+            return reduce(_add, value, digest)
+        case b"stream":
+            entries = ([entry_id.replace(b"-", b"."), *words] for entry_id, words in value)
+            return reduce(_mix, chain.from_iterable(entries), digest)
+    pairs = zip(value[::2], value[1::2], strict=True)
+    return reduce(_add, (reduce(_mix, pair, _NOTHING) for pair in pairs), digest)
+
+
+def _add(digest: bytes, data: bytes) -> bytes:
+    """Add data whose order does not count."""
+    return (int.from_bytes(digest) ^ int.from_bytes(_sha1(data))).to_bytes(len(digest))
+
+
+def _mix(digest: bytes, data: bytes) -> bytes:
+    """Add data whose order counts."""
+    return _sha1(_add(digest, data))
+
+
+def _sha1(data: bytes) -> bytes:
+    return hashlib.sha1(data, usedforsecurity=False).digest()

@@ -1,0 +1,200 @@
+"""MIGRATE: moves keys to another server, by DUMP, RESTORE there, and DEL.
+
+The keys are locked as for a script, and a thread talks to the other server, so only commands on these keys
+wait.  Always true: a key is deleted only after the other server has acknowledged its last value.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+from redraft.base.databases import has_prefix, name_of, prefix_of
+from redraft.base.limits import TRANSACTION_BYTES_MAX
+from redraft.base.resp import encode_request
+from redraft.commands import arguments
+from redraft.commands.errors import SYNTAX, CommandError, error
+from redraft.commands.generic.migrate_options import migrate_options
+from redraft.commands.reply import NIL
+from redraft.commands.stored_reads import ConflictError
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.engine.value_record import payload
+from redraft.scripting.interpreter import AbortError
+from redraft.server.client_ports import RouteQuery
+from redraft.server.handler import Reply, run_in_fiber
+from redraft.server.resp_encoder import OK, Encoded, Status, Value
+from redraft.server.scripts.attempt import Attempt
+from redraft.server.scripts.fiber import Fiber
+from redraft.server.scripts.read_set import ReadSet
+from redraft.server.scripts.workspace import Workspace
+from redraft.server.selected_database import RESERVED_NAME
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+    from redraft.server.node_interface import Groups
+
+TRANSFERS_MAX: Final = 32
+"""Of one node at a time."""
+TRANSFER_MS_MAX: Final = 60_000
+"""How long the keys stay locked for the other server, whatever the timeout is."""
+DEFAULT_TIMEOUT_MS: Final = 1000
+REPLY_BYTES_MAX: Final = 1024
+_OK: Final = b"+OK\r\n"
+_transfers: Final = threading.Semaphore(TRANSFERS_MAX)
+
+
+class _Target:
+    """The other server.  `replies` has those to RESTORE so far; `failure` says why the others are missing."""
+
+    def __init__(self, args: list[bytes], login: list[bytes]) -> None:
+        self._host, self._port = args[1], arguments.integer(args[2])
+        if not 0 < self._port < 1 << 16:
+            raise CommandError("ERR Invalid port")
+        timeout_ms = arguments.integer(args[5])
+        self._timeout_s = min(timeout_ms if timeout_ms > 0 else DEFAULT_TIMEOUT_MS, TRANSFER_MS_MAX) / 1000
+        self._greetings = [[b"AUTH", *login]] if login else []
+        self._greetings.append([b"SELECT", b"%d" % arguments.integer(args[4])])
+        self.replies: list[bytes] = []
+        self.failure = b"IOERR error or timeout connecting to the client"
+
+    def restore(self, requests: list[bytes], fiber: Fiber) -> None:
+        """Send the requests, and wait for their replies."""
+        if not _transfers.acquire(blocking=False):
+            raise CommandError(f"TRYAGAIN This node runs {TRANSFERS_MAX} MIGRATE commands. Not executed")
+        end_s = time.monotonic() + TRANSFER_MS_MAX / 1000
+        thread = threading.Thread(target=self._run, args=(requests,), name="redraft-migrate", daemon=True)
+        thread.start()
+        while thread.is_alive() and time.monotonic() < end_s:
+            fiber.pause()
+
+    def _run(self, requests: list[bytes]) -> None:
+        with (
+            suppress(OSError, ValueError),
+            socket.create_connection((self._host.decode(), self._port), self._timeout_s) as sock,
+        ):
+            self.failure = b"IOERR error or timeout reading to target instance"
+            self._exchange(sock, requests)
+        _transfers.release()
+
+    def _exchange(self, sock: socket.socket, requests: list[bytes]) -> None:
+        with sock.makefile("rb") as file:
+            for words in self._greetings:  # one by one, or keys might get into the wrong database
+                sock.sendall(encode_request(words))
+                if (reply := _read_status(file)) != _OK:
+                    self.failure = _refusal(reply)
+                    return
+            unsent = memoryview(b"".join(requests))
+            while unsent:  # the timeout is for each step
+                unsent = unsent[sock.send(unsent) :]
+            for _ in requests:
+                self.replies.append(_read_status(file))
+
+
+def _read_status(file: BinaryIO) -> bytes:
+    line = file.readline(REPLY_BYTES_MAX)
+    if not (line.startswith((b"+", b"-")) and line.endswith(b"\r\n")):
+        raise ConnectionError
+    return line
+
+
+def _refusal(reply: bytes) -> bytes:
+    return b"ERR Target instance replied with error: " + reply[1:-2]
+
+
+def migrate(connection: Connection, args: list[bytes]) -> Value | Reply:
+    """MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH ... | AUTH2 ...] [KEYS key ...]."""
+    options = {}
+    for name, positions in migrate_options(args):
+        if name not in {b"copy", b"replace", b"auth", b"auth2", b"keys"} or positions.stop > len(args):
+            raise CommandError(SYNTAX)
+        options[name.removesuffix(b"2")] = args[positions.start : positions.stop]
+    if b"keys" in options and args[3]:
+        raise CommandError(
+            "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string"
+        )
+    target, names = _Target(args, options.get(b"auth", [])), options.get(b"keys", args[3:4])
+    if any(map(has_prefix, names)):
+        raise CommandError(RESERVED_NAME)
+    if not names:
+        return Status("NOKEY")
+    port = connection.port
+    if port.cluster_enabled:
+        where = port.route(RouteQuery(*port.scanner.locate(names), True, connection.readonly, connection.tls))
+        if isinstance(where, bytes):
+            raise CommandError.of(where)
+    keys = dict.fromkeys(prefix_of(connection.database) + name for name in names)
+    return run_in_fiber(connection, partial(_with_locks, connection.front.node, target, keys, options))
+
+
+def _with_locks(
+    node: Groups, target: _Target, keys: Collection[bytes], options: Collection[bytes], fiber: Fiber
+) -> Value:
+    attempt = Attempt(node, fiber)
+    try:
+        reply = _move(node, attempt, target, keys, options, fiber)
+    except ConflictError:
+        reply = Encoded(error("TRYAGAIN The keys could not be kept locked. None was deleted here"))
+    except (AbortError, CommandError) as failure:
+        reply = Encoded(failure.reply)
+    attempt.release()
+    return reply
+
+
+def _move(
+    node: Groups,
+    attempt: Attempt,
+    target: _Target,
+    keys: Collection[bytes],
+    options: Collection[bytes],
+    fiber: Fiber,
+) -> Value:
+    attempt.lock(keys)
+    reads = ReadSet(node, fiber, attempt.slot_map, keys, {})
+    reads.prefetch(list(keys))
+    workspace = Workspace(reads, node.semantics, 0, node.config.entry_settings)
+    requests = _restores(workspace, keys, fiber, replace=b"replace" in options)
+    if not requests:
+        return Status("NOKEY")
+    target.restore(list(requests.values()), fiber)
+    replies = target.replies.copy()
+    if b"copy" not in options:
+        for key, reply in zip(requests, replies, strict=False):
+            if reply == _OK:
+                _execute(workspace, b"del", key, fiber)
+        attempt.commit(workspace, workspace.write_sets(), 0)
+    for reply in replies:
+        if reply != _OK:
+            raise CommandError(_refusal(reply))
+    if len(replies) < len(requests):
+        raise CommandError(target.failure)
+    return OK
+
+
+def _restores(
+    workspace: Workspace, keys: Collection[bytes], fiber: Fiber, *, replace: bool
+) -> dict[bytes, bytes]:
+    """Return a RESTORE for each key that exists."""
+    requests, size = {}, 0
+    for key in keys:
+        dump = _execute(workspace, b"dump", key, fiber)
+        if (size := size + len(dump)) > TRANSACTION_BYTES_MAX:
+            raise CommandError(f"ERR MIGRATE may move {TRANSACTION_BYTES_MAX} bytes. Not executed")
+        if dump not in NIL:
+            time_ms = max(0, int(_execute(workspace, b"pttl", key, fiber)[1:]))
+            words = [b"RESTORE", name_of(key), b"%d" % time_ms, payload(dump)]
+            requests[key] = encode_request([*words, b"REPLACE"] if replace else words)
+    return requests
+
+
+def _execute(workspace: Workspace, name: bytes, key: bytes, fiber: Fiber) -> bytes:
+    if fiber.should_pause:
+        fiber.pause()
+    reply = workspace.execute(COMMANDS_BY_NAME[name], [name, key], 2, in_script=False)
+    if reply.startswith(b"-"):
+        raise CommandError.of(reply)
+    return reply
