@@ -666,6 +666,12 @@ class Settings(KeyspaceSettings):
         "Log entries of all groups of a node together. Beyond it, the group with the most is snapshotted.",
         low=1 * MIB,
     )
+    archive_dir: Path | None = setting(
+        None,
+        OPTIONAL_PATH,
+        LOG,
+        "A directory to which the node copies its committed log, for a restore to a point in time.",
+    )
     snapshot_log_bytes: int = setting(
         64 * MIB,
         SIZE,

@@ -14,6 +14,7 @@ import click
 
 from redraft import __version__
 from redraft.base.errors import RedraftError
+from redraft.cli.backup import backup, restore_command
 from redraft.cli.controller import controller
 from redraft.cli.digest import digest
 from redraft.cli.group import group
@@ -47,6 +48,8 @@ for command in (
     server,
     status,
     digest,
+    backup,
+    restore_command,
     node,
     group,
     slots,

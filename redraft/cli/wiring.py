@@ -18,6 +18,7 @@ from pathlib import Path
 
 import trio
 
+from redraft.archive.writer import ArchiveWriter
 from redraft.base.address import Address
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
@@ -275,6 +276,9 @@ async def _run(
 
             nursery.start_soon(keep_linked)
             nursery.start_soon(_until_removed, node, peers)
+            if archive := node.context.config.archive_dir:
+                writer = ArchiveWriter(archive, node.topology.cluster.cluster_id, node.context.node_id)
+                nursery.start_soon(node.archiver.ship, writer, reactor.wake)
             _log_ports(node.context.config)
             await stop.wait()
             await driver.hand_over()

@@ -193,6 +193,10 @@ def encode_fetch(index: int, query: Query) -> bytes:
     return encode_request([b"REDRAFT", NAME, b"%d" % index, msgspec.msgpack.encode(query)])
 
 
+INDEX_REQUEST: Final = encode_fetch(NOW, Records((), ()))
+"""Asks for nothing but `Answer.index`."""
+
+
 def decode_answer(reply: bytes) -> Answer:
     """Read the reply."""
     return _decode_answer(memoryview(reply)[reply.index(b"\n") + 1 : -2])

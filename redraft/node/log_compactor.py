@@ -2,13 +2,13 @@
 
 A replica itself needs its log from its last durable state on.  Beyond that a tail of the log is kept for
 followers that were away for a moment, and, while a snapshot is on its way to a follower, all that comes
-after it.
+after it.  So is what the archive or a backup still needs, unless that would let the logs fill the disk.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
 from redraft.engine.interface import is_durable
 
@@ -18,11 +18,17 @@ if TYPE_CHECKING:
     from redraft.replica.replica import Replica
     from redraft.snapshot.store import SnapshotStore
 
+PINNED_FACTOR: Final = 2
+"""The archive and backups may let the logs grow to so many times `log_bytes_max`."""
+
+Pin = Callable[[int], int | None]
+"""Returns the entry after which somebody needs the log of a group."""
+
 
 class LogCompactor:
     """Cuts the logs of a node's replicas."""
 
-    __slots__ = ("_context", "_delayed", "_replicas", "_sender", "_store")
+    __slots__ = ("_context", "_delayed", "_pins", "_replicas", "_sender", "_store")
 
     def __init__(
         self,
@@ -30,13 +36,15 @@ class LogCompactor:
         replicas: Mapping[int, Replica],
         store: SnapshotStore,
         sender: SnapshotSender,
+        pins: Sequence[Pin],
     ) -> None:
         self._context = context
         self._replicas = replicas
         self._store = store
         self._sender = sender
+        self._pins = pins
         self._delayed: set[int] = set()
-        """Groups with more log than their snapshot needs, for a follower."""
+        """Groups with more log than their snapshot needs, for a follower or a pin."""
 
     @property
     def tail_bytes(self) -> int:
@@ -62,6 +70,10 @@ class LogCompactor:
         if pinned is not None and pinned < index:
             index = pinned
             self._delayed.add(group)
+        needed = [each for pin in self._pins if (each := pin(group)) is not None and each < index]
+        if needed and self._may_keep_more():
+            index = min(needed)
+            self._delayed.add(group)
         if index >= raft_log.first_index:
             raft_log.compact(index)
         newest = self._store.newest.get(group)
@@ -72,6 +84,10 @@ class LogCompactor:
             and pinned is None
         ):
             self._store.drop(group)  # no follower could go on after it, and the engine does not need it
+
+    def _may_keep_more(self) -> bool:
+        size = sum(replica.raft.log.bytes for replica in self._replicas.values())
+        return size <= PINNED_FACTOR * self._context.config.log_bytes_max
 
     def _compactable_index(self, replica: Replica) -> int:
         """The index up to which a replica's own needs let its log be cut."""

@@ -29,6 +29,7 @@ from redraft.node.heartbeat import Heartbeat
 from redraft.node.hosted_replicas import HostedReplicas
 from redraft.node.key_usage import KeyUsage
 from redraft.node.leader_balance import LeaderBalance
+from redraft.node.log_archiver import LogArchiver
 from redraft.node.long_read_scheduler import LongReads
 from redraft.node.message_dispatch import message_handlers
 from redraft.node.migration_scheduler import MigrationScheduler
@@ -123,8 +124,15 @@ class Node:
             leaders=leaders,
             work=work,
         )
+        self.archiver = LogArchiver(context, replicas, self.requests.submit, heartbeat.wall_ms)
         self.snapshots = SnapshotScheduler(
-            context, self.hosted, store=store, loader=loader, links=links, work=work
+            context,
+            self.hosted,
+            store=store,
+            loader=loader,
+            links=links,
+            work=work,
+            archived_index=self.archiver.pinned_index,
         )
         self.hosted.before_release = self.snapshots.cancel
         self.reloads = Reloads(self.hosted, self.snapshots)
@@ -220,7 +228,7 @@ class Node:
             first_start=first_start,
             founded_with_users=startup.access.founded_with_users,
         )
-        self.api = NodeApi(self)
+        self.api = NodeApi(self, startup.initial_topology)
         self._handlers = message_handlers(self)
         self._flush_cycle = FlushCycle(
             work,

@@ -13,13 +13,14 @@ if TYPE_CHECKING:
     from redraft.node.context import Clients
     from redraft.node.node import Node
     from redraft.topology.cluster_map import ClusterMap, Group, Member
-    from redraft.topology.records import MigrationRecord
+    from redraft.topology.records import MigrationRecord, Topology
 
 
 class NodeApi:
     """A thin layer: everything is done by the part of the node that owns it."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, initial_topology: Topology) -> None:
+        self.initial_topology = initial_topology
         self._node = node
         self._context = node.context
         self._topology = node.topology
@@ -42,6 +43,7 @@ class NodeApi:
         self.progress = node.progress
         self.saves = node.snapshots.saves
         self.reloads = node.reloads
+        self.backups = node.snapshots.backups
         self.controller = node.controller
         self.transactions = node.transactions
         self.wall_ms = node.heartbeat.wall_ms

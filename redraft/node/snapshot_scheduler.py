@@ -11,19 +11,21 @@ One snapshot is made at a time on a node, a slice in each tick:
 - of every group, when a client asks for it (`saves`).
 
 After a snapshot is durable its group's log is cut (`log_compactor`).  An engine on disk writes checkpoints
-instead (`checkpoints`), and needs a snapshot only for followers.
+instead (`checkpoints`), and needs a snapshot only for followers and backups (`backup_holds`).
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from redraft.engine.interface import is_durable
+from redraft.node.backup_holds import BackupHolds
 from redraft.node.checkpoints import Checkpoints
 from redraft.node.digest_scheduler import Digests
-from redraft.node.log_compactor import LogCompactor
+from redraft.node.log_compactor import LogCompactor, Pin
 from redraft.node.saves import Saves
 from redraft.node.snapshot_receiver import SnapshotReceiver
 from redraft.node.snapshot_sender import SnapshotSender
@@ -47,6 +49,8 @@ STAGGER: Final = 0.75
 limit, the third at 1.5 times, when the first has long finished."""
 CHECK_MS: Final = 500.0
 """How often the scheduler looks for a replica that is due."""
+BACKUP_CHECK_MS: Final = 50.0
+"""The same during a backup, which waits for one group after the other."""
 UNWRITTEN_BYTES_MAX: Final = 8 << 20
 """With more bytes waiting for the disk no more are made."""
 RETRY_MS: Final = 5000.0
@@ -59,10 +63,25 @@ class SnapshotScheduler:
     """Makes snapshots, and ties together what sends, receives and follows them."""
 
     __slots__ = (
-        "_budget", "_builder", "_compactor", "_context", "_failure", "_followers", "_last_made_ms",
+        "_budget",
+        "_builder",
+        "_compactor",
+        "_context",
+        "_failure",
+        "_followers",
+        "_last_made_ms",
         "_next_check_ms",
-        "_refilled_ms", "_replica", "_replicas", "_store", "_writer", "checkpoints", "digests", "receiver",
-        "saves", "sender",
+        "_refilled_ms",
+        "_replica",
+        "_replicas",
+        "_store",
+        "_writer",
+        "backups",
+        "checkpoints",
+        "digests",
+        "receiver",
+        "saves",
+        "sender",
     )  # fmt: skip
 
     def __init__(
@@ -74,6 +93,7 @@ class SnapshotScheduler:
         loader: ReplicaLoader,
         links: Links,
         work: PendingWork,
+        archived_index: Pin,
     ) -> None:
         self._context = context
         self._replicas: Mapping[int, Replica] = hosted.replicas
@@ -83,7 +103,9 @@ class SnapshotScheduler:
         self.checkpoints = Checkpoints(context, hosted.replicas, store.worker, work, self._checkpoint_written)
         self.saves = Saves(context)
         self.digests = Digests(self)
-        self._compactor = LogCompactor(context, hosted.replicas, store, self.sender)
+        self.backups = BackupHolds(context, hosted.replicas, store)
+        pins = (archived_index, self.backups.pinned_index)
+        self._compactor = LogCompactor(context, hosted.replicas, store, self.sender, pins)
         self._builder: SnapshotBuilder | None = None
         self._writer: SnapshotWriter | None = None
         self._replica: Replica | None = None
@@ -120,7 +142,8 @@ class SnapshotScheduler:
         if self._builder is not None:
             self._write_slice(self._builder)
         elif self._writer is None and self.checkpoints.may_begin and now_ms >= self._next_check_ms:
-            self._next_check_ms = now_ms + CHECK_MS
+            self._next_check_ms = now_ms + (BACKUP_CHECK_MS if self.backups else CHECK_MS)
+            self.backups.release_silent(now_ms)
             self._compactor.compact_delayed()
             self.saves.begin_if_due(self._replicas)
             due = self._find_due()
@@ -148,16 +171,15 @@ class SnapshotScheduler:
     def _find_due(self) -> Replica | None:
         """The replica whose state should be written now, if there is one.
 
-        First one that a follower waits for, then the one that has grown most beyond its limit.
+        First one that somebody waits for, then the one that has grown most beyond its limit.
         """
         config, now_ms = self._context.config, self._context.now_ms()
-        awaited = {group for group, _peer in self._followers}
         candidates = [replica for replica in self._replicas.values() if self._has_news(replica)]
         due = old = None
         most = 1.0
         for replica in candidates:
             group = replica.group.group_id
-            if group in awaited:
+            if self._is_awaited(group):
                 return replica
             newest = self._store.newest.get(group)
             size = newest.size if newest is not None and not replica.applier.keyspace.engine.on_disk else 0
@@ -183,10 +205,14 @@ class SnapshotScheduler:
         raft_log, index = replica.raft.log, self._compactor.durable_index(replica)
         return raft_log.bytes >= bytes_min and raft_log.tail_index(bytes_min) >= index
 
+    def _is_awaited(self, group: int) -> bool:
+        """Whether a follower or a backup needs a snapshot, for which a checkpoint does not do."""
+        return any(of == group for of, _peer in self._followers) or self.backups.awaits_snapshot(group)
+
     def _has_news(self, replica: Replica) -> bool:
         """Whether a replica has applied something that is not in its newest snapshot or checkpoint."""
         group, raft, compactor = replica.group.group_id, replica.raft, self._compactor
-        awaited = any(of == group for of, _peer in self._followers)
+        awaited = self._is_awaited(group)
         known = compactor.snapshot_index(group) if awaited else compactor.durable_index(replica)
         has_news = replica.applier.applied_index > known and not raft.is_uninitialized
         return has_news and not self.digests.reads(group)
@@ -205,7 +231,7 @@ class SnapshotScheduler:
         self._context.measurements.snapshots_written += 1
         self._last_made_ms[group] = self._context.now_ms()
         self._compactor.compact(replica)
-        awaited = any(of == group for of, _peer in self._followers)
+        awaited = self._is_awaited(group)
         if awaited and self._writer is None and not self.digests.reads(group):
             self._begin(replica)
 
@@ -247,7 +273,7 @@ class SnapshotScheduler:
             return
         self._context.measurements.snapshots_written += 1
         self._last_made_ms[group] = now_ms
-        self._failure = ""
+        self._failure = self.backups.failure = ""
         if self._replicas.get(group) is not replica:
             self._store.discard(group, writer.path)  # its replica was dropped meanwhile
         elif self._store.add(builder.header, writer.path, writer.size):
@@ -257,7 +283,7 @@ class SnapshotScheduler:
         """Log a failure, once until another one or a success."""
         if why != self._failure:
             log.error("group %d: a snapshot could not be written, and is tried again: %s", group, why)
-        self._failure = why
+        self._failure = self.backups.failure = why
 
     def is_read(self, replica: Replica) -> bool:
         """Whether a replica's state is being written: nothing else can read it as of another entry."""
@@ -279,6 +305,7 @@ class SnapshotScheduler:
     def close(self) -> None:
         """Close files."""
         self.sender.close()
+        self.backups.release_silent(math.inf)
         if self._replica is not None:
             self.cancel(self._replica)
 

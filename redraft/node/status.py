@@ -149,6 +149,7 @@ def info_of(node: Node) -> dict[str, dict[str, object]]:
         "persistence": {
             "aof_current_size": sum(replica.raft.log.bytes for replica in node.replicas.values()),
             "aof_last_write_status": "ok" if node.health.has_room(0) else "err",
+            **node.archiver.info(),
         },
         "stats": {
             "expired_keys": sum(applier.expired_keys for applier in appliers),

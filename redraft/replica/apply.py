@@ -9,6 +9,7 @@ clock and randomness its seed.  That time is never earlier than what imported sl
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -21,7 +22,7 @@ from redraft.commands.context import Context, Usage
 from redraft.commands.eviction import evict
 from redraft.commands.execute import execute_batch
 from redraft.commands.keyspace import ExpiredKeyError, Keyspace
-from redraft.raft.entry import EntryKind
+from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.log_view import LogView
 from redraft.replica.request import postpone_rest
 from redraft.replica.request_batch import (
@@ -66,7 +67,7 @@ class Applier:
         "writes",
     )
 
-    def __init__(self, keyspace: Keyspace, log: LogView) -> None:
+    def __init__(self, keyspace: Keyspace, log: LogView | None) -> None:
         self._log = log
         self.keyspace = keyspace
         self.sessions = Sessions()
@@ -86,8 +87,13 @@ class Applier:
 
     def apply_slice(self, commit_index: int, bytes_max: int) -> list[BatchResult]:
         """Apply entries after `applied_index` up to `commit_index`, about `bytes_max` bytes of them."""
+        assert self._log is not None
+        return self.apply_entries(self._log.slice(self.applied_index + 1, commit_index + 1, bytes_max))
+
+    def apply_entries(self, entries: Iterable[Entry]) -> list[BatchResult]:
+        """Apply the entries that follow `applied_index`; one that requests a digest is the last."""
         results: list[BatchResult] = []
-        for entry in self._log.slice(self.applied_index + 1, commit_index + 1, bytes_max):
+        for entry in entries:
             assert entry.index == self.applied_index + 1, "entries are applied in order, once each"
             self.keyspace.index = entry.index
             if entry.kind == EntryKind.BATCHES:

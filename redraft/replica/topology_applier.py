@@ -56,7 +56,7 @@ class TopologyApplier(Applier):
 
     __slots__ = ("_initial", "_record", "_topology")
 
-    def __init__(self, initial: Topology, log: LogView) -> None:
+    def __init__(self, initial: Topology, log: LogView | None) -> None:
         super().__init__(Keyspace(HashEngine(), [SLOT]), log)
         self._initial = initial
         self._topology = initial

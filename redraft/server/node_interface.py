@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from redraft.base.config import Config
 from redraft.commands.keyspace import Keyspace
+from redraft.node.backup_holds import BackupHolds
 from redraft.node.blocked_keys import BlockedRequest
 from redraft.node.change_feed import ChangeFeed
 from redraft.node.cluster_users import Edit
@@ -23,7 +24,7 @@ from redraft.node.served_keys import ServedKeys
 from redraft.node.transaction_driver import Choose, Decided, Parts, Then
 from redraft.replica.request import Request
 from redraft.topology.cluster_map import ClusterMap, Group, Member
-from redraft.topology.records import MigrationRecord
+from redraft.topology.records import MigrationRecord, Topology
 from redraft.topology.state import Command, Refused
 from redraft.topology.users import AclRecord
 from redraft.transport.node_messages import Published
@@ -213,6 +214,9 @@ class Node(Groups, Protocol):
     def is_group_over_memory(self, group: int) -> bool:
         """Whether this node knows that a group refuses writes with -OOM."""
         ...
+
+    backups: BackupHolds
+    initial_topology: Topology
 
     @property
     def quorum_size(self) -> int:

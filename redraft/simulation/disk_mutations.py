@@ -69,6 +69,7 @@ def entries_reapplied_after_restart() -> Iterator[None]:
         ended = take(loading, item)
         if isinstance(item, Footer):
             log = loading.applier._log
+            assert log is not None
             loading.applier.applied_index = max(log.first_index - 1, loading.applier.applied_index - 3)
         return ended
 

@@ -14,12 +14,14 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "redraft"
 LAYERS = (
     "cli",
+    "backup",
     "transfer",
     "simulation",
     "server",
     "node",
     "balancer",
     "replica",
+    "archive",
     "snapshot",
     "scripting",
     "acl",

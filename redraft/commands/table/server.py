@@ -91,6 +91,16 @@ _CLIENT = (
 )  # fmt: skip
 
 _REDRAFT = (
+    _server("redraft|backup-snapshot", 4, _ADMIN, since="7.0.0", usage="backup group-id",
+            summary="Keeps a new snapshot for a backup; returns its index and size once it exists"),
+    _server("redraft|backup-read", 6, _ADMIN, since="7.0.0", usage="backup group-id index offset",
+            summary="Returns a part of that snapshot"),
+    _server("redraft|backup-log", 6, _ADMIN, since="7.0.0", usage="backup group-id after-index last-index",
+            summary="Returns committed entries of a group"),
+    _server("redraft|backup-instant", 2, _ADMIN, since="7.0.0",
+            summary="Returns the log index of every group as of one instant"),
+    _server("redraft|backup-end", 3, _ADMIN, since="7.0.0", usage="backup",
+            summary="Releases the snapshots and logs that were kept for a backup"),
     _server("redraft|remove-node", 3, _ADMIN, since="7.0.0", summary="Removes a node from the cluster",
             usage="node-id"),
     _server("redraft|drain-node", 3, _ADMIN, since="7.0.0",

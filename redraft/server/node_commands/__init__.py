@@ -10,6 +10,7 @@ from redraft.server.handler import Handler, container
 from redraft.server.node_commands import (
     acl,
     admin,
+    backup,
     client,
     client_tracking,
     cluster,
@@ -51,7 +52,9 @@ HANDLERS: dict[bytes, Handler] = {
     b"role": info.role,
     b"slowlog": container(b"slowlog", slow_log.SUBCOMMANDS),
     b"pubsub": container(b"pubsub", pubsub.SUBCOMMANDS),
-    b"redraft": container(b"redraft", {**info.SUBCOMMANDS, **keyspace.SUBCOMMANDS, **admin.SUBCOMMANDS}),
+    b"redraft": container(
+        b"redraft", {**info.SUBCOMMANDS, **keyspace.SUBCOMMANDS, **admin.SUBCOMMANDS, **backup.SUBCOMMANDS}
+    ),
 }
 """By name in lower case.  A handler gets a number of arguments that the command table accepts."""
 

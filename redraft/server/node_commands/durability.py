@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from redraft.commands import arguments, semantics
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import NOT_BETWEEN, SYNTAX, CommandError, error
-from redraft.commands.stored_reads import NOW, Records, decode_answer, encode_fetch
+from redraft.commands.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.server.handler import Handler, Reply
 from redraft.server.resp_encoder import OK, Encoded, Status, Value
 from redraft.server.split_commands import merge_errors
@@ -43,9 +43,7 @@ def _wait_for_replicas(
 
         front.waits.add(connection, lambda: count() >= wanted, lambda: reply(count()), timeout_ms)
 
-    connection.fan_out(
-        [(group, encode_fetch(NOW, Records((), ()))) for group in groups], write=False, then=then
-    )
+    connection.fan_out([(group, INDEX_REQUEST) for group in groups], write=False, then=then)
     return Reply.LATER
 
 

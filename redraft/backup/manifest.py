@@ -1,0 +1,122 @@
+"""The files of a backup.
+
+    group-N.snapshot    a snapshot of the group, in frames (`redraft.archive.frames`)
+    group-N.log         its entries from there to the instant of the backup
+    manifest.json       written last: a backup without it is not complete
+    unfinished.json     until then: what an interrupted backup needs to go on
+
+Group 0 is the topology group.  The names of fields are a format.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from redraft.archive.frames import frames_of, open_to_append
+from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
+from redraft.engine.disk_store import fsync_path
+from redraft.snapshot.format import Decoder, Item, SnapshotCorruptionError
+
+FORMAT: Final = 1
+MANIFEST: Final = "manifest.json"
+UNFINISHED: Final = "unfinished.json"
+
+
+class BackupError(RedraftError):
+    """A backup can't be taken or restored."""
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """What a complete backup has."""
+
+    format: int
+    cluster_id: str
+    unix_ms: int
+    initial_topology: bytes
+    """The state of the topology group before its first entry."""
+    indexes: dict[int, int]
+    """By group, its last entry."""
+    files: dict[str, str]
+    """By name, the SHA-256."""
+    checksum: str = ""
+    """The SHA-256 of all this."""
+
+    def sealed(self) -> Manifest:
+        """Return it with the right checksum."""
+        encoded = msgspec.json.encode(msgspec.structs.replace(self, checksum=""))
+        return msgspec.structs.replace(self, checksum=hashlib.sha256(encoded).hexdigest())
+
+
+def snapshot_path(directory: Path, group: int) -> Path:
+    """Return the file with a group's snapshot."""
+    return directory / f"group-{group}.snapshot"
+
+
+def log_path(directory: Path, group: int) -> Path:
+    """Return the file with a group's entries."""
+    return directory / f"group-{group}.log"
+
+
+def snapshot_items(path: Path) -> Iterator[Item]:
+    """Yield the items of a snapshot; raises CorruptionError."""
+    decoder = Decoder()
+    try:
+        for frame in frames_of(path):
+            yield from decoder.feed(frame.read())
+        if not decoder.ended:
+            raise SnapshotCorruptionError("it ends too early")
+    except SnapshotCorruptionError as error:
+        raise CorruptionError(f"The snapshot in {path} is damaged: {error}.") from None
+
+
+def sha256_of(path: Path) -> str:
+    """Return what `sha256sum` prints."""
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def write_json(path: Path, content: msgspec.Struct) -> None:
+    """Replace a file atomically and durably."""
+    new = path.with_suffix(".new")
+    new.unlink(missing_ok=True)
+    with open_to_append(new) as file:
+        file.write(msgspec.json.format(msgspec.json.encode(content)) + b"\n")
+    fsync_path(new)
+    os.replace(new, path)
+    fsync_path(path.parent)
+
+
+def read_manifest(directory: Path) -> Manifest:
+    """Return the manifest of a backup, having compared all files with their checksums."""
+    path = directory / MANIFEST
+    if not path.exists():
+        if (directory / UNFINISHED).exists():
+            raise BackupError(f"The backup in {directory} is not complete: `redraft backup` goes on with it.")
+        raise BackupError(f"{directory} is no backup: there is no {path}.")
+    try:
+        fields = json.loads(path.read_bytes())  # also as an editor may have saved it
+        if fields["format"] > FORMAT:
+            raise OutdatedError(f"The backup in {directory} is of a newer release: use that one.")
+        manifest = msgspec.convert(fields, Manifest, str_keys=True)
+    except (ValueError, KeyError, TypeError, msgspec.MsgspecError) as error:
+        raise CorruptionError(f"{path} is damaged: {error}.") from None
+    if manifest != manifest.sealed():
+        raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
+    for name, expected in manifest.files.items():
+        if sha256_of(directory / name) != expected:
+            raise CorruptionError(f"{directory / name} is damaged: its checksum is wrong.")
+    return manifest
+
+
+def show_time(unix_ms: int) -> str:
+    """Return a time as `redraft restore --to` takes it."""
+    time = datetime.fromtimestamp(unix_ms / 1000, UTC)
+    return time.isoformat(timespec="milliseconds" if unix_ms % 1000 else "seconds").replace("+00:00", "Z")

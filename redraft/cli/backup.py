@@ -1,0 +1,183 @@
+"""`redraft backup`, `redraft backup verify` and `redraft restore`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+import click
+
+from redraft.archive.reader import Archive
+from redraft.backup.download import take_backup
+from redraft.backup.manifest import BackupError, show_time
+from redraft.backup.point_in_time import Replay
+from redraft.backup.restore import check_is_empty, restore
+from redraft.backup.state import BackupState, open_backup
+from redraft.cli.endpoint import node_endpoint
+from redraft.cli.options import at_option, timeout_option
+from redraft.cli.progress import Progress
+from redraft.transfer.client import Client
+
+LATEST: Final = "latest"
+
+_DIRECTORY: Final = click.Path(file_okay=False, path_type=Path)
+_archive_option = click.option(
+    "--archive",
+    "archives",
+    type=_DIRECTORY,
+    multiple=True,
+    metavar="DIR",
+    help="The nodes' archive_dir; repeat it if each node has its own.",
+)
+work_dir_option = click.option(
+    "--work-dir",
+    type=_DIRECTORY,
+    metavar="DIR",
+    help="Unpack the keys into temporary files in this directory instead of into memory.",
+)
+
+
+class _WithDefault(click.Group):
+    """`redraft backup DIR` is short for `redraft backup save DIR`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args and args[0] not in (*self.commands, *ctx.help_option_names):
+            args = ["save", *args]
+        return super().parse_args(ctx, args)
+
+
+@click.group(cls=_WithDefault)
+def backup() -> None:
+    """Back up a running cluster, or verify a backup.
+
+    \b
+    redraft backup DIR --at HOST:PORT    short for: redraft backup save DIR ...
+    redraft backup verify DIR
+    """
+
+
+@backup.command()
+@click.argument("directory", type=_DIRECTORY)
+@at_option
+@timeout_option(60.0)
+def save(directory: Path, at: str, timeout_s: float) -> None:
+    """Write all groups as of one instant to a new directory.
+
+    Clients go on meanwhile. After an interruption the same command goes on where it was.
+    """
+    endpoint = node_endpoint(at, timeout_s)
+    with _file_errors(directory), Progress("backup", unit="bytes") as progress:
+        manifest = take_backup(endpoint, directory, lambda done, note: progress.update(done, note=note))
+        size = sum((directory / name).stat().st_size for name in manifest.files)
+    click.echo(
+        f"Backed up the cluster as of {show_time(manifest.unix_ms)} to {directory}: {size / 1e6:,.1f} MB."
+    )
+
+
+@backup.command()
+@click.argument("directory", type=_DIRECTORY)
+@_archive_option
+@work_dir_option
+def verify(directory: Path, archives: Sequence[Path], work_dir: Path | None) -> None:
+    """Check a backup and read every key of it, without a cluster.
+
+    With --archive, also say up to which time it can be restored. Exits with 1 for damage or a hole.
+    """
+    with _file_errors(directory), open_backup(directory, work_dir) as state:
+        count = 0
+        with Progress("verify", state.key_count) as progress:
+            for count, _record in enumerate(state.records(), 1):
+                if not count % 4096:
+                    progress.update(count)
+        click.echo(f"The backup as of {show_time(state.unix_ms)} is whole: {count:,} keys.")
+        if archives:
+            _replay(state, archives, None)
+            click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
+
+
+def parse_time(text: str) -> int | None:
+    """Return the Unix time in milliseconds; None for `latest`."""
+    if text.lower() == LATEST:
+        return None
+    try:
+        if re.fullmatch(r"@?\d{10}(\.\d+)?", text):
+            return round(float(text.lstrip("@")) * 1000)
+        return round(datetime.fromisoformat(text.upper().replace(" UTC", "Z")).timestamp() * 1000)
+    except (ValueError, OverflowError):
+        message = f"{text!r} is not a time such as 2026-03-01T14:30:00Z, a Unix time in seconds, or {LATEST}"
+        raise click.BadParameter(message, param_hint="--to") from None
+
+
+@click.command("restore")
+@click.argument("directory", type=_DIRECTORY)
+@at_option
+@click.option(
+    "--to",
+    metavar="TIME",
+    help="A time after the backup: ISO 8601 (local without a zone), Unix seconds, or `latest`.",
+)
+@_archive_option
+@click.option("--replace", is_flag=True, help="Delete all keys and functions of the cluster first.")
+@click.option("--data-only", is_flag=True, help="Leave the cluster's users and settings as they are.")
+@work_dir_option
+@timeout_option(60.0)
+def restore_command(
+    directory: Path,
+    at: str,
+    to: str | None,
+    archives: Sequence[Path],
+    replace: bool,
+    data_only: bool,
+    work_dir: Path | None,
+    timeout_s: float,
+) -> None:
+    """Fill a new cluster from a backup.
+
+    The cluster may have any nodes, groups and engine. Nothing is written to it until the backup and the
+    archive are known to have all that is needed.
+    """
+    if (to is None) != (not archives):
+        raise click.UsageError(f"--to and --archive go together; `--to {LATEST}` uses the whole archive.")
+    to_ms = None if to is None else parse_time(to)
+    endpoint = node_endpoint(at, timeout_s)
+    with Client(endpoint) as client:
+        if not replace:
+            check_is_empty(client)
+    with _file_errors(directory), open_backup(directory, work_dir) as state:
+        if archives:
+            _replay(state, archives, to_ms)
+        with Progress("restore", state.key_count) as progress:
+            count = restore(
+                state,
+                endpoint,
+                replaces=replace,
+                with_configuration=not data_only,
+                on_progress=progress.update,
+            )
+        click.echo(f"Restored {count:,} keys as of {show_time(state.unix_ms)}.")
+        if state.topology.acl.version and not data_only:
+            click.echo("The users and passwords of that time are in force.")
+
+
+def _replay(state: BackupState, directories: Sequence[Path], to_ms: int | None) -> None:
+    archive = Archive(directories, state.manifest.cluster_id, state.manifest.indexes)
+    for sentence in archive.damage:
+        click.echo(f"{sentence} The rest of this file is not used.", err=True)
+    replay, from_ms = Replay(state, archive), state.unix_ms
+    with Progress("replay", to_ms and (to_ms - from_ms) // 1000, "seconds of log") as progress:
+        replay.advance(to_ms, lambda unix_ms: progress.update((unix_ms - from_ms) // 1000))
+    replay.settle()
+
+
+@contextmanager
+def _file_errors(directory: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise BackupError(f"{error.filename or directory}: {error.strerror or error}.") from None
+    except MemoryError:
+        raise BackupError("The keys of the backup do not fit into memory: use --work-dir.") from None

@@ -1,0 +1,115 @@
+"""The commands by which `redraft backup` reads a cluster (`redraft.backup.download`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from redraft.archive.frames import encode_entries
+from redraft.base.resp import encode_request
+from redraft.commands import arguments, semantics
+from redraft.commands.errors import CommandError, error, not_upgraded
+from redraft.commands.group_votes import Part
+from redraft.commands.stored_reads import INDEX_REQUEST, decode_answer
+from redraft.node.backup_holds import BackupHolds
+from redraft.node.transaction_driver import Parts, Replies
+from redraft.server.handler import Handler, Reply
+from redraft.server.resp_encoder import OK, Value, encode
+from redraft.topology.records import encode_topology
+from redraft.topology.slots import slots_in
+from redraft.topology.state import TOPOLOGY_GROUP
+
+if TYPE_CHECKING:
+    from redraft.server.connection import Connection
+
+NAME_BYTES_MAX: Final = 64
+
+_PREVIOUS_INDEX: Final = encode_request([b"WATCH", b"\xffno key: a backup asks for the index"])
+"""In an entry, WATCH replies with the index of the entry before."""
+_CHANGED: Final = error("TRYAGAIN The groups have changed meanwhile")
+
+
+def _with_holds(handle: Callable[..., Value]) -> Handler:
+    """Return the handler of a command whose arguments are the name of a backup, and numbers."""
+
+    def handler(connection: Connection, args: list[bytes]) -> Value:
+        name, numbers = args[2][:NAME_BYTES_MAX], map(arguments.non_negative, args[3:])
+        try:
+            return handle(connection.front.node.backups, name, *numbers)
+        except OSError as failure:
+            raise CommandError(f"ERR The snapshot can't be read: {failure.strerror}") from None
+
+    return handler
+
+
+def _snapshot(holds: BackupHolds, name: bytes, group: int) -> Value:
+    snapshot = holds.snapshot(name, group)
+    return None if snapshot is None else [snapshot.index, snapshot.size]
+
+
+def _log(holds: BackupHolds, name: bytes, group: int, after: int, last: int) -> Value:
+    entries = holds.read_log(name, group, after, last)
+    return [after + len(entries), encode_entries(entries)]
+
+
+def _end(holds: BackupHolds, name: bytes) -> Value:
+    holds.release(name)
+    return OK
+
+
+def _instant(connection: Connection, _args: list[bytes]) -> Reply:
+    """Reply with the time, the initial topology, and an entry of each group, as of one instant.
+
+    A transaction locks all slots.  Just before its COMMIT no other one is half done, no slot is between two
+    groups, and no key has changed since the last vote.  Groups without slots are read afterwards.
+    """
+    node = connection.front.node
+    if node.semantics < semantics.GROUP_TRANSACTIONS:
+        raise CommandError(not_upgraded(b"redraft backup-instant"))
+    slot_map = node.group_of_slot
+
+    def lock_all() -> Parts:
+        nonlocal slot_map
+        slot_map = node.group_of_slot
+        return {
+            group.group_id: [Part(sorted(slots_in(group.slots)), [], [_PREVIOUS_INDEX], whole_slots=True)]
+            for group in node.groups
+            if group.slots
+        }
+
+    def read(groups: list[int], indexes: dict[int, int]) -> None:
+        def then(replies: list[bytes]) -> None:
+            if failure := next((reply for reply in replies if not reply.startswith(b"$")), None):
+                connection.reply(failure if failure.startswith(b"-") else _CHANGED)
+                return
+            indexes.update(zip(groups, (decode_answer(reply).index for reply in replies), strict=True))
+            if TOPOLOGY_GROUP not in indexes:
+                read([TOPOLOGY_GROUP], indexes)
+            elif node.group_of_slot != slot_map:
+                connection.reply(_CHANGED)
+            else:
+                pairs: list[Value] = [[group, index] for group, index in indexes.items()]
+                reply: Value = [int(node.wall_ms()), encode_topology(node.initial_topology), pairs]
+                connection.reply(encode(reply, connection.proto))
+
+        connection.fan_out([(group, INDEX_REQUEST) for group in groups], write=False, then=then)
+
+    def committed(result: Replies | bytes) -> None:
+        if isinstance(result, bytes):
+            connection.reply(result)
+        else:
+            others = [group.group_id for group in node.groups if group.group_id not in result]
+            read(others or [TOPOLOGY_GROUP], {group: int(reply[1:]) for group, (reply,) in result.items()})
+
+    connection.busy = True
+    node.transactions.begin(lock_all, committed)
+    return Reply.LATER
+
+
+SUBCOMMANDS: dict[bytes, Handler] = {
+    b"backup-end": _with_holds(_end),
+    b"backup-instant": _instant,
+    b"backup-log": _with_holds(_log),
+    b"backup-read": _with_holds(BackupHolds.read_snapshot),
+    b"backup-snapshot": _with_holds(_snapshot),
+}

@@ -1,0 +1,81 @@
+"""A cluster in memory that can be backed up, and archives its log."""
+
+from __future__ import annotations
+
+from redraft.archive.reader import Archive
+from redraft.archive.writer import ArchiveWriter
+from redraft.backup.download import take_backup
+from redraft.backup.point_in_time import Replay
+from redraft.backup.state import open_backup
+from redraft.base.address import Address
+from redraft.commands.rdb.payload import PayloadReader
+from redraft.transfer.client import Client, Endpoint, UnavailableError
+from tests.server.served_cluster import ServedCluster
+
+
+class Site(ServedCluster):
+    """`before_call(node, words)` runs before each request of a backup."""
+
+    def __init__(self, path, **settings):
+        self.backup_dir, self.archive_dir = path / "backup", path / "archive"
+        super().__init__(**{"archive_dir": self.archive_dir} | settings)
+        self.before_call = lambda node, words: None
+        self.writers = {
+            number: ArchiveWriter(self.archive_dir, "in memory", number) for number in self.fronts
+        }
+        for writer in self.writers.values():
+            writer.recover()
+
+    @property
+    def unix_ms(self):
+        return int(self.cluster.nodes[1].heartbeat.wall_ms())
+
+    def back_up(self, at=1):
+        return take_backup(
+            Endpoint(Address("127.0.0.1", 7000 + at), timeout_s=10),
+            self.backup_dir,
+            connect=lambda endpoint: _Client(endpoint, self),
+            sleep=lambda seconds: self.run(int(seconds * 1000)),
+        )
+
+    def ship(self, *numbers):
+        for number in numbers or self.writers:
+            archiver = self.cluster.nodes[number].archiver
+            archiver.ask_for_watermarks()
+            self.run(40)
+            archiver.positions = self.writers[number].append(list(archiver.frames()))
+
+    def restored(self, to_ms=0, work_dir=None):
+        """Return the strings as of the backup, of a time, or of the archive's end (None)."""
+        with open_backup(self.backup_dir, work_dir) as state:
+            if to_ms != 0:
+                replay = Replay(state, Archive([self.archive_dir], "in memory", state.manifest.indexes))
+                replay.advance(to_ms)
+                replay.settle()
+            records = list(state.records())
+        strings = {each.key.decode(): PayloadReader(each.payload[1:]).string().decode() for each in records}
+        assert len(strings) == len(records)
+        return strings
+
+
+class _Client(Client):
+    def __init__(self, endpoint, site):
+        super().__init__(endpoint)
+        self._site, self._number = site, endpoint.address.port - 7000
+        self._client = site.client(self._number)
+
+    def __enter__(self):
+        return self
+
+    def pipeline(self, commands):
+        (words,) = commands
+        self._site.before_call(self._number, words[1:])
+        if self._number in self._site.cluster.paused:
+            raise UnavailableError("No node answers.")
+        return [_as_bytes(self._client.call(*words))]
+
+
+def _as_bytes(reply):
+    if isinstance(reply, list):
+        return list(map(_as_bytes, reply))
+    return reply.encode("latin-1") if isinstance(reply, str) else reply

@@ -1,0 +1,80 @@
+"""`redraft backup` and `redraft restore` with real processes."""
+
+from __future__ import annotations
+
+import time
+
+import click
+import pytest
+import redis
+
+from redraft.cli.backup import parse_time
+from redraft.cli.main import run
+from tests.cluster.harness import HOST, Cluster
+from tests.cluster.wait import wait_until
+
+LIBRARY = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
+
+
+@pytest.mark.slow
+def test_restore_to_the_moment_before_a_flush(tmp_path, capsys):
+    def redraft(*words, at=None):
+        code = run([*map(str, words), *(("--at", f"{HOST}:{at.nodes[0].port}") if at else ())])
+        return code, "".join(capsys.readouterr())
+
+    backup, archive = tmp_path / "backup", tmp_path / "mounted" / "archive"
+    for name in ("old", "new"):
+        (tmp_path / name).mkdir()
+    with (
+        Cluster(tmp_path / "old", size=1, settings={"REDRAFT_ARCHIVE_DIR": str(archive)}) as old,
+        old.client(0, db=2) as client,
+    ):
+        client.mset({"a": 1, "b": 2})
+        client.function_load(LIBRARY)
+        assert redraft("backup", backup, at=old)[0] == 0
+        wait_until(
+            lambda: client.info()["archive_last_status"] == "err", timeout_s=30, what="the archive fails"
+        )
+        archive.parent.mkdir()
+        sha = client.script_load("return 8")
+        client.execute_command("ACL SETUSER", "ada", "on", ">secret", "(~a +get +select)")
+        client.config_set("maxmemory-policy", "volatile-ttl")
+        client.set("c", 3, ex=1000)
+        users, deadline, moment = client.acl_list(), client.pexpiretime("c"), time.time() + 0.05
+        wait_until(lambda: time.time() > moment + 0.05, timeout_s=30, what="the moment has passed")
+        client.flushall()
+        old.kill(old.nodes[0])
+        old.restart(old.nodes[0])
+
+        def is_archived():
+            code, text = redraft("backup", "verify", backup, "--archive", archive)
+            return code == 0 and parse_time(text.split()[-1].rstrip(".")) > (moment + 0.1) * 1000
+
+        wait_until(is_archived, timeout_s=30, what="the archive has that moment")
+
+    with (
+        Cluster(tmp_path / "new", size=1, groups=2, settings={"REDRAFT_ENGINE": "btree"}) as new,
+        new.client(0, db=2) as client,
+    ):
+        code, text = redraft("restore", backup, "--archive", archive, "--to", moment + 3600, at=new)
+        assert (code, "The archive ends" in text, client.dbsize()) == (1, True, 0)
+        code, text = redraft("restore", backup, "--archive", archive, "--to", moment, at=new)
+        assert (code, "Restored 3 keys" in text) == (0, True), text
+        assert (client.mget("a", "b", "c"), client.pexpiretime("c")) == ([b"1", b"2", b"3"], deadline)
+        assert (client.fcall("seven", 0), client.evalsha(sha, 0), client.acl_list()) == (7, 8, users)
+        assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "volatile-ttl"}
+        with (
+            new.client(0, username="ada", password="secret") as ada,
+            pytest.raises(redis.ResponseError, match="permission"),
+        ):
+            ada.execute_command("REDRAFT", "BACKUP-LOG", "name", 1, 0, 9)
+        assert "database 2 has 3 keys" in redraft("restore", backup, at=new)[1]
+        assert redraft("restore", backup, "--replace", at=new)[0] == 0
+        assert sorted(client.keys()) == [b"a", b"b"]
+
+
+def test_times():
+    same = ("2026-03-01T14:30:00Z", "2026-03-01 15:30+01:00", "2026-03-01 14:30:00 utc", "@1772375400")
+    assert set(map(parse_time, same)) == {1772375400_000}
+    with pytest.raises(click.BadParameter, match="is not a time"):
+        parse_time("yesterday")
