@@ -7,32 +7,55 @@ is a bug and keeps its traceback.
 
 from __future__ import annotations
 
+import gc
 import sys
+from pkgutil import resolve_name
 from typing import NoReturn, TextIO
 
 import click
 
 from redraft import __version__
 from redraft.base.errors import RedraftError
-from redraft.cli.backup import backup, restore_command
-from redraft.cli.controller import controller
-from redraft.cli.digest import digest
-from redraft.cli.group import group
-from redraft.cli.local import local
-from redraft.cli.node import node
-from redraft.cli.ping import ping
-from redraft.cli.rebuild import rebuild
-from redraft.cli.recover import recover_command
-from redraft.cli.server import server
-from redraft.cli.simulate import simulate
-from redraft.cli.slots import slots
-from redraft.cli.status import status
-from redraft.cli.version import version
 
 INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
 
+SUBCOMMANDS = {
+    "backup": "backup:backup",
+    "controller": "controller:controller",
+    "digest": "digest:digest",
+    "group": "group:group",
+    "local": "local:local",
+    "node": "node:node",
+    "ping": "ping:ping",
+    "rebuild": "rebuild:rebuild",
+    "recover": "recover:recover_command",
+    "restore": "backup:restore_command",
+    "server": "server:server",
+    "simulate": "simulate:simulate",
+    "slots": "slots:slots",
+    "status": "status:status",
+    "version": "version:version",
+}
+"""By name, the module in `redraft.cli` and the command in it."""
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
+
+class _LazyGroup(click.Group):
+    """Imports only the subcommand that runs: all of them take a second."""
+
+    def list_commands(self, _ctx: click.Context) -> list[str]:
+        return sorted(SUBCOMMANDS)
+
+    def get_command(self, _ctx: click.Context, name: str) -> click.Command | None:
+        gc.disable()  # it would take a sixth of the time, and find nothing
+        try:
+            return resolve_name(f"redraft.cli.{SUBCOMMANDS[name]}") if name in SUBCOMMANDS else None
+        finally:
+            gc.enable()
+
+
+@click.group(
+    cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110}
+)
 @click.version_option(__version__, message="redraft %(version)s")
 def commands() -> None:
     """A distributed Redis-protocol server: sharded, replicated with Raft, linearizable.
@@ -41,26 +64,6 @@ def commands() -> None:
     redraft local       start a three-node cluster on this machine
     redis-cli -p 6379   connect to it
     """
-
-
-for command in (
-    local,
-    server,
-    status,
-    digest,
-    backup,
-    restore_command,
-    node,
-    group,
-    slots,
-    controller,
-    rebuild,
-    recover_command,
-    ping,
-    simulate,
-    version,
-):
-    commands.add_command(command)
 
 
 def main() -> NoReturn:

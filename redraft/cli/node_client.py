@@ -17,7 +17,7 @@ from redraft.base.limits import MIB
 from redraft.base.resp import encode_request
 from redraft.cli.credentials import HOW_TO_LOG_IN, Credentials, given_credentials
 from redraft.cli.tls_options import open_stream
-from redraft.server.logins import NOT_CURRENT
+from redraft.commands.errors import NOT_CURRENT
 from redraft.transport.certificates import explain
 
 REPLY_BYTES_MAX: Final = 16 * MIB

@@ -73,6 +73,9 @@ UPLOAD_LOST: Final = b"TRYAGAIN The keys of this slot were deleted meanwhile; no
 DISK_FULL: Final = (
     b"MISCONF Errors writing to the log: the disk is full. Not executed; free space on the leader's disk"
 )
+NOT_CURRENT: Final = (
+    "CLUSTERDOWN This node can't confirm the cluster's users with a quorum, so it lets nobody in"
+)
 NO_QUORUM: Final = b"TIMEOUT no answer from a quorum in time; outcome unknown"
 PARTLY_EXECUTED: Final = b"TIMEOUT not all groups have executed the command; outcome unknown"
 

@@ -19,7 +19,7 @@ from redraft.acl.permissions import User
 from redraft.acl.rules import LOCAL_USER, hash_password
 from redraft.acl.throttle import LoginThrottle
 from redraft.base.limits import ACL_LOG_WORD_BYTES_MAX, LOGIN_RETRY_MS
-from redraft.commands.errors import CommandError, error
+from redraft.commands.errors import NOT_CURRENT, CommandError, error
 from redraft.server import subscriptions
 from redraft.server.channels import ChannelKind
 from redraft.server.handler import Requester
@@ -33,9 +33,6 @@ if TYPE_CHECKING:
 
 LOGIN_FAILED: Final = "WRONGPASS invalid username-password pair or user is disabled."
 NO_LOGIN: Final = "NOAUTH Authentication required."
-NOT_CURRENT: Final = (
-    "CLUSTERDOWN This node can't confirm the cluster's users with a quorum, so it lets nobody in"
-)
 _NOBODY: Final = User(UserRecord(b""))
 
 log = logging.getLogger("redraft.server")

@@ -210,13 +210,12 @@ class Node(Groups, Protocol):
     progress: PeerProgress
     saves: Saves
     reloads: Reloads
+    backups: BackupHolds
+    initial_topology: Topology
 
     def is_group_over_memory(self, group: int) -> bool:
         """Whether this node knows that a group refuses writes with -OOM."""
         ...
-
-    backups: BackupHolds
-    initial_topology: Topology
 
     @property
     def quorum_size(self) -> int:

@@ -137,9 +137,10 @@ def test_generated_geo_sequence_gets_redis_replies(
 
 
 EVERYWHERE = [
-    [b"GEOADD", b"everywhere", b"%d" % longitude, b"%d" % latitude, b"%d/%d" % (longitude, latitude)]
+    word
     for longitude in range(-179, 180, 18)
     for latitude in (-84, -67, -50, -20, -1, 0, 15, 40, 58, 66, 81, 85)
+    for word in (b"%d" % longitude, b"%d" % latitude, b"%d/%d" % (longitude, latitude))
 ]
 
 
@@ -156,4 +157,4 @@ def test_generated_search_finds_what_redis_finds(
     oracle: Oracle, proto: int, searches: list[list[bytes]]
 ) -> None:
     """For positions all over the earth, in the same order, because the same cells are searched."""
-    compare(oracle, [*EVERYWHERE, *searches], proto)
+    compare(oracle, [[b"GEOADD", b"everywhere", *EVERYWHERE], *searches], proto)

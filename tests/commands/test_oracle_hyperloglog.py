@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.accel.pyhyperloglog import pack, register_of
-from tests.campaign import seeds
+from tests.campaign import runs, seeds
 from tests.commands.oracle import (
     Oracle,
     compare,
@@ -162,7 +162,7 @@ def test_growing_sketch_has_redis_bytes(oracle: Oracle, seed: int) -> None:
 def test_counts_of_many_elements_equal_redis(oracle: Oracle) -> None:
     """Far beyond the capacity of the sparse encoding."""
     requests = []
-    for step in range(60):
+    for step in range(runs(12, 60)):
         requests.append(
             [b"PFADD", b"h", *(b"%d" % number for number in range(step * 5000, step * 5000 + 5000))]
         )

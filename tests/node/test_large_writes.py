@@ -237,8 +237,9 @@ def test_upload_is_deleted_where_its_slot_has_migrated(monkeypatch: pytest.Monke
 
 
 @pytest.mark.slow
-def test_upload_of_a_lost_node_expires() -> None:
-    """Ten minutes after its last part; SCAN and KEYS never show it."""
+def test_upload_of_a_lost_node_expires(monkeypatch) -> None:
+    """Some time after its last part; SCAN and KEYS never show it."""
+    monkeypatch.setattr(uploads, "UPLOAD_MS", 10_000)
     cluster = started()
     leader = cluster.leader()
     origin = leader % 3 + 1

@@ -13,7 +13,7 @@ import pytest
 import redraft
 from redraft.base.config_loader import load_config
 from redraft.base.settings import SETTINGS
-from redraft.cli.main import commands
+from redraft.cli.main import SUBCOMMANDS, commands
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8").replace("\\\n", " ")
@@ -53,10 +53,10 @@ def test_dockerfile_builds_with_what_setup_reads() -> None:
 def test_dockerfile_runs_commands_that_exist() -> None:
     """Entry point, default command and health check are subcommands of redraft, not run as root."""
     assert exec_form(instructions("ENTRYPOINT")[0]) == ["redraft"]
-    assert exec_form(instructions("CMD")[0])[0] in commands.commands
+    assert exec_form(instructions("CMD")[0])[0] in SUBCOMMANDS
     health = instructions("HEALTHCHECK")[0].partition(" CMD ")[2].split()
     assert health[0] == "redraft"
-    assert health[1] in commands.commands
+    assert health[1] in SUBCOMMANDS
     assert instructions("USER") == ["redraft"]
     assert instructions("VOLUME") == ["/data"]
 
@@ -128,7 +128,7 @@ def redraft_lines() -> list[str]:
 def test_readme_commands_parse(line: str) -> None:
     """What the README tells to type is accepted, flags and all."""
     words = shlex.split(line)
-    command = commands.commands[words[1]]
+    command = commands.get_command(None, words[1])
     with click.Context(command) as context:
         command.parse_args(context, words[2:])
 

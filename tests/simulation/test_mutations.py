@@ -11,7 +11,7 @@ from redraft.raft import election
 from redraft.simulation.campaign import detect
 from redraft.simulation.mutations import MUTATIONS, mutated
 from redraft.simulation.run import RunOptions
-from tests.campaign import runs
+from tests.campaign import runs, stride
 
 DETECTED_BY = {
     "ack-before-fsync": 1,
@@ -108,7 +108,7 @@ def test_simulator_detects_mutation_of_busy_nodes(name: str) -> None:
     _check(name, DETECTED_WITH_BUSY_NODES[name], RunOptions(only_busy=True))
 
 
-@pytest.mark.parametrize("name", DETECTED_WITH_TRANSACTIONS)
+@pytest.mark.parametrize("name", list(DETECTED_WITH_TRANSACTIONS)[:: stride(3)])
 @pytest.mark.slow
 def test_simulator_detects_mutation_of_transactions(name: str) -> None:
     """With faults at their steps."""

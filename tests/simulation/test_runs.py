@@ -92,7 +92,7 @@ def test_simulation_of_transactions_holds_for_fixed_seeds() -> None:
 @pytest.mark.slow
 def test_simulation_of_scripts_holds() -> None:
     """Scripts over several groups are strictly serializable, among other transactions and all faults."""
-    totals = check(seeds(3, 100), RunOptions(transactions=True, scripts=True))
+    totals = check(seeds(1, 100), RunOptions(transactions=True, scripts=True))
     assert totals.fault_counts["script"] > totals.seeds
 
 
