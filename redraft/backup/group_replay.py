@@ -13,6 +13,7 @@ from redraft.commands.context import Context
 from redraft.commands.execute import execute_batch
 from redraft.commands.rdb.dump_restore import dump
 from redraft.commands.rdb.payload import add_footer
+from redraft.commands.strings.uploads import is_upload
 from redraft.engine.interface import is_durable
 from redraft.engine.value_record import STRINGS, body_of, deadline_of, payload
 from redraft.raft.entry import Entry, EntryKind
@@ -84,6 +85,8 @@ class GroupReplay:
         for slot in filter(keyspace.engine.slot_size, slots):
             context.slot = slot
             for key, record in keyspace.engine.items(slot):
+                if is_upload(key):
+                    continue
                 deadline_ms, body = deadline_of(record), body_of(record)
                 if deadline_ms is not None and (deadline_ms := context.to_unix(deadline_ms)) <= unix_ms:
                     continue

@@ -127,3 +127,10 @@ def test_damage_is_named_and_nothing_is_overwritten(filled):
     path.unlink()
     with pytest.raises(BackupError, match="not empty"):
         filled.back_up()
+
+
+def test_an_unfinished_upload_is_no_key(site):
+    site.cluster.call(1, [b"REDRAFT", b"UPLOAD", b"0", b"\0redraft upload 1", b"0", b"part"], write=True)
+    site.back_up()
+    assert site.cluster.nodes[1].replicas[1].applier.keyspace.key_count == 1
+    assert site.restored() == {}

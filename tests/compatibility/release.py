@@ -10,23 +10,25 @@ import sys
 from pathlib import Path
 
 COMMIT = "3bb590a"
+PREVIOUS = "5eda1bb"
+"""The last one with the semantics version before today's."""
 ROOT = Path(__file__).resolve().parents[2]
-SOURCES = ("redraft", "native")
+SOURCES = ("redraft", "native", "setup.py", "pyproject.toml", "README.md", "LICENSE")
 
 
 class NoHistoryError(Exception):
     """The repository does not have the commit of the release."""
 
 
-def unpack(directory: Path) -> Path:
+def unpack(directory: Path, commit: str = COMMIT) -> Path:
     """Unpack the release's code into an empty directory; return the path for PYTHONPATH.
 
     It uses the dependencies of the running interpreter.  Raises NoHistoryError.
     """
-    archive = subprocess.run(["git", "archive", COMMIT, *SOURCES], cwd=ROOT, capture_output=True, check=False)
+    archive = subprocess.run(["git", "archive", commit, *SOURCES], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         raise NoHistoryError(
-            f"The release {COMMIT} can't be installed: this repository does not have that commit. "
+            f"The release {commit} can't be installed: this repository does not have that commit. "
             "In a shallow clone run `git fetch --unshallow`; with GitHub's actions/checkout, fetch-depth: 0. "
             f"({archive.stderr.decode().strip()})"
         )
@@ -38,7 +40,11 @@ def unpack(directory: Path) -> Path:
 def build(unpacked: Path) -> None:
     """Build the C extension in the unpacked code."""
     built = subprocess.run(
-        [sys.executable, "native/build.py"], cwd=unpacked, capture_output=True, text=True, check=False
+        [sys.executable, "setup.py", "build_ext", "--inplace"],
+        cwd=unpacked,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert built.returncode == 0, built.stderr
 

@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from redraft.commands.semantics import NEWEST
 from tests.cluster.parameters import SEED, report
 from tests.cluster.test_slot_migration import begin_move, until_no_moves
+from tests.cluster.wait import wait_until
 from tests.cluster.workload import Workload
 from tests.compatibility import release
 from tests.compatibility.mixed_cluster import MixedCluster
@@ -42,3 +44,26 @@ def test_rolling_upgrade_loses_nothing(release_code: Path, tmp_path: Path) -> No
         logged = third.process.log.read_text(encoding="utf-8")
         assert SENT in logged
         assert INSTALLED in logged
+
+
+def test_all_nodes_up_and_back_and_up_for_good(tmp_path: Path) -> None:
+    """From the previous release, without a client error; the last round switches to the new semantics."""
+    code = release.unpack(tmp_path / "release", release.PREVIOUS)
+    release.build(code)
+    with MixedCluster(tmp_path, code) as cluster:
+        with Workload(cluster, seed=SEED, clients_per_node=2) as load:
+            for today, delay_ms in ((True, 600_000), (False, 600_000), (True, 1)):
+                for node in cluster.nodes:
+                    load.progress(50)
+                    cluster.terminate(node)
+                    node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = str(delay_ms)
+                    cluster.restart_with(node, today=today)
+                    cluster.check_digests()
+                if today:
+                    cluster.admin(node, "backup", str(tmp_path / f"backup-{delay_ms}")).check_returncode()
+            switched = node.directory / "semantics"
+            wait_until(lambda: int(switched.read_text()) == NEWEST, timeout_s=30, what="the cluster switches")
+            load.progress(50)
+        report("up, back and up", load.summary())
+        assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
+        cluster.check_digests()
