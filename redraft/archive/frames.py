@@ -100,10 +100,11 @@ class StoredFrame(NamedTuple):
         return zstandard.decompress(body)
 
 
-def frames_of(path: Path) -> Iterator[StoredFrame]:
+def frames_of(path: Path, offset: int = 0) -> Iterator[StoredFrame]:
     """Yield the frames of a file, except one that is cut off; raises CorruptionError and OSError."""
     with path.open("rb") as file:
-        offset, size = 0, os.fstat(file.fileno()).st_size
+        size = os.fstat(file.fileno()).st_size
+        file.seek(offset)
         while len(header := file.read(HEADER_BYTES)) == HEADER_BYTES:
             magic, *fields = _FIELDS.unpack_from(header)
             if magic != MAGIC or not header.endswith(_CHECKSUM.pack(crc32(header[: _FIELDS.size]))):

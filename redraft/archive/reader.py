@@ -6,8 +6,12 @@ damaged in one node's is taken from another's.
 
 from __future__ import annotations
 
+from array import array
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import islice
 from operator import attrgetter
 from pathlib import Path
 
@@ -19,63 +23,95 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.raft.entry import Entry
 
 
+@dataclass(slots=True)
+class _Run:
+    """Frames of one file with consecutive entries of a group.  A day has millions: only offsets are kept."""
+
+    path: Path
+    first: int
+    last: int
+    offsets: array[int]
+
+    def frames(self) -> Iterator[StoredFrame]:
+        for offset in self.offsets:
+            yield from islice(frames_of(self.path, offset), 1)
+
+
 class ArchivedLog:
     """What an archive has of one group, after the entry that a replay begins with."""
 
-    def __init__(self, frames: Iterable[StoredFrame] = (), after: int = 0) -> None:
-        self._frames = sorted(frames, key=attrgetter("first"))
-        self._after = after
+    def __init__(self, after: int = 0) -> None:
+        self._runs: list[_Run] = []
+        self.after = after
         self.last_index = after
         """The end of the entries that follow without a hole."""
         self.resumes_at = 0
         """The first entry after a hole; 0 if there is none."""
         self.complete_ms = 0
         """Until this Unix time, nothing after `last_index` was committed."""
-        for frame in self._frames:
-            if frame.first > self.last_index + 1:
-                self.resumes_at = frame.first
+
+    def add(self, frame: StoredFrame) -> None:
+        """Take the next frame of a file."""
+        if not self._runs or (self._runs[-1].path, self._runs[-1].last + 1) != (frame.path, frame.first):
+            self._runs.append(_Run(frame.path, frame.first, frame.last, array("Q")))
+        self._runs[-1].last = frame.last
+        self._runs[-1].offsets.append(frame.offset)
+
+    def find_end(self) -> None:
+        """All frames were added."""
+        self._runs.sort(key=attrgetter("first"))
+        for run in self._runs:
+            if run.first > self.last_index + 1:
+                self.resumes_at = run.first
                 break
-            self.last_index = max(self.last_index, frame.last)
+            self.last_index = max(self.last_index, run.last)
 
     def entries(self) -> Iterator[Entry]:
         """Yield the entries through `last_index`."""
-        index = self._after
-        for frame in self._frames:
-            if index < frame.last <= self.last_index:
-                yield from decode_entries(frame)[index + 1 - frame.first :]
-                index = frame.last
+        index = self.after
+        for run in self._runs:
+            for frame in run.frames() if index < run.last <= self.last_index else ():
+                if index < frame.last:
+                    yield from decode_entries(frame)[index + 1 - frame.first :]
+                    index = frame.last
 
 
 class Archive:
     """The logs of one cluster; all of their checksums are verified at once."""
 
     def __init__(self, directories: Sequence[Path], cluster_id: str, after: Mapping[int, int]) -> None:
-        """`after` has the entry of each group that need not be read through.  Raises OSError."""
-        self.damage: list[str] = []
+        """`after` has the last entry of each group that is not needed.  Raises OSError."""
+        self.damage: dict[Path, str] = {}
         """A sentence for each damaged file."""
-        self._after = after
-        entries: defaultdict[int, list[StoredFrame]] = defaultdict(list, {group: [] for group in after})
-        watermarks: list[StoredFrame] = []
-        for path in _files(directories, cluster_id):
-            for frame in self._needed_frames(path):
-                (entries[frame.group] if frame.kind == Kind.ENTRIES else watermarks).append(frame)
-        self.logs: defaultdict[int, ArchivedLog] = defaultdict(ArchivedLog)
-        for group, frames in entries.items():
-            self.logs[group] = ArchivedLog(frames, after.get(group, 0))
-        for frame in watermarks:
+        self.logs = defaultdict(ArchivedLog, {group: ArchivedLog(index) for group, index in after.items()})
+        watermarks = [self._scan(path) for path in _files(directories, cluster_id)]
+        for log in self.logs.values():
+            log.find_end()
+        for frame in (frame for run in watermarks for frame in run.frames()):
             for group, index, unix_ms in msgspec.msgpack.decode(frame.read(), type=list[Watermark]):
                 if index <= (log := self.logs[group]).last_index:
                     log.complete_ms = max(log.complete_ms, unix_ms)
 
-    def _needed_frames(self, path: Path) -> Iterator[StoredFrame]:
-        try:
+    def _scan(self, path: Path) -> _Run:
+        """Add the entries of a file to the logs; return its watermarks."""
+        watermarks = _Run(path, 0, 0, array("Q"))
+        with self._noting_damage(path):
             for frame in frames_of(path):
-                is_new = frame.kind == Kind.ENTRIES and frame.last > self._after.get(frame.group, 0)
-                if is_new or frame.kind == Kind.WATERMARKS:
-                    frame.read()
-                    yield frame
+                with self._noting_damage(path):
+                    if frame.kind == Kind.WATERMARKS:
+                        frame.read()
+                        watermarks.offsets.append(frame.offset)
+                    elif frame.kind == Kind.ENTRIES and frame.last > self.logs[frame.group].after:
+                        frame.read()
+                        self.logs[frame.group].add(frame)
+        return watermarks
+
+    @contextmanager
+    def _noting_damage(self, path: Path) -> Iterator[None]:
+        try:
+            yield
         except CorruptionError as error:
-            self.damage.append(str(error))
+            self.damage.setdefault(path, str(error))
 
 
 def _files(directories: Sequence[Path], cluster_id: str) -> Iterator[Path]:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any, Final
 
 from redraft.acl.rules import describe
 from redraft.backup.manifest import BackupError
 from redraft.backup.state import BackupState
-from redraft.topology.users import DEFAULT_USER, UserRecord
+from redraft.topology.users import UserRecord
 from redraft.transfer.client import Client, Endpoint, Word
 from redraft.transfer.loader import load, load_libraries
 
@@ -48,7 +49,8 @@ def restore(
         else:
             check_is_empty(client)
         _configure(client, settings, after_keys=False)
-        count = load(endpoint, state.records(), on_progress)
+        with _without_eviction(client):
+            count = load(endpoint, state.records(), on_progress)
         load_libraries(endpoint, state.libraries())
         for script in state.scripts():
             _call(client, "SCRIPT", "LOAD", script)
@@ -56,6 +58,17 @@ def restore(
         if with_configuration and state.topology.acl.version:
             _set_users(client, state.topology.acl.users)
     return count
+
+
+@contextmanager
+def _without_eviction(client: Client) -> Iterator[None]:
+    """Let a cluster that is too small refuse keys, instead of dropping others unnoticed."""
+    name, policy = _call(client, "CONFIG", "GET", "maxmemory-policy")
+    with ExitStack() as stack:
+        if policy != b"noeviction":
+            _call(client, "CONFIG", "SET", name, "noeviction")
+            stack.callback(_call, client, "CONFIG", "SET", name, policy)
+        yield
 
 
 def _configure(client: Client, settings: Mapping[str, str], *, after_keys: bool) -> None:
@@ -68,7 +81,9 @@ def _set_users(client: Client, users: Iterable[UserRecord]) -> None:
     """The client's own user comes last, as it may lose its rights.  No password is ever taken away."""
     own = _call(client, "ACL", "WHOAMI")
     for user in sorted(users, key=lambda user: user.name == own):
-        if not (user.name == DEFAULT_USER and user.enabled and user.nopass and client.endpoint.login):
+        present = _call(client, "ACL", "GETUSER", user.name)
+        is_protected = present is not None and not {b"on", b"nopass"}.issubset(present[1])
+        if not (user.enabled and user.nopass and is_protected):
             _call(client, "ACL", "SETUSER", user.name, "reset", *describe(user).split(b" ")[2:])
 
 

@@ -12,8 +12,7 @@ from typing import Final
 import hiredis
 import msgspec
 
-from redraft.archive.frames import frames_of
-from redraft.archive.reader import ArchivedLog
+from redraft.archive.frames import decode_entries, frames_of
 from redraft.backup.group_replay import GroupReplay
 from redraft.backup.manifest import log_path, read_manifest, snapshot_items, snapshot_path
 from redraft.base.errors import CorruptionError
@@ -72,7 +71,7 @@ class BackupState:
     def _load(self, directory: Path, group: int) -> None:
         replay, path = self.groups[group], log_path(directory, group)
         replay.load(snapshot_items(snapshot_path(directory, group)))
-        replay.follow(ArchivedLog(frames_of(path), replay.applier.applied_index).entries())
+        replay.follow(chain.from_iterable(map(decode_entries, frames_of(path))))
         while replay.step():
             pass
         if replay.applier.applied_index != self.manifest.indexes[group]:

@@ -95,8 +95,10 @@ def verify(directory: Path, archives: Sequence[Path], work_dir: Path | None) -> 
                     progress.update(count)
         click.echo(f"The backup as of {show_time(state.unix_ms)} is whole: {count:,} keys.")
         if archives:
-            _replay(state, archives, None)
+            archive = _replay(state, archives, None)
             click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
+            if archive.damage:
+                raise BackupError("The archive has damaged files: take a new backup.")
 
 
 def parse_time(text: str) -> int | None:
@@ -160,17 +162,18 @@ def restore_command(
             )
         click.echo(f"Restored {count:,} keys as of {show_time(state.unix_ms)}.")
         if state.topology.acl.version and not data_only:
-            click.echo("The users and passwords of that time are in force.")
+            click.echo("The backup's users were restored too; ACL LIST shows all users.")
 
 
-def _replay(state: BackupState, directories: Sequence[Path], to_ms: int | None) -> None:
+def _replay(state: BackupState, directories: Sequence[Path], to_ms: int | None) -> Archive:
     archive = Archive(directories, state.manifest.cluster_id, state.manifest.indexes)
-    for sentence in archive.damage:
-        click.echo(f"{sentence} The rest of this file is not used.", err=True)
+    for sentence in archive.damage.values():
+        click.echo(sentence, err=True)
     replay, from_ms = Replay(state, archive), state.unix_ms
     with Progress("replay", to_ms and (to_ms - from_ms) // 1000, "seconds of log") as progress:
         replay.advance(to_ms, lambda unix_ms: progress.update((unix_ms - from_ms) // 1000))
     replay.settle()
+    return archive
 
 
 @contextmanager

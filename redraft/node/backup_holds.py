@@ -47,8 +47,8 @@ class BackupHolds:
         self._store = store
         self._holds: dict[bytes, dict[int, _Hold]] = {}
         self._used_ms: dict[bytes, float] = {}
-        self.failure = ""
-        """Why the last snapshot could not be written."""
+        self.has_failed = False
+        """Whether the last snapshot could not be written."""
 
     def snapshot(self, name: bytes, group: int) -> Snapshot | None:
         """Return a snapshot that is no older than the first call; None while it is being made."""
@@ -57,8 +57,8 @@ class BackupHolds:
             if not hold.wants_snapshot:
                 hold.index, hold.wants_snapshot = replica.applier.applied_index, True
             if not self._has_snapshot(group, hold.index):
-                if self.failure:
-                    raise CommandError(f"TRYAGAIN The node can't write a snapshot: {self.failure}")
+                if self.has_failed or self._context.checkpoints_fail:
+                    raise CommandError("TRYAGAIN The node can't write a snapshot: see its log")
                 return None
             hold.reader, hold.wants_snapshot = self._store.open(self._store.newest[group]), False
         return hold.reader.snapshot
@@ -108,8 +108,8 @@ class BackupHolds:
 
     def _hold(self, name: bytes, group: int) -> tuple[_Hold, Replica]:
         replica = self._replicas.get(group)
-        if replica is None or replica.raft.is_uninitialized:
-            raise CommandError(f"TRYAGAIN This node has no replica of group {group}")
+        if replica is None or replica.raft.is_uninitialized or not replica.applier.applied_index:
+            raise CommandError(f"TRYAGAIN This node has no state of group {group}")
         if name not in self._holds and len(self._holds) >= BACKUPS_MAX:
             self.release(min(self._used_ms, key=self._used_ms.__getitem__))
         self._used_ms[name] = self._context.now_ms()

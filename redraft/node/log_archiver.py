@@ -59,12 +59,10 @@ class LogArchiver:
         context: NodeContext,
         replicas: Mapping[int, Replica],
         submit: Callable[[Request], None],
-        wall_ms: Callable[[], float],
     ) -> None:
         self._context = context
         self._replicas = replicas
         self._submit = submit
-        self._wall_ms = wall_ms
         self._asked: set[int] = set()
         self._watermarks: dict[int, Watermark] = {}
         self.positions: dict[int, int] = {}
@@ -73,6 +71,7 @@ class LogArchiver:
         """When the archive last had all that was applied."""
         self.failure = ""
         self.holes = 0
+        self._hole_starts: dict[int, int] = {}
 
     def pinned_index(self, group: int) -> int | None:
         """Return the entry after which a group's log is still needed."""
@@ -83,12 +82,14 @@ class LogArchiver:
         if self._context.semantics >= semantics.SCRIPTS:
             for group in sorted(self._replicas.keys() - self._asked):
                 self._asked.add(group)
-                self._submit(_IndexRead(group, partial(self._answered, group, int(self._wall_ms()))))
+                self._submit(_IndexRead(group, partial(self._answered, group, self._context.now_ms())))
 
-    def _answered(self, group: int, asked_ms: int, reply: bytes) -> None:
+    def _answered(self, group: int, asked_ms: float, reply: bytes) -> None:
         self._asked.discard(group)
         if reply.startswith(b"$"):
-            self._watermarks[group] = Watermark(group, decode_answer(reply).index, asked_ms)
+            answer = decode_answer(reply)  # by the leader's clock, as entries are
+            unix_ms = answer.clock_ms - answer.clock_offset_ms - (self._context.now_ms() - asked_ms)
+            self._watermarks[group] = Watermark(group, answer.index, int(unix_ms))
 
     def frames(self) -> Iterator[Frame]:
         """Yield what the archive lacks as of now.  The node may go on between two frames."""
@@ -99,15 +100,32 @@ class LogArchiver:
                 first = max(index + 1, replica.raft.log.first_index)
                 if first > end:
                     break
-                if index and first > index + 1:
-                    self.holes += 1
-                    text = "group %d: this node can't archive the entries %d to %d, which are not in its log"
-                    log.warning(text, group, index + 1, first - 1)
+                if first > index + 1 and (index or self.failure):
+                    self._note_hole(group, index + 1)
                 entries = replica.raft.log.slice(first, end + 1, FRAME_BYTES)
                 index = entries[-1].index
                 yield Frame(Kind.ENTRIES, encode_entries(entries), group, first, index)
         if watermarks:
             yield Frame(Kind.WATERMARKS, msgspec.msgpack.encode(watermarks))
+
+    def before_release(self, replica: Replica) -> None:
+        """A replica is about to lose its log."""
+        group = replica.group.group_id
+        if (
+            (index := self.pinned_index(group)) is not None
+            and self._lag_s() > RETRY_S
+            and index < replica.applier.applied_index
+        ):
+            self._note_hole(group, index + 1)
+
+    def _note_hole(self, group: int, first: int) -> None:
+        if self._hole_starts.get(group) != first:
+            self._hole_starts[group] = first
+            self.holes += 1
+            log.warning("group %d: this node's archive has a hole from entry %d on", group, first)
+
+    def _lag_s(self) -> float:
+        return (self._context.now_ms() - self.complete_ms) / 1000
 
     async def ship(self, writer: ArchiveWriter, wake: Callable[[], None]) -> None:
         """Keep the archive up to date; `wake` makes the node flush."""
@@ -148,7 +166,7 @@ class LogArchiver:
         is_enabled = self._context.config.archive_dir is not None
         return {
             "archive_enabled": int(is_enabled),
-            "archive_lag_seconds": int((self._context.now_ms() - self.complete_ms) / 1000) * is_enabled,
+            "archive_lag_seconds": int(self._lag_s()) * is_enabled,
             "archive_last_status": "err" if self.failure else "ok",
             "archive_holes": self.holes,
         }

@@ -124,7 +124,7 @@ class Node:
             leaders=leaders,
             work=work,
         )
-        self.archiver = LogArchiver(context, replicas, self.requests.submit, heartbeat.wall_ms)
+        self.archiver = LogArchiver(context, replicas, self.requests.submit)
         self.snapshots = SnapshotScheduler(
             context,
             self.hosted,
@@ -134,7 +134,7 @@ class Node:
             work=work,
             archived_index=self.archiver.pinned_index,
         )
-        self.hosted.before_release = self.snapshots.cancel
+        self.hosted.before_release = self._before_release
         self.reloads = Reloads(self.hosted, self.snapshots)
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
         long_reads = LongReads(context.now_ms)
@@ -245,6 +245,10 @@ class Node:
             transactions=self.transactions,
         )
         self._beat_ms = self._expired_ms = self._balanced_ms = 0.0
+
+    def _before_release(self, replica: Replica) -> None:
+        self.snapshots.cancel(replica)
+        self.archiver.before_release(replica)
 
     # ---- inputs ----
 

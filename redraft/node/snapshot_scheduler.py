@@ -273,7 +273,7 @@ class SnapshotScheduler:
             return
         self._context.measurements.snapshots_written += 1
         self._last_made_ms[group] = now_ms
-        self._failure = self.backups.failure = ""
+        self._failure, self.backups.has_failed = "", False
         if self._replicas.get(group) is not replica:
             self._store.discard(group, writer.path)  # its replica was dropped meanwhile
         elif self._store.add(builder.header, writer.path, writer.size):
@@ -283,7 +283,7 @@ class SnapshotScheduler:
         """Log a failure, once until another one or a success."""
         if why != self._failure:
             log.error("group %d: a snapshot could not be written, and is tried again: %s", group, why)
-        self._failure = self.backups.failure = why
+        self._failure, self.backups.has_failed = why, True
 
     def is_read(self, replica: Replica) -> bool:
         """Whether a replica's state is being written: nothing else can read it as of another entry."""

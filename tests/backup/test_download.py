@@ -134,3 +134,13 @@ def test_an_unfinished_upload_is_no_key(site):
     site.back_up()
     assert site.cluster.nodes[1].replicas[1].applier.keyspace.key_count == 1
     assert site.restored() == {}
+
+
+def test_a_group_without_a_quorum_ends_the_backup_and_locks_nothing(tmp_path):
+    with Site(tmp_path, replication_factor=1) as site:
+        client = site.client()
+        site.cluster.paused.add(3)
+        client.post("REDRAFT", "BACKUP-INSTANT")
+        site.run(200)
+        assert site.client().call("SET", "b", 1) == "OK"
+        assert isinstance(client.next(), Exception)

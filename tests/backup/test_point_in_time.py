@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from redraft.archive.frames import Frame, Kind
+from redraft.archive.frames import Frame, Kind, frames_of
 from redraft.archive.writer import ArchiveWriter
 from redraft.backup.manifest import BackupError
 from tests import campaign
@@ -170,3 +170,35 @@ def test_a_writer_goes_on_after_the_last_whole_frame(tmp_path):
     with pytest.raises(OSError, match="was deleted"):
         writer.append([Frame(Kind.ENTRIES, b"", 2, 5, 5)])
     assert writer.recover() == {1: 5, 2: 3}
+
+
+def test_a_wrong_clock_at_one_node_does_not_extend_the_archive(site):
+    site.back_up()
+    site.cluster.crash(3)
+    site.cluster.clocks[3].offset_ms += 3_600_000
+    site.cluster.start(3).archiver.ask_for_watermarks()
+    site.run(3000)
+    site.writers[3].append(list(site.cluster.nodes[3].archiver.frames()))
+    with pytest.raises(BackupError, match="The archive ends"):
+        site.restored(site.unix_ms + 5000)
+
+
+def test_a_damaged_frame_is_a_hole_and_not_the_end(site):
+    site.back_up()
+    for number in range(3):
+        site.client().call("SET", "b", number)
+        site.ship(1)
+    (path,) = site.archive_dir.glob("*/*/*")
+    data, frame = bytearray(path.read_bytes()), [each for each in frames_of(path) if each.group == 1][1]
+    data[frame.end - 1] ^= 1
+    path.write_bytes(data)
+    with pytest.raises(BackupError, match="has a hole in group 1"):
+        site.restored(None)
+
+
+def test_a_replica_that_goes_before_it_is_archived_is_reported(site):
+    client = site.client()
+    site.run(2000)
+    client.call("REDRAFT", "MOVE-GROUP", 1, 2, 3)
+    assert site.cluster.run(10_000, until=lambda: 1 not in site.cluster.nodes[1].replicas)
+    assert client.info("archive_holes") == "1"

@@ -77,32 +77,34 @@ def _instant(connection: Connection, _args: list[bytes]) -> Reply:
             if group.slots
         }
 
-    def read(groups: list[int], indexes: dict[int, int]) -> None:
-        def then(replies: list[bytes]) -> None:
+    def read(groups: list[int], then: Callable[[dict[int, int]], None]) -> None:
+        def answered(replies: list[bytes]) -> None:
             if failure := next((reply for reply in replies if not reply.startswith(b"$")), None):
                 connection.reply(failure if failure.startswith(b"-") else _CHANGED)
-                return
-            indexes.update(zip(groups, (decode_answer(reply).index for reply in replies), strict=True))
-            if TOPOLOGY_GROUP not in indexes:
-                read([TOPOLOGY_GROUP], indexes)
-            elif node.group_of_slot != slot_map:
-                connection.reply(_CHANGED)
             else:
-                pairs: list[Value] = [[group, index] for group, index in indexes.items()]
-                reply: Value = [int(node.wall_ms()), encode_topology(node.initial_topology), pairs]
-                connection.reply(encode(reply, connection.proto))
+                then({group: decode_answer(each).index for group, each in zip(groups, replies, strict=True)})
 
-        connection.fan_out([(group, INDEX_REQUEST) for group in groups], write=False, then=then)
+        connection.fan_out([(group, INDEX_REQUEST) for group in groups], write=False, then=answered)
 
     def committed(result: Replies | bytes) -> None:
         if isinstance(result, bytes):
             connection.reply(result)
         else:
-            others = [group.group_id for group in node.groups if group.group_id not in result]
-            read(others or [TOPOLOGY_GROUP], {group: int(reply[1:]) for group, (reply,) in result.items()})
+            complete({group: int(reply[1:]) for group, (reply,) in result.items()})
 
-    connection.busy = True
-    node.transactions.begin(lock_all, committed)
+    def complete(indexes: dict[int, int]) -> None:
+        if TOPOLOGY_GROUP not in indexes:
+            others = [group.group_id for group in node.groups if group.group_id not in indexes]
+            read(others or [TOPOLOGY_GROUP], lambda more: complete(indexes | more))
+        elif node.group_of_slot != slot_map:
+            connection.reply(_CHANGED)
+        else:
+            pairs: list[Value] = [[group, index] for group, index in indexes.items()]
+            reply: Value = [int(node.wall_ms()), encode_topology(node.initial_topology), pairs]
+            connection.reply(encode(reply, connection.proto))
+
+    # A group without a quorum would keep all others locked: so each has to answer a read first.
+    read([group.group_id for group in node.groups], lambda _: node.transactions.begin(lock_all, committed))
     return Reply.LATER
 
 
