@@ -120,7 +120,11 @@ class Config(Settings):
             **(plain if self.plain_ports else {}),
             "peer_port": self.peer_port,
             **(tls if self.tls_port else {}),
-            **({"sentinel_port": self.sentinel_port} if self.sentinel_port else {}),
+            **{
+                name: port
+                for name in ("sentinel_port", "http_port", "https_port")
+                if (port := getattr(self, name))
+            },
         }
 
     @property
@@ -147,6 +151,8 @@ def _check_tls(config: Config) -> None:
         raise ConfigError("With plain_ports no, clients have no port to connect to: set tls_port.")
     if not config.tls_port and (config.tls_primary_port or config.tls_replica_port or config.tls_announce):
         raise ConfigError("tls_primary_port, tls_replica_port and tls_announce need tls_port: set it, too.")
+    if config.https_port and not config.tls_port:
+        raise ConfigError("https_port uses the TLS of tls_port: set that, too.")
     if (config.tls_port or config.tls_cluster != "no") and config.tls_cert_file is None:
         raise ConfigError("TLS needs a certificate: set tls_cert_file and tls_key_file.")
     if config.tls_cluster != "no" and not config.has_tls_ca:

@@ -133,6 +133,12 @@ class Settings(KeyspaceSettings):
         low=0,
         high=PORT_MAX,
     )
+    http_port: int = setting(
+        0, PORT, NODE, "The port for metrics, health checks and the web page. 0: none.", low=0, high=PORT_MAX
+    )
+    https_port: int = setting(
+        0, PORT, NODE, "The same with the TLS of `tls_port`. 0: none.", low=0, high=PORT_MAX
+    )
     sentinel_port: int = setting(
         0, PORT, NODE, "The port for clients that use Sentinel. 0: none.", low=0, high=PORT_MAX
     )

@@ -40,6 +40,13 @@ DOUBLE_SIGNAL_S = 0.5  # a terminal and a supervisor may both pass on the same C
     help="The client port of the first node; the others use the next ones.  [default: 6379]",
 )
 @click.option(
+    "--http-port",
+    type=int,
+    metavar="PORT",
+    envvar="REDRAFT_HTTP_PORT",
+    help="Serve the web page and metrics: the first node on this port, the others on the next ones.",
+)
+@click.option(
     "--dir",
     "path",
     type=click.Path(path_type=Path),
@@ -60,20 +67,23 @@ DOUBLE_SIGNAL_S = 0.5  # a terminal and a supervisor may both pass on the same C
     envvar="REDRAFT_CONFIG",
     help="A TOML file with other settings for all nodes.",
 )
-def local(path: Path, config_file: Path | None, **flags: int | str | None) -> int:
+def local(path: Path, config_file: Path | None, http_port: int | None, **flags: int | str | None) -> int:
     """Run a whole cluster on this machine, in the foreground. Stop it with Ctrl-C.
 
     Started again with the same directory, it continues with the same data. Other settings are given by
     --config or REDRAFT_* variables (docs/configuration.md).
     """
     extra = _extra_settings(config_file)
+    if http_port is not None:
+        extra["http_port"] = http_port
     if flags["engine"] is not None:
         flags["engine"] = SETTING_BY_NAME["engine"].read(flags["engine"])
     directory = LocalDirectory.open(path, flags)
     try:
-        check_ports(directory.configs(extra), "choose another one with --port")
+        configs = directory.configs(extra)
+        check_ports(configs, "choose another one with --port")
         directory.save(extra)
-        cluster = LocalCluster(directory, Console(), node_command())
+        cluster = LocalCluster(directory, Console(), node_command(), configs[0].http_port)
         return trio.run(cluster.run)
     finally:
         directory.close()
@@ -99,10 +109,12 @@ def _extra_settings(config_file: Path | None) -> dict[str, object]:
 class LocalCluster:
     """The nodes of one `redraft local`."""
 
-    def __init__(self, directory: LocalDirectory, console: Console, command: Sequence[str]) -> None:
+    def __init__(
+        self, directory: LocalDirectory, console: Console, command: Sequence[str], http_port: int = 0
+    ) -> None:
         self._directory = directory
         self._command = command
-        self._view = LocalView(console, directory)
+        self._view = LocalView(console, directory, http_port)
         self.nodes = [
             NodeProcess(
                 number,

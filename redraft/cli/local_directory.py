@@ -40,6 +40,7 @@ PORT_SETTINGS = (
     "tls_port",
     "tls_primary_port",
     "tls_replica_port",
+    "https_port",
     "plain_ports",
 )
 
@@ -156,8 +157,10 @@ class LocalDirectory:
 
 
 def _own_listeners(number: int, extra: Mapping[str, object]) -> dict[str, object]:
-    """The nodes get Sentinel ports one after the other, and only the first gets the Unix socket."""
+    """The nodes get Sentinel and HTTP ports one after the other, and only the first gets the Unix socket."""
     own: dict[str, object] = {}
+    if first := SETTING_BY_NAME["http_port"].read(extra.get("http_port", 0)):
+        own["http_port"] = int(str(first)) + number - 1
     for name in ("sentinel_port", "unixsocket"):
         setting = SETTING_BY_NAME[name]
         if (given := os.environ.get(setting.variable, extra.get(name))) and (value := setting.read(given)):

@@ -29,7 +29,8 @@ STYLES = {"ready": "green", "starting": "dim"}
 class LocalView:
     """Writes to the terminal, or file, of one `redraft local`."""
 
-    def __init__(self, console: Console, directory: LocalDirectory) -> None:
+    def __init__(self, console: Console, directory: LocalDirectory, http_port: int = 0) -> None:
+        self._url = f"http://127.0.0.1:{http_port}/" if http_port else ""
         self._console = console
         self._directory = directory
         self._shown: dict[int, str] = {}
@@ -84,12 +85,17 @@ class LocalView:
             (f"redis-cli -p {port}", "connect; every node serves the whole cluster"),
             (f"redis.Redis(port={port})", "the same from Python; any Redis client works"),
             (f"redraft status{at}", "show nodes, groups, leaders, lag"),
+            (f"redraft top{at}", "watch it live" + ("" if self._url else "; --http-port adds a web page")),
         ]
+        if self._url:
+            rows.append((self._url, "the same in a browser; /metrics for Prometheus"))
         if shape.nodes > 2:
             rows.append((f"kill -9 {nodes[1].pid}", "crash node 2; no acknowledged write is lost"))
         rows.append(("Ctrl-C", "stop; the same command continues"))
         if not self._console.is_terminal:
             self._line(Text(f"The cluster is up: redis-cli -p {port}, redraft status{at}"))
+            if self._url:
+                self._line(Text(f"Web page: {self._url}  metrics: {self._url}metrics"))
             return
         grid = Table.grid(padding=(0, 3))
         for command, meaning in rows:

@@ -34,6 +34,7 @@ SUBCOMMANDS = {
     "simulate": "simulate:simulate",
     "slots": "slots:slots",
     "status": "status:status",
+    "top": "top:top",
     "version": "version:version",
 }
 """By name, the module in `redraft.cli` and the command in it."""

@@ -144,6 +144,6 @@ def node_command() -> list[str]:
 def node_environment() -> dict[str, str]:
     """Return the environment without the variables of settings that `redraft local` sets itself."""
     own = {each.variable for each in SETTINGS if each.name in (*OWN_SETTINGS, *PORT_SETTINGS) or each.secret}
-    own |= {"REDRAFT_SENTINEL_PORT", "REDRAFT_UNIXSOCKET"}  # each node has its own
+    own |= {"REDRAFT_HTTP_PORT", "REDRAFT_SENTINEL_PORT", "REDRAFT_UNIXSOCKET"}  # each node has its own
     own.discard("REDRAFT_REQUIREPASS")
     return {name: value for name, value in os.environ.items() if name not in own | {"REDRAFT_CONFIG"}}

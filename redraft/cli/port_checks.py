@@ -20,6 +20,8 @@ NAMES = {
     "replica_port": "replica",
     "peer_port": "peer",
     "sentinel_port": "Sentinel",
+    "http_port": "HTTP",
+    "https_port": "HTTPS",
     "tls_port": "TLS client",
     "tls_primary_port": "TLS primary",
     "tls_replica_port": "TLS replica",
@@ -30,7 +32,7 @@ def check_ports(configs: Iterable[Config], remedy: str) -> None:
     """Raise AddressError if a port of these nodes can't be bound; the message ends with `remedy`."""
     for config in configs:
         for setting, port in config.open_ports.items():
-            is_optional = setting.startswith(("tls_", "sentinel_"))
+            is_optional = setting.startswith(("tls_", "sentinel_", "http"))
             _check(config.host, port, NAMES[setting], f"set another {setting}" if is_optional else remedy)
 
 

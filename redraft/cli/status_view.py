@@ -11,6 +11,7 @@ from rich.text import Text
 
 from redraft.base.address import Address
 from redraft.cli.status_report import GroupRow, NodeRow, Report
+from redraft.monitoring.units import format_duration
 
 PIPE_COLUMNS = 10_000  # rich cuts tables to the width of the console, which is 80 in a pipe
 LARGE_LAG = 1000  # entries; beyond it a follower's lag is red
@@ -111,14 +112,6 @@ def format_numbers(numbers: list[int]) -> str:
         else:
             runs.append([number])
     return ", ".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
-
-
-def format_duration(seconds: float) -> str:
-    """Return a duration in its two largest units: `3d 4h`, `12m 5s`, `7s`."""
-    whole = int(seconds)
-    parts = [(whole // 86400, "d"), (whole // 3600 % 24, "h"), (whole // 60 % 60, "m"), (whole % 60, "s")]
-    first = next((at for at, (count, _) in enumerate(parts) if count), len(parts) - 1)
-    return " ".join(f"{count}{unit}" for count, unit in parts[first : first + 2])
 
 
 def _followers(group: GroupRow) -> Text:

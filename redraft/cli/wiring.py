@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -24,6 +25,7 @@ from redraft.base.config import Config
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
 from redraft.commands import semantics
 from redraft.engine.registry import opener
+from redraft.monitoring.observer import Observer
 from redraft.node.acl_file import Users, configured_users
 from redraft.node.bootstrap import Bootstrap, InitialCluster
 from redraft.node.clock import SystemClock
@@ -46,6 +48,9 @@ from redraft.transport.security import Security
 from redraft.wal.file_system import OsFileSystem
 from redraft.wal.options import WalOptions
 from redraft.wal.write_ahead_log import WriteAheadLog
+
+if TYPE_CHECKING:
+    from redraft.monitoring.http_port import HttpPort
 
 CLOSE_S = 10.0
 """How long a node that has failed may take to close its files."""
@@ -79,6 +84,7 @@ async def serve(config: Config, stop: trio.Event, security: Security | None = No
         security.watch(partial(peers.secure, security))
         async with _background_tasks() as nursery:
             await nursery.start(peers.listen, config.host, config.peer_port)
+            http = await _open_http_port(nursery, config, security, reactor)
             cluster = await _form_or_join(bootstrap, peers, config.join, stop)
             if cluster is not None:
                 await _convert_engines(config, directory, stop)
@@ -90,7 +96,19 @@ async def serve(config: Config, stop: trio.Event, security: Security | None = No
                 peers.admit = JoinHandler(node.requests.submit, bootstrap, reactor.wake)
                 with closing(node):
                     driver = Driver(node, reactor, node_log, worker, failed=_end_soon)
-                    await _run(node, driver, reactor, peers, security, stop)
+                    await _run(node, driver, reactor, peers, security, stop, node_log, http)
+
+
+async def _open_http_port(
+    nursery: trio.Nursery, config: Config, security: Security, reactor: Reactor
+) -> HttpPort | None:
+    if not (config.http_port or config.https_port):
+        return None
+    from redraft.monitoring.http_port import HttpPort  # noqa: PLC0415 - other nodes start sooner without it
+
+    http = HttpPort(config, security, reactor)
+    await nursery.start(http.serve)
+    return http
 
 
 def _end_soon(error: Exception) -> None:
@@ -252,6 +270,8 @@ async def _run(
     peers: Peers,
     security: Security,
     stop: trio.Event,
+    node_log: WriteAheadLog,
+    http: HttpPort | None,
 ) -> None:
     front = FrontEnd(node.api, reactor, security)
     security.watch(lambda: front.reconfigure(security.applied_to(front.config)))
@@ -260,7 +280,11 @@ async def _run(
     driver.add_tick(front.tick)
     driver.add_tick(lambda: peers.tick(node.liveness.claims_version))
     node.heartbeat.on_claims = peers.tick
+    observer = Observer(node, front, node_log)
+    driver.add_tick(observer.tick)
     front.listen()
+    if http is not None:
+        http.observer = observer
     _log_access(front, node)
     try:
         async with _background_tasks() as nursery:

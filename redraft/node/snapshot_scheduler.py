@@ -311,6 +311,11 @@ class SnapshotScheduler:
 
     # ---- what can be seen ----
 
+    @property
+    def newest_bytes(self) -> int:
+        """The size of the newest snapshots of all replicas."""
+        return sum(each.size for each in self._store.newest.values())
+
     def status(self, group: int) -> dict[str, object]:
         """Return a replica's newest snapshot, and what is under way."""
         newest = self._store.newest.get(group)

@@ -54,6 +54,7 @@ from redraft.server.diagnostics.command_stats import CommandStats
 from redraft.server.diagnostics.latency import LatencyEvents
 from redraft.server.diagnostics.slow_log import SlowLog
 from redraft.server.fast_path import FastPath
+from redraft.server.handler import Handler
 from redraft.server.key_events import KeyEvents
 from redraft.server.known_leaders import KnownLeaders
 from redraft.server.logins import Logins
@@ -115,6 +116,7 @@ class FrontEnd:
         self.ignored_settings: dict[str, str] = {}  # of Redis, as CONFIG SET got them
         self.changed_settings: set[str] = set()  # for CONFIG REWRITE
         self.stop_node: Callable[[], None] = self.close
+        self.overview: Handler = lambda _connection, _args: None  # set by `redraft.monitoring`
         self.startup_bytes = resident_bytes()
         bulk_max = self.config.proto_max_bulk_len
         self.client_port = ClientPort(self.leaders, bulk_max)

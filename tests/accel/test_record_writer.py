@@ -14,6 +14,7 @@ from redraft.accel import pyrecord
 from redraft.accel.cwriter import NativeWriter
 from redraft.accel.pyrecord import ScanCursor, ScanStatus
 from redraft.accel.pywriter import PythonWriter, Writer
+from redraft.base.histogram import Histogram
 from redraft.wal.pending_batch import encode_batch
 from tests.accel.test_record import unsealed
 
@@ -117,3 +118,16 @@ def test_writer_reports_a_failed_sync(variant: type[NativeWriter], event_fd: int
     writer.submit(null, 0, encode_batch(1, b"", 0), SEED, True)
     assert writer.stop() == errno.EINVAL
     os.close(null)
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_writer_times_its_syncs(variant: type[NativeWriter], event_fd: int, tmp_path: Path) -> None:
+    """A sync is counted in the bucket of its time."""
+    with open(tmp_path / "segment", "wb") as file:
+        writer = variant(event_fd, 0, 0)
+        writer.submit(file.fileno(), 0, unsealed(1, [(1, 1, 0, 1, 1, b"x")]), SEED, True)
+        wait_for(writer, event_fd, 1)
+        times, expected = writer.sync_times(), Histogram()
+        writer.stop()
+    expected.add(times.usec)
+    assert times == expected

@@ -21,7 +21,8 @@ from redraft.cli.status_report import (
     merge_reports,
     read_report,
 )
-from redraft.cli.status_view import format_duration, format_numbers, print_report, stdout_console
+from redraft.cli.status_view import format_numbers, print_report, stdout_console
+from redraft.monitoring.units import format_duration
 
 HERE = Address("127.0.0.1", 6379)
 

@@ -17,6 +17,7 @@ LAYERS = (
     "backup",
     "transfer",
     "simulation",
+    "monitoring",
     "server",
     "node",
     "balancer",

@@ -131,6 +131,8 @@ _REDRAFT = (
             summary="Makes every replica compute a digest of its state, for REDRAFT STATUS",
             handler=keyspace_commands.digest),
     _server("redraft|help", 2, _ALWAYS, since="7.0.0", summary="Lists the REDRAFT subcommands"),
+    _server("redraft|overview", 2, "noscript loading stale skip_slowlog", since="7.0.0",
+            summary="Returns load, latency and hot slots of the whole cluster, as JSON"),
     _server("redraft|status", 2, "loading stale", since="7.0.0",
             summary="Returns the state of nodes and groups, as JSON"),
 )  # fmt: skip

@@ -290,4 +290,8 @@ def _controller(connection: Connection, _args: list[bytes]) -> Value:
     return json.dumps(connection.front.node.controller.status())
 
 
-SUBCOMMANDS: dict[bytes, Handler] = {b"controller": _controller, b"status": _status}
+SUBCOMMANDS: dict[bytes, Handler] = {
+    b"controller": _controller,
+    b"overview": lambda connection, args: connection.front.overview(connection, args),
+    b"status": _status,
+}

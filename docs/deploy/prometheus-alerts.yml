@@ -1,0 +1,162 @@
+# Alert rules for Prometheus (docs/monitoring.md). Each cluster is one job whose name begins with redraft.
+# To make runbook_url a link, put the address of your copy of the repository before docs/.
+groups:
+  - name: redraft
+    rules:
+      - alert: RedraftNodeDown
+        expr: up{job=~"redraft.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't be scraped."
+          runbook_url: docs/operations.md
+
+      - alert: RedraftMajorityDown
+        expr: avg by (job) (up{job=~"redraft.*"}) <= 0.5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Half of {{ $labels.job }} or more is down, or has no quorum to check a password."
+          runbook_url: docs/runbooks.md#quorum-lost
+
+      - alert: RedraftQuorumLost
+        expr: min by (job) (redraft_groups_without_leader) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} groups of {{ $labels.job }} have no leader."
+          runbook_url: docs/runbooks.md#quorum-lost
+
+      - alert: RedraftNodeNotReady
+        expr: redraft_ready == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't serve all keys."
+          runbook_url: docs/runbooks.md#quorum-lost
+
+      - alert: RedraftPeerUnreachable
+        expr: count by (job, peer) (redraft_peer_up == 0)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.peer }} does not answer {{ $value }} of its peers."
+          runbook_url: docs/operations.md
+
+      - alert: RedraftDiskFull
+        expr: redraft_disk_full == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} takes no writes: its disk is full."
+          runbook_url: docs/runbooks.md#disk-full
+
+      - alert: RedraftDiskFillingUp
+        expr: redraft_disk_free_bytes / redraft_disk_size_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left."
+          runbook_url: docs/runbooks.md#disk-full
+
+      - alert: RedraftSnapshotsFailing
+        expr: increase(redraft_snapshots_failed_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't write snapshots, so its log grows."
+          runbook_url: docs/runbooks.md#disk-full
+
+      - alert: RedraftDiskStalled
+        expr: redraft_log_stall_seconds > 10
+        labels: {severity: critical}
+        annotations:
+          summary: "A write of {{ $labels.instance }} has waited for the disk for {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbooks.md#node-slow
+
+      - alert: RedraftSlowFsync
+        expr: histogram_quantile(0.99, rate(redraft_log_fsync_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 of fsync at {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbooks.md#node-slow
+
+      - alert: RedraftSlowCommits
+        expr: histogram_quantile(0.99, rate(redraft_commit_duration_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 of commits at {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbooks.md#node-slow
+
+      - alert: RedraftFollowerLagging
+        expr: sum by (job, peer) (redraft_peer_lag_entries * redraft_peer_up) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.peer }} lacks {{ $value }} entries."
+          runbook_url: docs/runbooks.md#node-slow
+
+      - alert: RedraftFrequentElections
+        expr: increase(redraft_leader_changes_total[15m]) / count without (group) (redraft_group_term) > 4
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The groups of {{ $labels.instance }} keep changing their leaders."
+          runbook_url: docs/runbooks.md#node-slow
+
+      - alert: RedraftCpuSaturated
+        expr: rate(redis_cpu_user_main_thread_seconds_total[5m]) + rate(redis_cpu_sys_main_thread_seconds_total[5m]) > 0.9 and redraft_ready
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses all of its core."
+          runbook_url: docs/runbooks.md#node-slow
+
+      - alert: RedraftOverMemory
+        expr: redraft_over_memory == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is over maxmemory, so writes are refused."
+          runbook_url: docs/caching.md
+
+      - alert: RedraftCertificateExpiring
+        expr: 0 < redraft_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbooks.md#certificate-expired
+
+      - alert: RedraftCertificateExpired
+        expr: last_over_time(redraft_certificate_expiry_timestamp_seconds[1h]) <= time()
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} has expired."
+          runbook_url: docs/runbooks.md#certificate-expired
+
+      - alert: RedraftClockOff
+        expr: abs(redraft_clock_offset_seconds) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbooks.md#clock-off
+
+      - alert: RedraftMigrationStuck
+        expr: max by (job) (redraft_migrations) > 0 and sum by (job) (rate(redraft_migration_sent_bytes_total[5m])) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A slot migration of {{ $labels.job }} makes no progress."
+          runbook_url: docs/slot-migration.md
+
+      - alert: RedraftArchiveBehind
+        expr: redraft_archive_lag_seconds > 300 or redraft_archive_last_status == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not keep the archive up to date."
+          runbook_url: docs/backup.md

@@ -1,0 +1,75 @@
+"""Metrics in Prometheus's text format, a piece at a time: a node with 1,024 groups has many."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate, islice
+from typing import Any, Final, NamedTuple
+
+from prometheus_client import Metric, generate_latest
+from prometheus_client.registry import Collector
+from prometheus_client.samples import Sample
+
+from redraft.base.histogram import BUCKETS, Histogram
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+PIECE_SAMPLES: Final = 100
+FIRST_BUCKET: Final = 7
+"""128 microseconds; shorter times are not told apart."""
+
+
+class Family(NamedTuple):
+    """A metric.  Its samples may be made while the node goes on, so they must come from a copy."""
+
+    name: str
+    kind: str
+    description: str
+    samples: Iterable[Sample]
+
+
+def single(name: str, description: str, value: float | None, **labels: str) -> Family:
+    """Return a counter if the name ends in _total, else a gauge; without a value it has no sample."""
+    return Family(name, _kind(name), description, [] if value is None else [Sample(name, labels, value)])
+
+
+def labelled(name: str, description: str, label: str, values: Mapping[Any, float]) -> Family:
+    """Like `single`, with a sample for each value of a label."""
+    samples = (Sample(name, {label: str(key)}, value) for key, value in values.items())
+    return Family(name, _kind(name), description, samples)
+
+
+def histograms(name: str, description: str, parts: Iterable[tuple[dict[str, str], Histogram]]) -> Family:
+    """Return histograms in seconds, each with its labels."""
+
+    def samples() -> Iterator[Sample]:
+        for labels, histogram in parts:
+            sums, usec = list(accumulate(histogram.counts)), histogram.usec
+            for bucket in range(FIRST_BUCKET, BUCKETS):
+                bound = str(2**bucket / 1e6) if bucket < BUCKETS - 1 else "+Inf"
+                yield Sample(f"{name}_bucket", labels | {"le": bound}, sums[bucket])
+            yield Sample(f"{name}_sum", labels, usec / 1e6)
+            yield Sample(f"{name}_count", labels, sums[-1])
+
+    return Family(name, "histogram", description, samples())
+
+
+def _kind(name: str) -> str:
+    return "counter" if name.endswith("_total") else "gauge"
+
+
+class _Piece(Collector):
+    def __init__(self, family: Family, samples: Iterator[Sample]) -> None:
+        self._metric = Metric(family.name.removesuffix("_total"), family.description, family.kind)
+        self._metric.samples = list(islice(samples, PIECE_SAMPLES))
+
+    def collect(self) -> list[Metric]:
+        return [self._metric]
+
+
+def render(families: Iterable[Family]) -> Iterator[bytes]:
+    """Yield the text; only the first piece of a family keeps its lines HELP and TYPE."""
+    for family in families:
+        samples = iter(family.samples)
+        yield generate_latest(_Piece(family, samples))
+        while text := generate_latest(_Piece(family, samples)).split(b"\n", 2)[2]:
+            yield text

@@ -1,0 +1,192 @@
+"""Puts the vitals of all nodes and this node's topology together.  It needs no quorum, and names no key."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from redraft.monitoring.activity import HISTORY_SECONDS, load_of, total_load
+from redraft.monitoring.units import format_duration
+from redraft.monitoring.vitals import (
+    CommandFigures,
+    GroupView,
+    HotSlot,
+    Load,
+    MigrationView,
+    NodeView,
+    Overview,
+    Vitals,
+)
+from redraft.topology.slots import format_ranges
+from redraft.topology.state import TOPOLOGY_GROUP
+
+if TYPE_CHECKING:
+    from redraft.base.address import TlsPorts
+    from redraft.node.node import Node
+    from redraft.topology.records import GroupRecord
+
+CURRENT_SECONDS: Final = 3.0
+"""Older vitals count only for the history."""
+SILENT_MS_MAX: Final = 2000.0
+GROUPS_SHOWN_MAX: Final = 32
+"""Of more groups, those in trouble and then the busiest are shown."""
+ROWS_MAX: Final = 8
+"""Of commands, hot slots and decisions."""
+HOT_SHARE_MIN: Final = 0.01
+
+
+def overview_of(
+    node: Node, aged: Mapping[int, tuple[float, Vitals]], tls_ports: Mapping[int, TlsPorts]
+) -> Overview:
+    """`aged` has the last vitals of each node, with their age in seconds."""
+    topology = node.topology.current
+    down = {each.node_id for each in topology.nodes if _is_down(node, each.node_id)}
+    current = {
+        peer: each for peer, (age_s, each) in aged.items() if age_s < CURRENT_SECONDS and peer not in down
+    }
+    vitals = list(current.values())
+    reads = _added(each.reads_per_s for each in vitals)
+    groups = [_group(node, record, current, down, reads[record.group_id]) for record in topology.groups]
+    leaderless = sum(not each.leader for each in groups)
+    problems = list(_problems(node, leaderless, down, current))
+    keys = [each.figures.keys for each in groups if each.figures]
+    decisions = [
+        replace(each, age_s=each.age_s + age_s) for age_s, one in aged.values() for each in one.decisions
+    ]
+    return Overview(
+        cluster_id=node.topology.cluster.cluster_id,
+        node=node.context.node_id,
+        health="unavailable" if leaderless else "degraded" if problems else "healthy",
+        problems=problems,
+        load=total_load(command for each in vitals for command in each.commands.items()),
+        history=_history(aged.values()),
+        keys=sum(keys) if len(keys) == len(groups) else None,
+        nodes=list(_nodes(node, groups, current, down, tls_ports)),
+        group_count=len(groups),
+        leaderless_count=leaderless,
+        groups=sorted(sorted(groups, key=_rank)[:GROUPS_SHOWN_MAX], key=lambda each: each.id),
+        commands=_commands(vitals),
+        hot_slots=_hot_slots(node, vitals),
+        migrations=list(_migrations(node, vitals)),
+        controller=next((each.controller for each in vitals if each.controller), None),
+        decisions=sorted(decisions, key=lambda each: each.age_s)[:ROWS_MAX],
+    )
+
+
+def _is_down(node: Node, peer: int) -> bool:
+    """A busy node misses a few heartbeats, too."""
+    contact = node.heartbeat.contact(peer)
+    return not contact.answers and (not contact.linked_ms or contact.silent_ms > SILENT_MS_MAX)
+
+
+def reachable_leader(node: Node, group: int) -> int:
+    """Return the node to which a group's requests go, 0 if there is none."""
+    gateway = node.gateways.get(group)
+    route = gateway.find_route() if gateway is not None else None
+    if route is None and node.leaders.leads(group):  # it is handing over, or has just been elected
+        return node.context.node_id
+    return route[0] if route else 0
+
+
+def _problems(node: Node, leaderless: int, down: set[int], current: Mapping[int, Vitals]) -> Iterator[str]:
+    if leaderless:
+        count = len(node.topology.current.groups)
+        yield f"No leader for {leaderless} of {count} groups: their keys can't be used."
+    elif not reachable_leader(node, TOPOLOGY_GROUP):
+        yield "The topology group has no leader: members, placements and users can't change."
+    for peer in sorted(down):
+        silent = format_duration(node.heartbeat.contact(peer).silent_ms / 1000)
+        yield f"Node {peer} has not answered for {silent}."
+    for peer in sorted(current):
+        yield from (f"Node {peer}: {problem}." for problem in current[peer].node.problems)
+
+
+def _nodes(
+    node: Node,
+    groups: list[GroupView],
+    current: Mapping[int, Vitals],
+    down: set[int],
+    tls_ports: Mapping[int, TlsPorts],
+) -> Iterator[NodeView]:
+    leads = Counter(each.leader for each in groups)
+    replicas = Counter(voter for each in groups for voter in each.voters)
+    for record in node.topology.current.nodes:
+        peer = record.node_id
+        state = "leaving" if record.leaving else "drained" if record.draining else "up"
+        yield NodeView(
+            id=peer,
+            address=record.address,
+            tls_port=tls_ports[peer].port if peer in tls_ports else 0,
+            locality=record.locality,
+            state="down" if peer in down else state,
+            leads=leads[peer],
+            replicas=replicas[peer],
+            figures=current[peer].node if peer in current else None,
+        )
+
+
+def _group(
+    node: Node, record: GroupRecord, current: Mapping[int, Vitals], down: set[int], reads: float
+) -> GroupView:
+    group, leader = record.group_id, reachable_leader(node, record.group_id)
+    figures = current[leader].led.get(group) if leader in current else None
+    notes = [f"node {voter} down" for voter in sorted(down.intersection(record.voters))]
+    if figures is not None:
+        notes += [f"node {peer} lags by {lag:,}" for peer, lag in figures.lags.items() if peer not in down]
+    if record.reconfiguring:
+        notes.append("moving")
+    if record.dropping:
+        notes.append("being dropped")
+    return GroupView(group, format_ranges(record.slots), leader, sorted(record.voters), notes, reads, figures)
+
+
+def _rank(group: GroupView) -> tuple[bool, bool, float]:
+    writes = group.figures.writes_per_s if group.figures else 0.0
+    return bool(group.leader), not group.notes, -writes - group.reads_per_s
+
+
+def _history(aged: Iterable[tuple[float, Vitals]]) -> list[tuple[float, float]]:
+    nothing = (0.0, 0.0)
+    backwards = [[nothing] * int(min(age_s, HISTORY_SECONDS)) + each.history[::-1] for age_s, each in aged]
+    seconds = list(zip_longest(*backwards, fillvalue=nothing))[:HISTORY_SECONDS]
+    return [(round(sum(rate for rate, _ in each), 1), max(p99 for _, p99 in each)) for each in seconds[::-1]]
+
+
+def _commands(vitals: list[Vitals]) -> dict[str, Load]:
+    by_name: defaultdict[str, list[CommandFigures]] = defaultdict(list)
+    for each in vitals:
+        for name, figures in each.commands.items():
+            by_name[name].append(figures)
+    busiest = sorted(by_name, key=lambda name: (-sum(each.per_s for each in by_name[name]), name))
+    return {name: load_of(by_name[name]) for name in busiest[:ROWS_MAX]}
+
+
+def _hot_slots(node: Node, vitals: list[Vitals]) -> list[HotSlot]:
+    total, uses = sum(each.key_uses_per_s for each in vitals), _added(each.slot_uses_per_s for each in vitals)
+    return [
+        HotSlot(slot, node.topology.group_of_slot[slot], uses[slot], uses[slot] / total)
+        for slot in sorted(uses, key=uses.__getitem__, reverse=True)[:ROWS_MAX]
+        if uses[slot] >= total * HOT_SHARE_MIN
+    ]
+
+
+def _migrations(node: Node, vitals: list[Vitals]) -> Iterator[MigrationView]:
+    progress = {migration.id: migration for each in vitals for migration in each.migrations}
+    for record in node.topology.current.migrations:
+        known = progress.get(record.migration_id, MigrationView(record.migration_id))
+        phase = "cancelled" if record.cancelled else known.phase
+        yield replace(
+            known, slots=format_ranges(record.slots), source=record.source, target=record.target, phase=phase
+        )
+
+
+def _added(parts: Iterable[Mapping[int, float]]) -> defaultdict[int, float]:
+    total: defaultdict[int, float] = defaultdict(float)
+    for part in parts:
+        for key, rate in part.items():
+            total[key] += rate
+    return total
