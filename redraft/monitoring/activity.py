@@ -7,7 +7,6 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-from redraft.acl.categories import ROWS
 from redraft.monitoring.vitals import CommandFigures, Load
 from redraft.server.diagnostics.command_stats import Totals
 
@@ -21,9 +20,7 @@ WINDOW_SAMPLES: Final = 5
 HISTORY_SECONDS: Final = 120
 SLOTS_MAX: Final = 32
 """Of each sample, the most used ones are kept."""
-_WAITING: Final = frozenset(
-    ("wait", "waitaof", "save", *(name.decode() for name, row in ROWS.items() if row.is_blocking))
-)
+_WAITING: Final = frozenset(("wait", "waitaof", "save"))
 Key = TypeVar("Key")
 
 

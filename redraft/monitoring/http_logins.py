@@ -20,11 +20,11 @@ import trio
 
 from redraft.acl.rules import LOCAL_USER
 from redraft.base.limits import TICK_MS
-from redraft.commands.errors import CommandError
+from redraft.commands.errors import NOT_CURRENT, CommandError
 from redraft.monitoring.http_server import HttpClient, HttpError
 from redraft.monitoring.observer import Visitor
 from redraft.server.command_checks import PROTECTED
-from redraft.server.logins import LOGIN_FAILED, NO_LOGIN, NOT_CURRENT
+from redraft.server.logins import LOGIN_FAILED, NO_LOGIN
 from redraft.topology.users import DEFAULT_USER
 
 if TYPE_CHECKING:

@@ -202,8 +202,13 @@ def _migrations(node: Node) -> Iterator[Family]:
 
 
 def _archive(info: Mapping[str, object]) -> Iterator[Family]:
-    is_enabled = bool(info.get("archive_enabled"))
+    is_enabled = bool(info["archive_enabled"])
     yield single("redraft_archive_enabled", "Whether this node archives its log.", is_enabled)
+    yield single(
+        "redraft_archive_holes_total",
+        "Runs of entries that this node could not archive; others may have.",
+        number_of(info["archive_holes"]),
+    )
     for field, description in (
         ("archive_lag_seconds", "How far the archive is behind."),
         ("archive_last_status", "Whether the last write to the archive succeeded."),

@@ -147,7 +147,7 @@ class Observer:
             disk_free_bytes=self.disk_bytes()[1],
             sync_ms=mean_ms("sync"),
             commit_ms=mean_ms("commit"),
-            archive_lag_s=float(str(info["archive_lag_seconds"])) if info.get("archive_enabled") else None,
+            archive_lag_s=float(str(info["archive_lag_seconds"])) if info["archive_enabled"] else None,
             problems=list(self._problems(info)),
         )
 
@@ -161,7 +161,7 @@ class Observer:
             yield "it is over maxmemory"
         if abs(offset_ms) > CLOCK_OFF_MS:
             yield f"its clock is {abs(offset_ms) / 1000:.1f} s {'behind' if offset_ms > 0 else 'ahead'}"
-        if info.get("archive_last_status") == "err":
+        if info["archive_last_status"] == "err":
             yield "it can't write the archive"
         for kind, unix_s in self.front.security.contexts.expiry.items():
             if (days := math.ceil((unix_s - time.time()) / 86400)) <= CERTIFICATE_WARNING_DAYS:

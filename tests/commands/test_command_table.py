@@ -30,6 +30,7 @@ LATER = {
     b"redraft|merge-groups",
     b"redraft|move-group",
     b"redraft|move-slots",
+    b"redraft|overview",
     b"redraft|remove-node",
     b"redraft|split-group",
     b"redraft|help",

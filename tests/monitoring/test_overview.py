@@ -44,15 +44,15 @@ def test_overview_adds_up_the_load_of_all_nodes(site):
     assert "secret" not in repr(view)
 
 
-def test_overview_latency_leaves_out_blocked_clients_and_survives_a_reset(site):
+def test_overview_latency_leaves_out_wait_and_survives_a_reset(site):
     client = site.client()
-    client.call("BLPOP", "a", 0.5)
+    client.call("WAIT", 5, 500)
     site.run(1000)
     client.call("CONFIG", "RESETSTAT")
     site.run(1000)
     view = site.overview()
     assert view.load.p99_ms < 100
-    assert view.commands["blpop"].per_s > 0
+    assert view.commands["wait"].p99_ms >= 500
 
 
 def test_overview_tells_of_dead_and_silent_nodes(site):
@@ -87,7 +87,7 @@ def test_overview_and_metrics_tell_of_disks_and_clocks(site, monkeypatch):
         assert words in text
     assert site.metrics(1)["redraft_log_stall_seconds"] >= 2
     assert site.metrics(2)["redraft_clock_offset_seconds"] == pytest.approx(5, abs=0.5)
-    assert site.metrics(2)["redraft_peer_lag_entries", "1"] > 0
+    assert site.metrics(site.cluster.leader(2))["redraft_peer_lag_entries", "1"] > 0
     assert site.metrics(3)["redraft_disk_full"] == 1
 
 

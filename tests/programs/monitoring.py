@@ -99,7 +99,13 @@ def exporter_of(port):
 def url(tmp_path_factory):
     """The one that `redraft local` prints."""
     flags = ("--port", PORT, "--http-port", HTTP_PORT, "--dir", tmp_path_factory.mktemp("local"))
-    environment = server_environment({"REDRAFT_REQUIREPASS": PASSWORD, "REDRAFT_LOCALITY": "zone=a"})
+    environment = server_environment(
+        {
+            "REDRAFT_REQUIREPASS": PASSWORD,
+            "REDRAFT_LOCALITY": "zone=a",
+            "REDRAFT_ARCHIVE_DIR": str(tmp_path_factory.mktemp("archive")),
+        }
+    )
     with running(*REDRAFT, "local", *flags, env=environment, stdout=subprocess.PIPE, text=True) as process:
         yield next(line.split()[2] for line in process.stdout if line.startswith("Web page:"))
 
@@ -224,6 +230,8 @@ def test_page_needs_the_password(browser, url):
 def test_page_follows_the_load_and_fits_a_phone(page):
     expect(page.get_by_role("status")).to_have_text("healthy")
     expect(page.get_by_label("Nodes").get_by_text("zone=a")).to_have_count(3)
+    expect(page.get_by_label("Nodes")).to_contain_text("archive lag")
+    assert scrape(HTTP_PORT)["redraft_archive_last_status"] == 1
     with connect(PORT + 1) as client:
         hot = page.get_by_label("Hot slots")
         eventually(lambda: client.mget(["hot"] * 100) and str(key_slot(b"hot")) in hot.inner_text())
