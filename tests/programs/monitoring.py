@@ -67,7 +67,11 @@ def running(*words, **options):
 
 def eventually(condition):
     return wait_until(
-        condition, timeout_s=PATIENCE_S, what="it holds", expected=(OSError, redis.ConnectionError)
+        condition,
+        timeout_s=PATIENCE_S,
+        what="it holds",
+        poll_s=0.1,
+        expected=(OSError, redis.ConnectionError),
     )
 
 
@@ -268,7 +272,10 @@ def test_page_and_top_show_nodes_die(page):
     modes = termios.tcgetattr(terminal)
 
     def top_shows(words):
-        eventually(lambda: is_readable(screen) and words in os.read(screen, 65536))
+        shown = b""
+        while words not in shown:
+            assert is_readable(screen, PATIENCE_S), shown
+            shown = shown[-100:] + os.read(screen, 65536)
 
     with running(
         *REDRAFT, "top", "--at", f"{LOCALHOST}:{PORT + 2}", env=ENVIRONMENT, stdin=terminal, stdout=terminal
