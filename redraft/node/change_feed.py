@@ -12,7 +12,7 @@ and again and again while a group's leader is out of touch.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.base.changes import Author, KeyChange
@@ -86,6 +86,10 @@ class ChangeFeed:
         self._heartbeat = heartbeat
         self.listener: ChangeListener | None = None
         self.is_listening = self.is_recording = False
+        self.has_room: Callable[[int], bool] = lambda peer: (
+            links.queued_bytes(peer) < context.config.peer_queue_bytes_max // 2
+        )
+        """Whether the link to a peer takes changes now."""
         self._is_tracking = False
         self._event_classes = ""
         """While there are any, all nodes listen."""
@@ -206,7 +210,7 @@ class ChangeFeed:
             backlog.sent[node] = through
             if node == own:
                 self.on_changes(own, NO_GROUP, message)
-            elif self._links.queued_bytes(node) < self._context.config.peer_queue_bytes_max // 2:
+            elif self.has_room(node):
                 self._links.send(node, NO_GROUP, message)
             else:  # a gap: groups need the link
                 self._links.send(node, NO_GROUP, KeysChanged(group, through, through, False, []))

@@ -3,7 +3,8 @@
 The clients use the table of a real node (`redraft.server.tracking`).  What must hold:
 
 - A key has only values that were written to it, in its own database.
-- When a node acknowledges a write, its client has no copy from before that write.
+- When a node acknowledges a write, its client has no copy from before that write, nor from before an earlier
+  write to the same group through any node.
 - No node gets more `set` notifications for a key than it had writes.
 - After all faults have ended every copy is true, and every node is within `maxmemory`.
 """
@@ -48,6 +49,8 @@ class _CachingClient:
         self.invalidations: Counter[bytes] = Counter()
         """How often the copy of each key was dropped."""
         self.events: Counter[tuple[bytes, bytes]] = Counter()
+        self.due: dict[tuple[int, bytes], int] = {}
+        """By group and key, the invalidations that acknowledged writes call for."""
         self.is_busy = False
         self._table = TrackingTable(lambda: 0)
         self._client = self._table.clients[1] = TrackingClient(self._table, 1, self)
@@ -55,6 +58,8 @@ class _CachingClient:
             self._client.prefixes, self._table.broadcasts[1] = (b"cache",), self._client
         feed = process.node.change_feed
         feed.listener = self
+        congestion = rng.choice((0, 0.05, 0.3))  # faults alone make few gaps
+        feed.has_room = lambda _peer: rng.random() >= congestion
         process.run_in_turn(partial(feed.set_tracking, on=True))
 
     def changed(self, change: KeyChange, author: int) -> None:
@@ -128,15 +133,24 @@ class Caches:
     def _write(self, client: _CachingClient, key: bytes) -> None:
         self._writes[key] += 1
         value = (b"%b=%d" % (key, self._writes[key])).ljust(VALUE_BYTES)
-        due = client.invalidations[key] + (key in client.copies)
+        due = {each: each.invalidations[key] + (key in each.copies) for each in self._clients.values()}
+        earlier = client.due.copy()
 
         def then(reply: bytes) -> None:
             self._cluster.trace_event(client.process.number, f"write {value.rstrip()!r}: {reply!r}")
-            if reply == b"+OK\r\n" and not client.is_busy:  # a busy client is told with its reply
-                require(client.invalidations[key] >= due, f"a copy of {key!r} has outlived a write")
+            if reply != b"+OK\r\n":
+                return
+            for each, count in due.items():
+                each.due[request.group, key] = count
+            earlier[request.group, key] = due[client]
+            for (group, written), count in earlier.items():
+                if group == request.group and not client.is_busy:  # a busy client is told with its reply
+                    require(
+                        client.invalidations[written] >= count, f"a copy of {written!r} has outlived a write"
+                    )
 
         expiry = [b"PX", self._rng.choice((b"100", b"999999", b"999999"))]
-        send(client.process, [b"SET", key, value, *expiry], then, write=True)
+        request = send(client.process, [b"SET", key, value, *expiry], then, write=True)
 
     @property
     def settled(self) -> bool:

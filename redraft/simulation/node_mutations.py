@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from redraft.node.blocked_keys import BlockedKeys
+from redraft.node.change_feed import ChangeFeed
 from redraft.node.group_gateway import GroupGateway
 from redraft.node.heartbeat import Heartbeat
 from redraft.node.read_rounds import ReadRounds
@@ -195,4 +196,11 @@ def semantics_unknown_to_a_member() -> Iterator[None]:
         return upgrade.newest
 
     with replaced(SemanticsUpgrade, _known_by_all=known_by_all):
+        yield
+
+
+@mutation("a node that may have missed changes invalidates all copies")
+def lost_changes_unreported() -> Iterator[None]:
+    """Found in runs as a cache."""
+    with replaced(ChangeFeed, _lost=lambda _feed: None):
         yield

@@ -19,13 +19,14 @@ class _Command(Request):
         self.then(replies[0])
 
 
-def send(process: Process, args: list[bytes], then: Callable[[bytes], None], *, write: bool) -> None:
+def send(process: Process, args: list[bytes], then: Callable[[bytes], None], *, write: bool) -> Request:
     """Send a command to a node; `then` gets its reply."""
     command = _Command(
         process.node.topology.group_of_slot[key_slot(args[1])], encode_request(args), 1, 2, write
     )
     command.then = then
     process.submit(command)
+    return command
 
 
 def read_at_leader(cluster: Cluster, args: list[bytes]) -> bytes:

@@ -115,6 +115,11 @@ def test_simulator_detects_mutation_of_transactions(name: str) -> None:
     _check(name, DETECTED_WITH_TRANSACTIONS[name], RunOptions(transactions=True))
 
 
+def test_simulator_detects_mutation_of_caches() -> None:
+    """After a gap in a group's changes."""
+    _check("lost-changes-unreported", 2, RunOptions(caches=True))
+
+
 def test_mutation_ends_with_its_context() -> None:
     """The original function is restored."""
     before = election.is_up_to_date
