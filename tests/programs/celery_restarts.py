@@ -1,10 +1,17 @@
 """A campaign: Celery through a rolling restart and a kill -9 of the leader, and the same on a redis-server.
 
-    python -m tests.programs.celery_restarts
+    python -m tests.programs.celery_restarts [--kills N] [--rates]
 
 Each node has a producer, a queue and a worker of its own, so that a task goes through one node only.
 Workers acknowledge late and note each task in a file; producers send nothing twice.  The exit code is 1 if
 a task through a living node was refused, lost or done twice, or its worker crashed.
+
+Celery pops a task with BRPOP, and only then stores it as unacknowledged.  Lost tasks are traced:
+
+    popped   the worker got it, and the server ended before it was stored again
+    unsent   the server's log has it, but the reply to BRPOP did not reach the worker
+
+Any other loss is the server's, and fails the campaign.
 Needs the extra `programs`.
 """
 
@@ -15,17 +22,21 @@ import signal
 import sys
 import tempfile
 import threading
+import time
 import uuid
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 import celery
+import click
 import redis
+from celery.signals import worker_init
 from kombu.exceptions import OperationalError
+from kombu.transport.redis import QoS
 
 from tests.cluster.harness import Cluster, Node
 from tests.cluster.ports import HOST
@@ -36,10 +47,22 @@ PATIENCE_S = 60
 BACKLOG = 12  # tasks that a producer is ahead of its worker
 STRETCH = 20  # tasks of each worker before, during and after an outage
 TAG = "{tasks}"  # all queues have one leader
-ROW = "{:<14}{:<20}{:<14}{:>9}{:>9}{:>6}{:>7}{:>9}"
+ROW = "{:<14}{:<20}{:<14}{:>9}{:>9}{:>6}{:>7}{:>9}{:>8}{:>8}"
+TIMED_TASKS = 300
 
 app = celery.Celery()
 app.conf.task_acks_late = True
+app.conf.broker_transport_options = {"global_keyprefix": os.environ.get("KEY_PREFIX", "")}
+
+
+@worker_init.connect
+def note_popped_tasks(**_signal: object) -> None:
+    def append(qos, message, tag):
+        with open(os.environ["TASKS_DONE"] + ".popped", "a") as file:
+            file.write(f"{message.headers.get('id')}\n")
+        store(qos, message, tag)
+
+    store, QoS.append = QoS.append, append
 
 
 @app.task(name="note")
@@ -54,6 +77,8 @@ class Counts(NamedTuple):
     lost: int
     twice: int
     crashes: int  # of the worker
+    popped: int
+    unsent: int
 
     @property
     def faults(self) -> int:
@@ -63,8 +88,9 @@ class Counts(NamedTuple):
 class Lane:
     """The producer, the queue and the worker of one node."""
 
-    def __init__(self, cluster: Cluster, node: Node) -> None:
+    def __init__(self, cluster: Cluster, node: Node, prefix: str = "") -> None:
         self.node = node
+        self._directory = cluster.directory
         self._queue = f"{TAG}{node.number}"
         self._file = cluster.directory / f"done-{node.number}"
         self._file.touch()
@@ -73,12 +99,13 @@ class Lane:
         self._crashes = 0
         url = f"redis://{HOST}:{node.port}/0"
         self.app = celery.Celery(broker=url)
+        self.app.conf.broker_transport_options = {"global_keyprefix": prefix}
         command = [
             *(sys.executable, "-m", "celery", "--app", __spec__.name, "--broker", url, "worker"),
             *("--queues", self._queue, "--hostname", f"worker-{node.number}", "--concurrency", "1"),
         ]
         log = cluster.directory / f"worker-{node.number}.log"
-        environment = {**cluster.environment, "TASKS_DONE": str(self._file)}
+        environment = {**cluster.environment, "TASKS_DONE": str(self._file), "KEY_PREFIX": prefix}
         self.worker = Process(f"worker {node.number}", command, log, environment)
 
     def close(self) -> None:
@@ -130,10 +157,28 @@ class Lane:
         crashes, self._crashes = self._crashes, 0
         self._file.write_text("")
         twice = sum(done[name] > 1 for name in accepted | refused)
-        return Counts(len(accepted), len(refused), len(accepted - done.keys()), twice, crashes)
+        lost = accepted - done.keys()
+        popped = lost.intersection(self._file.with_suffix(".popped").read_text().split())
+        unsent = sum(map(self._is_logged, lost - popped))
+        return Counts(len(accepted), len(refused), len(lost), twice, crashes, len(popped), unsent)
+
+    def _is_logged(self, name: str) -> bool:
+        return any(
+            name.encode() in path.read_bytes() for path in self._directory.glob("*/**/*") if path.is_file()
+        )
+
+    def rate(self) -> float:
+        """Return the tasks a second that the worker takes from a full queue."""
+        for _ in range(STRETCH + TIMED_TASKS):
+            self._send(uuid.uuid4().hex)
+        self.worker.start()
+        self.wait_for(STRETCH)
+        began, before = time.monotonic(), len(self.done())
+        self.wait_for(STRETCH + TIMED_TASKS)
+        return (len(self.done()) - before) / (time.monotonic() - began)
 
     def _send(self, name: str) -> None:
-        self.app.send_task("note", [name], queue=self._queue, retry=False)
+        self.app.send_task("note", [name], task_id=name, queue=self._queue, retry=False)
 
     def _wait(self, condition: Callable[[], bool], what: str) -> None:
         try:
@@ -192,7 +237,8 @@ def outage(
     for lane in lanes:
         through = f"{lane.node.number}, {'living' if lane in living else 'ended'}"
         print(ROW.format(*labels, through, *counts[lane]), flush=True)
-    return not any(counts[lane].faults for lane in living)
+    is_traced = all(each.lost == each.popped + each.unsent for each in counts.values())
+    return is_traced and not any(counts[lane].faults for lane in living)
 
 
 def redis_command(number: int, ports: Sequence[int], directory: Path) -> list[str]:
@@ -203,26 +249,52 @@ def redis_command(number: int, ports: Sequence[int], directory: Path) -> list[st
     ]
 
 
-def main() -> int:
+def print_rates() -> None:
+    for title, prefix, options in (
+        ("redraft", "", {}),
+        ("redraft, all keys in one group", TAG, {}),
+        ("redis-server", "", {"size": 1, "command": redis_command}),
+    ):
+        with (
+            tempfile.TemporaryDirectory() as directory,
+            Cluster(Path(directory), **options) as cluster,
+            closing(Lane(cluster, cluster.nodes[0], prefix)) as lane,
+        ):
+            print(f"{title}: {lane.rate():.0f} tasks/s", flush=True)
+
+
+@click.command()
+@click.option("--kills", default=1, help="How often each server is killed.")
+@click.option("--rates", is_flag=True, help="Only measure one worker, without outages.")
+def main(kills: int, rates: bool) -> None:
+    if rates:
+        print_rates()
+        return
     print(ROW.format("server", "outage", "through node", *Counts._fields))
     passed = True
     with tempfile.TemporaryDirectory() as directory:
         with Cluster(Path(directory, "redraft")) as cluster, lanes_of(cluster) as lanes:
             for node in cluster.nodes:
                 passed &= outage(cluster, lanes, node, cluster.terminate, "redraft", f"SIGTERM {node.number}")
-            cluster.wait_until_leaders_stay()
-            passed &= outage(
-                cluster, lanes, cluster.leader_of(TAG), cluster.kill, "redraft", "kill -9 leader"
-            )
+            for _ in range(kills):
+                cluster.wait_until_leaders_stay()
+                passed &= outage(
+                    cluster, lanes, cluster.leader_of(TAG), cluster.kill, "redraft", "kill -9 leader"
+                )
         with (
             Cluster(Path(directory, "redis"), size=1, command=redis_command) as cluster,
             lanes_of(cluster) as lanes,
         ):
             outage(cluster, lanes, cluster.nodes[0], cluster.terminate, "redis-server", "SIGTERM")
-            outage(cluster, lanes, cluster.nodes[0], cluster.kill, "redis-server", "kill -9")
-    print("No fault through living nodes." if passed else "FAILED: a fault through a living node.")
-    return 0 if passed else 1
+            for _ in range(kills):
+                outage(cluster, lanes, cluster.nodes[0], cluster.kill, "redis-server", "kill -9")
+    print(
+        "No fault through living nodes."
+        if passed
+        else "FAILED: a fault through a living node, or an untraced loss."
+    )
+    sys.exit(not passed)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
