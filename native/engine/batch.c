@@ -151,6 +151,7 @@ static PyObject *execute_request(batch *b, const request *r, Py_ssize_t position
     value v;
     if ((b->may_write || !c->writes) && find_value(b, r->key, &v) &&
         (!*c->types || (strchr(c->types, v.type) && has_whole_value(b, &v)))) {
+        b->command = c->name;
         PyObject *reply = c->function(b, &v, r->words + 2, (int)r->word_count - 2);
         if (b->table->cache && PyErr_Occurred()) Py_CLEAR(reply);
         if (reply != DECLINED && !c->writes) count_lookups(b, r, &v);

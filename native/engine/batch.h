@@ -29,12 +29,14 @@ typedef struct {
     int64_t now_ms, clock_offset_ms, index, visits_left;
     Py_buffer modified, modified_keys;
     PyObject *changed_keys; /* the list of a ChangeRecorder, or NULL */
+    PyObject *writes;       /* its list for events, or NULL */
     PyObject *random; /* NULL until it is needed */
     uint64_t random_state;
     struct {
         int64_t key_count, expiring_count, data_bytes, visits_left, hits, misses;
     } changes;
 
+    slice command;              /* the name of the current one, in lower case */
     buffer record, name, reply; /* for the command that is being executed */
 } batch;
 

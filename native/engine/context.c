@@ -4,7 +4,7 @@
 #define ATTRIBUTES(EACH)                                                                                  \
     EACH(keyspace) EACH(write) EACH(now_ms) EACH(clock_offset_ms) EACH(random) EACH(state) EACH(index)    \
     EACH(visits_left) EACH(modified) EACH(modified_keys) EACH(key_count) EACH(expiring_count)              \
-    EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses)
+    EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses) EACH(writes)
 
 #define FIELD(name) PyObject *name;
 static struct {
@@ -48,6 +48,8 @@ static bool get_indexes(PyObject *object, PyObject *attribute, Py_buffer *view) 
 static bool get_changed_keys(batch *b) {
     PyObject *recorder = PyObject_GetAttr(b->keyspace, names.changes);
     bool ok = recorder && (recorder == Py_None || (b->changed_keys = PyObject_GetAttr(recorder, names.keys)));
+    ok = ok && (recorder == Py_None || (b->writes = PyObject_GetAttr(recorder, names.writes)));
+    if (b->writes == Py_None) Py_CLEAR(b->writes);
     Py_XDECREF(recorder);
     return ok;
 }
@@ -82,6 +84,7 @@ bool save_context(batch *b) {
     PyBuffer_Release(&b->modified);
     PyBuffer_Release(&b->modified_keys);
     Py_CLEAR(b->changed_keys);
+    Py_CLEAR(b->writes);
     Py_CLEAR(b->random);
     Py_CLEAR(b->keyspace);
     return ok;

@@ -45,6 +45,18 @@ static uint64_t count_key(batch *b, const item *it, int sign) {
 
 static int is_expiring(const item *it) { return it && has_deadline(value_of(it)); }
 
+/* As `ChangeRecorder` describes its `keys` and `writes`. */
+static void record_change(const batch *b, slice key, const item *old, const item *it) {
+    PyObject *name = new_bytes(key);
+    if (b->writes) {
+        char kind[32] = {!!old, (char)(!!it + is_expiring(it))};
+        memcpy(kind + 2, b->command.data, b->command.size);
+        append_object(b->writes, new_bytes((slice){kind, 2 + b->command.size}));
+        append_object(b->writes, Py_NewRef(name));
+    }
+    append_object(b->changed_keys, name);
+}
+
 static bool write_key(batch *b, hashed_key key, item *it) {
     item *old = table_write(b->table, key, it);
     if (!old && !it) return false;
@@ -54,7 +66,7 @@ static bool write_key(batch *b, hashed_key key, item *it) {
     else if (dropped_id) table_drop_members(b->table, key.slot, dropped_id);
     if (has_database_prefix(key.name.data, key.name.size))
         count_in_database(b, key, !!it - !!old, is_expiring(it) - is_expiring(old));
-    if (b->changed_keys) append_object(b->changed_keys, new_bytes(key.name));
+    if (b->changed_keys) record_change(b, key.name, old, it);
     item_release(old);
     ((int64_t *)b->modified.buf)[key.slot] = b->index;
     ((int64_t *)b->modified_keys.buf)[key.hash % SLOTS] = b->index;

@@ -64,7 +64,7 @@ COMMAND(mget) {
 }
 
 COMMAND(mset) {
-    if (count % 2 == 0) return DECLINED;
+    if (count % 2 == 0 || b->writes) return DECLINED; /* expired and repeated keys have other events */
     for (int i = 1; b->table->cache && i < count; i += 2) {
         if (!load_key(b->table, hash_key(args[i]))) return DECLINED;
     }

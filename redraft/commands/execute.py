@@ -82,9 +82,10 @@ def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -
     engine = keyspace.engine
     is_observed = keyspace.tracker is not None or bool(keyspace.readers)
     needs_handlers = (ctx.write and (ctx.deny_oom or is_observed)) or ctx.reply_bytes_left < 0
-    if keyspace.changes is not None:  # C has no events
-        has_events = bool(keyspace.settings.event_classes.strip("xed"))
-        needs_handlers |= has_events if ctx.write else keyspace.changes.missed is not None
+    if keyspace.changes is not None:  # C does not record misses
+        classes = keyspace.settings.event_classes
+        needs_handlers |= "m" in classes if ctx.write else keyspace.changes.missed is not None
+        keyspace.changes.expect_writes(classes)
     if isinstance(engine, NativeHashEngine) and not needs_handlers:
         return execute_native(ctx, engine, data, runs, _execute)
     if isinstance(engine, CachedDiskEngine) and not needs_handlers:

@@ -11,12 +11,17 @@ Must not know: connections, slots, other nodes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from typing import Protocol
 
 from redraft.accel.glob import Patterns, matching_texts
+from redraft.commands.reply import bulk
 from redraft.server.resp_encoder import Push, encode
+
+BATCHED_SUBSCRIPTIONS_MAX = 16
+"""With more, it is cheaper to encode each message once than all messages for each subscriber."""
 
 
 class ChannelKind(Enum):
@@ -44,10 +49,11 @@ Subscribers = dict[Subscriber, None]
 class Channels:
     """All subscriptions of a node: `subscribers` by kind and name."""
 
-    __slots__ = ("_patterns", "subscribers")
+    __slots__ = ("_patterns", "_subscriptions", "subscribers")
 
     def __init__(self) -> None:
         self.subscribers: dict[ChannelKind, dict[bytes, Subscribers]] = {kind: {} for kind in ChannelKind}
+        self._subscriptions = 0
         self._patterns: Patterns | None = None
         """All patterns; None after a change, until the next message."""
 
@@ -60,11 +66,13 @@ class Channels:
                 self._patterns = None
         assert subscriber not in names[name]
         names[name][subscriber] = None
+        self._subscriptions += 1
 
     def remove(self, kind: ChannelKind, name: bytes, subscriber: Subscriber) -> None:
         """Unsubscribe; there must be such a subscription."""
         names = self.subscribers[kind]
         del names[name][subscriber]
+        self._subscriptions -= 1
         if not names[name]:
             del names[name]
             if kind is ChannelKind.PATTERN:
@@ -87,6 +95,25 @@ class Channels:
             for pattern in self._matching(channel):
                 count += _send(by_pattern[pattern], (b"pmessage", pattern, channel, message))
         return count
+
+    def publish_many(self, messages: Sequence[tuple[bytes, bytes]]) -> None:
+        """Publish (channel, message) pairs in order, faster than one by one."""
+        by_name, by_pattern = self.subscribers[ChannelKind.CHANNEL], self.subscribers[ChannelKind.PATTERN]
+        if len(by_pattern) >= len(messages) or self._subscriptions > BATCHED_SUBSCRIPTIONS_MAX:
+            for channel, message in messages:
+                self.publish(channel, message)
+            return
+        channels = list(dict(messages))
+        heads: defaultdict[Subscriber, list[tuple[bytes, list[bytes]]]] = defaultdict(list)
+        for channel in filter(by_name.__contains__, channels):
+            for subscriber in by_name[channel]:
+                heads[subscriber].append((b"3\r\n" + bulk(b"message"), [channel]))
+        for pattern, subscribers in by_pattern.items():
+            if matching := matching_texts(pattern, channels):
+                for subscriber in subscribers:
+                    heads[subscriber].append((b"4\r\n" + bulk(b"pmessage") + bulk(pattern), matching))
+        for subscriber, own in heads.items():
+            subscriber.push(_encode_many(messages, own, subscriber.proto))
 
     def count_receivers(self, channel: bytes, *, shard: bool) -> int:
         """Return how many would get a message now."""
@@ -118,3 +145,20 @@ def _send(subscribers: Iterable[Subscriber] | None, words: tuple[bytes, ...]) ->
         subscriber.push(encoded[proto])
         count += 1
     return count
+
+
+def _encode_many(
+    messages: Sequence[tuple[bytes, bytes]], heads: list[tuple[bytes, list[bytes]]], proto: int
+) -> bytes:
+    """`heads` has, for each subscription, how its messages begin and its channels."""
+    by_channel: dict[bytes, tuple[bytes, ...]] = {}
+    for head, channels in heads:
+        own = ((b">" if proto == 3 else b"*") + head,)
+        by_channel |= {channel: by_channel.get(channel, ()) + own for channel in channels}
+    return b"".join(
+        [
+            b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (head, len(channel), channel, len(message), message)
+            for channel, message in messages
+            for head in by_channel.get(channel, ())
+        ]
+    )

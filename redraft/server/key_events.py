@@ -6,11 +6,10 @@ Every node gets every change, so a notification goes to this node's subscribers 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.changes import KeyChange, KeyEvent
-from redraft.base.databases import database_of, name_of
+from redraft.base.databases import MARK, database_of, name_of
 from redraft.commands.keyspace_events import CLASS_OF
 from redraft.transport.node_messages import Published
 
@@ -35,8 +34,7 @@ class KeyEvents:
         self._front.tracking.changed(change.keys, author)
         channels = self._front.channels
         if change.events and any(channels.subscribers.values()):
-            for channel, message in self._notifications(change.events):
-                channels.publish(channel, message)
+            channels.publish_many(self._notifications(change.events))
 
     def missed(self, keys: list[bytes]) -> None:
         """See `ChangeListener.missed`; no other node knows of these."""
@@ -47,15 +45,18 @@ class KeyEvents:
         """See `ChangeListener.lost`."""
         self._front.tracking.invalidate_all()
 
-    def _notifications(self, events: list[KeyEvent]) -> Iterator[tuple[bytes, bytes]]:
-        config = self._front.config
+    def _notifications(self, events: list[KeyEvent]) -> list[tuple[bytes, bytes]]:
+        config, found = self._front.config, []
+        classes, letters = config.entry_settings.event_classes, config.notify_keyspace_events
+        by_key, by_event = "K" in letters, "E" in letters
         for event, key in events:
-            if CLASS_OF.get(event, "?") in config.entry_settings.event_classes:
-                database, name = database_of(key), name_of(key)
-                if "K" in config.notify_keyspace_events:
-                    yield b"__keyspace@%d__:%b" % (database, name), event
-                if "E" in config.notify_keyspace_events:
-                    yield b"__keyevent@%d__:%b" % (database, event), name
+            if CLASS_OF.get(event, "?") in classes:
+                database, name = (database_of(key), name_of(key)) if key.startswith(MARK) else (0, key)
+                if by_key:
+                    found.append((b"__keyspace@%d__:%b" % (database, name), event))
+                if by_event:
+                    found.append((b"__keyevent@%d__:%b" % (database, event), name))
+        return found
 
     def keep_listening(self) -> None:
         """A client tracks keys."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 from random import Random
 
 from redraft.accel.scan import key_slot
+from redraft.base.entry_settings import EntrySettings
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
+from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context
 from redraft.commands.execute import execute_batch
 from redraft.commands.keyspace import ExpiredKeyError, Keyspace
@@ -137,7 +139,8 @@ def execute(ctx, data, runs):
     assert not ctx.bugs
     records = [sorted(keyspace.engine.items(slot)) for slot in SLOTS]
     used = ctx.reply_bytes_left, keyspace.visits_left, ctx.random.state, keyspace.collections_made
-    return replies, records, keyspace.counts, used, keyspace.expiry_queue.first()
+    events = keyspace.changes and keyspace.changes.take_events()
+    return events, replies, records, keyspace.counts, used, keyspace.expiry_queue.first()
 
 
 def compare_commands(rng: Random, batches: int) -> None:
@@ -146,6 +149,12 @@ def compare_commands(rng: Random, batches: int) -> None:
     engine = native.keyspace.engine
     commands = Commands(rng)
     upgraded_at, viewed_at = rng.choice((0, 0, batches // 2)), rng.randrange(batches)
+    if rng.randrange(2):
+        settings = EntrySettings(
+            event_classes="g$lshzxetn", list_max_listpack_size=rng.choice((-2, -5, 0, 3))
+        )
+        for ctx in both if not upgraded_at else ():
+            ctx.keyspace.settings, ctx.keyspace.changes = settings, ChangeRecorder(ctx.keyspace)
     now_ms, offset_ms = 1000, rng.choice((0, -300))
     for index in range(batches):
         if index == viewed_at:

@@ -102,3 +102,17 @@ def test_a_failover_neither_loses_nor_repeats_events():
         served.run(300)
         for node in cluster.nodes:
             assert events(listeners[node]) == [f"__keyevent@0__:set {{b}}{n}" for n in (1, 2, 3)]
+
+
+@pytest.mark.parametrize("proto", ["2", "3"])
+def test_many_messages_arrive_as_if_published_one_by_one(site, proto):
+    client, channels = site.client(), site.front.channels
+    for words in (("HELLO", proto), ("PSUBSCRIBE", "a*"), ("SUBSCRIBE", "ab"), ("PSUBSCRIBE", "*b")):
+        client.ask(*words)
+    messages = [(channel, b"%d" % n) for n, channel in enumerate(b"ab a c b ab".split())]
+    assert sum(channels.publish(*each) for each in messages) == 8
+    site.tick(20)
+    expected = client.read()
+    channels.publish_many(messages)
+    site.tick(20)
+    assert client.read() == 2 * expected != b""
