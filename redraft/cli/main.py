@@ -24,6 +24,7 @@ SUBCOMMANDS = {
     "controller": "controller:controller",
     "digest": "digest:digest",
     "group": "group:group",
+    "import": "import_command:import_command",
     "local": "local:local",
     "node": "node:node",
     "ping": "ping:ping",

@@ -121,15 +121,6 @@ class Client:
         text = b"\n".join(self.call_all([("INFO", section) for section in sections])).decode(errors="replace")
         return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
-    def databases(self) -> dict[int, int]:
-        """Return the number of keys of each database that has some."""
-        counts = self.info("keyspace")
-        return {
-            int(name[2:]): int(text.split(",")[0].removeprefix("keys="))
-            for name, text in counts.items()
-            if name[2:].isdecimal()
-        }
-
     def call_in(self, database: int, commands: Sequence[Command]) -> list[Any]:
         """Do `call_all` in a database, with retries: the commands must be safe to repeat."""
 

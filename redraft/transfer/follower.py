@@ -1,0 +1,255 @@
+"""Applies a replication stream to the cluster, each command exactly once.
+
+What has arrived becomes one transaction with its position (`redraft.transfer.target`), which ends where a
+MULTI block of the source ends.  Some commands need a transaction of their own, and divide their block:
+FUNCTION, very long ones, and those that combine keys of several slots while large keys are involved, because
+the cluster then copies all keys of the transaction.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from itertools import groupby
+from operator import itemgetter
+from typing import Final, NamedTuple, Self
+
+import hiredis
+from msgspec.structs import replace
+
+from redraft.accel.scan import key_slot
+from redraft.base.limits import KIB, MIB, TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX
+from redraft.commands.generic.sort import reads_other_slots
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.transfer.client import RefusedError, TransferError, encode_command
+from redraft.transfer.records import KeyRecord, quoted
+from redraft.transfer.replicated_commands import Words, translate
+from redraft.transfer.replication import ReplicationLink
+from redraft.transfer.target import START_AGAIN, Phase, Position, Target, check_name
+
+READ_BYTES: Final = 128 * KIB
+BLOCK_BYTES_MAX: Final = TRANSACTION_BYTES_MAX // 4
+BLOCK_COMMANDS_MAX: Final = TRANSACTION_COMMANDS_MAX // 4
+COPIED_BYTES_MAX: Final = MIB
+
+_DIVIDED_BY_KEY: Final = frozenset((b"del", b"unlink", b"mset"))
+_REPEATABLE: Final = frozenset(b"set setnx setrange mset restore hset hmset hsetnx sadd del unlink".split())
+_CAUSED_BY_READERS: Final = frozenset((b"del", b"unlink", b"pfcount"))
+"""What a source replicates without any writer: expiry, and the cached estimate of a HyperLogLog."""
+
+
+_Key = tuple[int, bytes]
+"""Database and name."""
+
+
+class _Step(NamedTuple):
+    """A command of the source."""
+
+    commands: list[Words]
+    keys: list[_Key]
+    database: int
+    end: int
+    ends_block: bool
+    combines_keys: bool
+    runs_alone: bool
+
+
+class _Load:
+    """What steps ask of a transaction."""
+
+    def __init__(self, sizes: dict[_Key, int]) -> None:
+        self._sizes = sizes
+        self._keys: set[_Key] = set()
+        self._size = 0
+        self._combines_keys = self._runs_alone = False
+
+    def add(self, steps: list[_Step]) -> Self:
+        new = {key for step in steps for key in step.keys if key in self._sizes} - self._keys
+        self._keys |= new
+        self._size += sum(self._sizes[key] for key in new)
+        self._combines_keys |= any(step.combines_keys for step in steps)
+        self._runs_alone |= any(step.runs_alone for step in steps)
+        return self
+
+    @property
+    def fits(self) -> bool:
+        return not (self._runs_alone or (self._combines_keys and self._size > COPIED_BYTES_MAX))
+
+
+class Follower:
+    """Applies what a link receives after `position`; the link's first byte follows the offset `start`."""
+
+    def __init__(self, link: ReplicationLink, target: Target, position: Position, start: int) -> None:
+        self.position = position
+        self.writes = 0
+        """Commands that clients of the source have caused."""
+        self._link, self._target = link, target
+        self._reader = hiredis.Reader()
+        self._parsed, self._database = start, position.database
+        self._in_block = False
+        self._steps: list[_Step] = []
+        link.applied = position.offset
+
+    def advance(self) -> None:
+        """Apply the next commands, or wait briefly for some."""
+        data = self._link.read(READ_BYTES)
+        if not data:
+            self._target.check_owner()
+            return
+        self._reader.feed(data)
+        steps = self._steps
+        steps += self._parse()
+        end = len(steps)
+        if end <= BLOCK_COMMANDS_MAX and self._parsed - self.position.offset <= BLOCK_BYTES_MAX:
+            while end and not steps[end - 1].ends_block:
+                end -= 1
+        if end:
+            self._apply(steps[:end])
+            del steps[:end]
+
+    def enter(self, phase: Phase) -> None:
+        """Store another phase."""
+        self.position = replace(self.position, phase=phase)
+        self._target.commit(self.position)
+
+    def _parse(self) -> Iterator[_Step]:
+        now_ms = int(1000 * time.time())
+        while (words := self._next_command()) is not None:
+            size = len(encode_command(words))
+            self._parsed += size
+            if self._parsed <= self.position.offset:
+                continue  # the previous owner has applied it meanwhile
+            name = words[0] = words[0].lower()
+            if name == b"select":
+                self._database = int(words[1])
+            elif name in {b"multi", b"exec"}:
+                self._in_block = name == b"multi"
+            yield self._step(translate(words, now_ms), size)
+
+    def _next_command(self) -> Words | None:
+        try:
+            words = self._reader.gets()
+        except hiredis.ProtocolError:
+            words = None
+        if words is False:
+            return None
+        if not isinstance(words, list) or not words:
+            raise TransferError(
+                "The source replicates something that is no command: use --flush --method scan."
+            )
+        return words
+
+    def _step(self, commands: list[Words], size: int) -> _Step:
+        keys: list[_Key] = []
+        combines_keys = runs_alone = False
+        for words in commands:
+            name = words[0]
+            own = [words[at] for at in COMMANDS_BY_NAME[name].key_positions(words)]
+            keys += [(self._database, key) for key in own]
+            if name == b"sort" or (len(own) > 1 and name not in _DIVIDED_BY_KEY):
+                combines_keys = len(set(map(key_slot, own))) > 1 or reads_other_slots(words)
+            runs_alone = name == b"function" or size > BLOCK_BYTES_MAX
+            if name not in _CAUSED_BY_READERS:
+                self._count_write()
+        for _, key in keys:
+            check_name(key)
+        return _Step(
+            commands, keys, self._database, self._parsed, not self._in_block, combines_keys, runs_alone
+        )
+
+    def _count_write(self) -> None:
+        if self.position.phase is Phase.RELEASE:
+            raise TransferError(
+                "The source was written to during the cut-over. --without-source ends the import without "
+                f"these writes. {START_AGAIN}"
+            )
+        self.writes += 1
+
+    def _apply(self, steps: list[_Step]) -> None:
+        sizes = self._sizes(steps) if any(step.combines_keys for step in steps) else {}
+        for transaction in _transactions(steps, sizes):
+            if _Load(sizes).add(transaction).fits:
+                self._commit(transaction)
+            else:
+                [step] = transaction
+                self._commit([step._replace(commands=self._prepare(step))])
+
+    def _sizes(self, steps: list[_Step]) -> dict[_Key, int]:
+        """Estimate how large the keys are while the steps are applied."""
+        sizes: dict[_Key, int] = {}
+        for database, own in groupby(sorted({key for step in steps for key in step.keys}), itemgetter(0)):
+            keys = list(own)
+            found = self._target.client.call_in(database, [("MEMORY", "USAGE", name) for _, name in keys])
+            sizes.update(zip(keys, [size or 0 for size in found], strict=True))
+        for step in steps:
+            if step.combines_keys:
+                sizes.update(dict.fromkeys(step.keys, max(sizes[key] for key in step.keys)))
+        return sizes
+
+    def _prepare(self, step: _Step) -> list[Words]:
+        """Do the part of a command that is safe to repeat, and return the rest for a transaction."""
+        self._target.check_owner()
+        client, words = self._target.client, step.commands[0]
+        name = words[0]
+        if name in {b"lmove", b"rpoplpush"}:
+            pop, push = [end[:1].lower() for end in words[3:]] or (b"r", b"l")
+            [element] = client.call_in(step.database, [("LINDEX", words[1], 0 if pop == b"l" else -1)])
+            if element is not None:
+                return [[pop + b"pop", words[1]], [push + b"push", words[2], element]]
+        elif name in {b"rename", b"renamenx"}:
+            payload, ms = client.call_in(step.database, [("DUMP", words[1]), ("PEXPIRETIME", words[1])])
+            if payload is not None:
+                self._target.load([KeyRecord(step.database, words[2], ms if ms >= 0 else None, payload)])
+                return [[b"del", words[1]]]
+        elif name == b"function" or name in _REPEATABLE:
+            try:
+                client.call_in(step.database, step.commands)
+            except RefusedError as error:
+                if error.reply != "ERR Library not found":
+                    raise
+            return []
+        return step.commands
+
+    def _commit(self, steps: list[_Step]) -> None:
+        commands: list[Words] = []
+        database = 0
+        for step in steps:
+            if step.commands and step.database != database:
+                database = step.database
+                self._target.check_database(database)
+                commands.append([b"select", b"%d" % database])
+            commands += step.commands
+        last = steps[-1]
+        position = replace(self.position, history=self._link.history, offset=last.end, database=last.database)
+        for words, reply in zip(commands, self._target.commit(position, commands), strict=False):
+            if isinstance(reply, Exception):
+                self.enter(Phase.DIVERGED)
+                raise TransferError(
+                    f"The source's {quoted(b' '.join(words[:2]))} has failed in the cluster with "
+                    f"{quoted(str(reply).encode())}, so the two differ. {START_AGAIN}"
+                )
+        self.position, self._link.applied = position, last.end
+
+
+def _transactions(steps: list[_Step], sizes: dict[_Key, int]) -> Iterator[list[_Step]]:
+    """Yield runs of steps that fit into a transaction, and alone each step that does not."""
+    if _Load(sizes).add(steps).fits:
+        yield steps
+        return
+    run: list[_Step] = []
+    load = _Load(sizes)
+    for block in _blocks(steps):
+        for unit in [block] if _Load(sizes).add(block).fits else [[step] for step in block]:
+            if not load.add(unit).fits and run:
+                yield run
+                run, load = [], _Load(sizes).add(unit)
+            run += unit
+    yield run
+
+
+def _blocks(steps: list[_Step]) -> Iterator[list[_Step]]:
+    start = 0
+    for end, step in enumerate(steps, 1):
+        if step.ends_block or end == len(steps):
+            yield steps[start:end]
+            start = end

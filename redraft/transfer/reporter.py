@@ -1,0 +1,21 @@
+"""How a long job talks to its operator; `redraft.cli` shows it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import NamedTuple, Protocol
+
+
+class Meter(Protocol):
+    """The progress of one phase."""
+
+    def update(self, done: int, total: int | None = None, note: str = "") -> None:
+        """Show how much is done so far."""
+
+
+class Reporter(NamedTuple):
+    """Takes sentences, and begins phases by their title, total and unit."""
+
+    say: Callable[[str], None]
+    phase: Callable[[str, int | None, str], AbstractContextManager[Meter]]

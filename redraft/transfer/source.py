@@ -1,0 +1,110 @@
+"""The running Redis or Valkey that an import reads, as its ordinary client."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from redraft.commands.table.all_commands import COMMANDS
+from redraft.transfer.client import Client, RefusedError, TransferError
+
+_WRITE_STATISTICS: Final = frozenset(
+    f"cmdstat_{row.name.decode()}"
+    for command in COMMANDS
+    for row in (command, *command.subcommands)
+    if "write" in row.flags
+)
+
+
+class DatabaseSize(NamedTuple):
+    """How many keys a database has, and how many of them expire."""
+
+    keys: int
+    expiring: int
+
+
+class Source:
+    """The server; a cut-over pauses its writes for `pause_s`, or with 0 relies on the operator."""
+
+    def __init__(self, client: Client, pause_s: int) -> None:
+        self.client = client
+        self.name = client.endpoint.address.client
+        self.pause_s = pause_s
+        info = self._info("server", "cluster")
+        self.major_version = int(info.get("redis_version", "0").split(".")[0])
+        if "redraft_version" in info:
+            raise TransferError(
+                f"The {client.endpoint} is a redraft node: use `redraft backup` and `restore`."
+            )
+        if info.get("cluster_enabled") == "1":
+            raise TransferError(
+                f"The {client.endpoint} has only a part of a Redis Cluster's keys. Stop the writes, and "
+                "import the RDB file of each master with --replace."
+            )
+        if "sentinel" in {info.get("redis_mode"), info.get("server_mode")}:
+            raise TransferError(f"The {client.endpoint} is a Sentinel: name the master.")
+
+    def _info(self, *sections: str) -> dict[str, str]:
+        return self.client.retry(partial(self.client.info, *sections))
+
+    def sizes(self) -> dict[int, DatabaseSize]:
+        """Return the databases that have keys."""
+        sizes = {}
+        for name, text in self._info("keyspace").items():
+            if name[2:].isdecimal():
+                fields = dict(each.split("=") for each in text.split(","))
+                sizes[int(name[2:])] = DatabaseSize(int(fields["keys"]), int(fields["expires"]))
+        return sizes
+
+    def offset(self) -> int:
+        """Return the end of its replication stream."""
+        return int(self._info("replication")["master_repl_offset"])
+
+    def write_calls(self) -> dict[str, str]:
+        """Return something that changes with each write command, and not when keys expire."""
+        statistics = self._info("commandstats")
+        return {name: text.split(",")[0] for name, text in statistics.items() if name in _WRITE_STATISTICS}
+
+    def libraries(self) -> list[bytes]:
+        """Return the code of its function libraries."""
+        try:
+            [listed] = self.client.call_in(0, [("FUNCTION", "LIST", "WITHCODE")])
+        except RefusedError as error:
+            if error.reply.startswith("ERR unknown command"):  # before Redis 7.0
+                return []
+            raise
+        return [fields_of(each)[b"library_code"] for each in listed]
+
+    def pause(self) -> None:
+        """Make its writers wait from now on."""
+        if not self.pause_s:
+            return
+        advice = "Stop all writers yourself, and add --pause 0."
+        if self._info("replication")["role"] != "master":
+            raise TransferError(
+                f"The {self.client.endpoint} is a replica, which can't pause writes. {advice}"
+            )
+        try:
+            self.client.call_in(0, [("CLIENT", "PAUSE", 1000 * self.pause_s, "WRITE")])
+        except RefusedError as error:
+            raise TransferError(f"The source refuses CLIENT PAUSE ({error.reply}). {advice}") from None
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Pause its writes; they go on if the block fails, and stay paused otherwise."""
+        self.pause()
+        try:
+            yield
+        except BaseException:
+            if self.pause_s:
+                self.client.close()  # replies may be outstanding
+                with suppress(TransferError):
+                    self.client.call("CLIENT", "UNPAUSE")
+            raise
+
+
+def fields_of(reply: list[Any]) -> dict[bytes, Any]:
+    """Return a reply of alternating names and values by name."""
+    return dict(zip(reply[::2], reply[1::2], strict=True))

@@ -1,0 +1,218 @@
+"""The cluster that an import fills, and the key in it that says how far the import is.
+
+The key is a hash in database 0, with the `owner`, a random name of the importing process, and the `position`.
+Always true: the position changes in the same transaction as the writes that it stands for, and that
+transaction watches the key.  So whether a process is killed, a reply is lost or another process takes over,
+the position says which writes were executed, and a transaction that is late has no effect.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import StrEnum, auto
+from functools import cached_property, partial
+from typing import Any, Final
+
+import msgspec
+
+from redraft.transfer.client import Client, Command, TransferError, UnavailableError
+from redraft.transfer.loader import load_with
+from redraft.transfer.records import KeyRecord
+
+POSITION_KEY: Final = b"redraft:import"
+CLIENT_NAME: Final = "redraft-import"
+PREDECESSOR_SECONDS_MAX: Final = 15.0
+START_AGAIN: Final = "With --flush the import deletes all keys and functions of the cluster and starts again."
+
+
+class Phase(StrEnum):
+    """What an unfinished import has to do next."""
+
+    FILE = auto()
+    """Load the keys of a file, from the `offset`-th on."""
+    SNAPSHOT = auto()
+    """Load a new snapshot of the source."""
+    FOLLOW = auto()
+    """Apply the replication stream after byte `offset`."""
+    RELEASE = auto()
+    """Give the keys their true deadlines."""
+    SCAN = auto()
+    """Copy keys from the cursor `offset` on."""
+    COMPARE = auto()
+    DIVERGED = auto()
+    """Nothing: a command of the source has failed here."""
+
+
+class Position(msgspec.Struct, frozen=True):
+    """Stored as JSON."""
+
+    phase: Phase
+    source: str
+    """The address or the file's name."""
+    history: str = ""
+    """What `offset` refers to: a replication ID, or the checksum of a file."""
+    offset: int = 0
+    database: int = 0
+
+
+class TakenOverError(TransferError):
+    """Another process continues the import."""
+
+
+class Target:
+    """The cluster; the endpoint of `client` has CLIENT_NAME."""
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self._owner = secrets.token_hex(8).encode()
+        self._commits = 0
+        info = client.retry(partial(client.info, "server", "memory"))
+        if "redraft_version" not in info or info["redis_mode"] != "standalone":
+            raise TransferError(f"{client.endpoint.address.client} is not the client port of a redraft node.")
+        if int(info["maxmemory"]) and info["maxmemory_policy"] != "noeviction":
+            raise TransferError(
+                "The cluster could evict imported keys: set maxmemory-policy to noeviction for the import."
+            )
+
+    @cached_property
+    def databases(self) -> range:
+        """The numbers of its databases."""
+        [(_, count)] = self.client.call_in(0, [("CONFIG", "GET", "databases")])
+        return range(int(count))
+
+    def check_database(self, database: int) -> None:
+        """Raise unless the cluster has this database."""
+        if database not in self.databases:
+            raise TransferError(
+                f"The source uses database {database}, and the cluster has {len(self.databases)}: "
+                "raise its setting `databases`."
+            )
+
+    def sizes(self) -> dict[int, int]:
+        """Return the exact number of keys of each database that has some, without the import's own."""
+        sizes = {each: self.client.call_in(each, [("DBSIZE",)])[0] for each in self.databases}
+        sizes[0] -= self.client.call_in(0, [("EXISTS", POSITION_KEY)])[0]
+        return {database: size for database, size in sizes.items() if size}
+
+    def check_empty(self, advice: str) -> None:
+        """Raise if the cluster has keys or functions."""
+        keys, [libraries] = sum(self.sizes().values()), self.client.call_in(0, [("FUNCTION", "LIST")])
+        if keys or libraries:
+            raise TransferError(
+                f"The cluster is not empty (keys: {keys:,}, function libraries: {len(libraries)}). {advice}"
+            )
+
+    def position(self) -> Position | None:
+        """Return that of the unfinished import, if there is one."""
+        [stored] = self.client.call_in(0, [("HGET", POSITION_KEY, "position")])
+        try:
+            return msgspec.json.decode(stored, type=Position) if stored else None
+        except msgspec.DecodeError:
+            raise TransferError(
+                f"The key {POSITION_KEY.decode()} can't be understood. {START_AGAIN}"
+            ) from None
+
+    def claim(self, *, take_over: bool = False) -> None:
+        """Become the owner; only with `take_over` in place of a process that is running."""
+        if not take_over:
+            self.wait_until_alone()
+        self.client.call_in(0, [("HSET", POSITION_KEY, "owner", self._owner)])
+        self.wait_until_alone()
+
+    def wait_until_alone(self) -> None:
+        """Raise if the node keeps serving another importer; it may still execute what a killed one sent."""
+        deadline = time.monotonic() + min(PREDECESSOR_SECONDS_MAX, self.client.endpoint.timeout_s)
+        while True:
+            own, listed = self.client.call_in(0, [("CLIENT", "ID"), ("CLIENT", "LIST")])
+            clients = [line.split() for line in listed.decode(errors="replace").splitlines()]
+            others = [each for each in clients if f"name={CLIENT_NAME}" in each and each[0] != f"id={own}"]
+            if not others:
+                return
+            if time.monotonic() > deadline:
+                raise TransferError(
+                    f"Another import is running (client {' '.join(others[0][:2])}). Wait for it or stop it; "
+                    "if its machine is lost, use CLIENT KILL."
+                )
+            time.sleep(0.05)
+
+    def check_owner(self) -> None:
+        """Raise if this process is no longer the owner."""
+        self._check_owner(self.client.call_in(0, [("HGET", POSITION_KEY, "owner")])[0])
+
+    def _check_owner(self, owner: bytes | None) -> None:
+        if owner is None:
+            raise TransferError("Somebody else has finished the import, or deleted the cluster's keys.")
+        if owner != self._owner:
+            raise TakenOverError("Another `redraft import` has taken over.")
+
+    def commit(self, position: Position, commands: Sequence[Command] = ()) -> list[Any]:
+        """Execute commands exactly once and store the position; return their replies, none if lost."""
+        client = self.client
+        self._commits += 1
+        token = b"%b:%d" % (self._owner, self._commits)
+        fields = ("owner", self._owner, "commit", token, "position", msgspec.json.encode(position))
+        # The key is deleted first, or SWAPDB would take it along.
+        queue = [("DEL", POSITION_KEY), *commands, ("SELECT", 0), ("HSET", POSITION_KEY, *fields), ("EXEC",)]
+
+        def attempt() -> list[Any]:
+            client.select(0)
+            opening = [("WATCH", POSITION_KEY), ("HMGET", POSITION_KEY, "owner", "commit"), ("MULTI",)]
+            owner, last = client.call_all(opening)[1]
+            self._check_owner(owner)
+            if last == token:
+                client.call("DISCARD")
+                return []
+            replies: list[Any] | None = client.call_all(queue)[-1]
+            if replies is None:
+                raise UnavailableError(f"The key {POSITION_KEY.decode()} keeps changing.")
+            client.checked(replies[-1])
+            return replies[1:-2]
+
+        return client.retry(attempt)
+
+    def flush(self, position: Position) -> None:
+        """Delete all keys and functions."""
+        self.check_owner()
+        self.client.call_in(0, [("FUNCTION", "FLUSH")])
+        for reply in self.commit(position, [("FLUSHALL",)]):
+            self.client.checked(reply)
+
+    def load(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None) -> int:
+        """Write keys as `redraft.transfer.loader` does, as long as this process is the owner."""
+
+        def checked() -> Iterator[KeyRecord]:
+            for record in records:
+                check_name(record.key)
+                yield record
+
+        def progressed(written: int) -> None:
+            self.check_owner()
+            on_progress(written)
+
+        return load_with(self.client, checked(), progressed)
+
+    def load_libraries(self, sources: Iterable[bytes]) -> None:
+        """Load libraries of functions, replacing those of the same names."""
+        self.client.call_in(0, [("FUNCTION", "LOAD", "REPLACE", source) for source in sources])
+
+    def finish(self) -> None:
+        """Delete the import's own key."""
+        self.check_owner()
+        self.client.call_in(0, [("DEL", POSITION_KEY)])
+
+
+def check_name(key: bytes) -> None:
+    """Raise for a key of the source that has the name of the import's own."""
+    if key == POSITION_KEY:
+        raise TransferError(
+            f"The source has the key {POSITION_KEY.decode()}, which marks an unfinished import: "
+            "finish that import and export again, or rename the key."
+        )
+
+
+def unfinished(position: Position) -> TransferError:
+    """Return the error for an import that this process can't continue."""
+    state = "has failed" if position.phase is Phase.DIVERGED else "is unfinished, and this is another one"
+    return TransferError(f"An import from {position.source!a} {state}. {START_AGAIN}")
