@@ -70,7 +70,7 @@ def save(directory: Path, at: str, timeout_s: float) -> None:
     Clients go on meanwhile. After an interruption the same command goes on where it was.
     """
     endpoint = node_endpoint(at, timeout_s)
-    with _file_errors(directory), Progress("backup", unit="bytes") as progress:
+    with file_errors(directory), Progress("backup", unit="bytes") as progress:
         manifest = take_backup(endpoint, directory, lambda done, note: progress.update(done, note=note))
         size = sum((directory / name).stat().st_size for name in manifest.files)
     click.echo(
@@ -87,7 +87,7 @@ def verify(directory: Path, archives: Sequence[Path], work_dir: Path | None) -> 
 
     With --archive, also say up to which time it can be restored. Exits with 1 for damage or a hole.
     """
-    with _file_errors(directory), open_backup(directory, work_dir) as state:
+    with file_errors(directory), open_backup(directory, work_dir) as state:
         count = 0
         with Progress("verify", state.key_count) as progress:
             for count, _record in enumerate(state.records(), 1):
@@ -149,7 +149,7 @@ def restore_command(
     with Client(endpoint) as client:
         if not replace:
             check_is_empty(client)
-    with _file_errors(directory), open_backup(directory, work_dir) as state:
+    with file_errors(directory), open_backup(directory, work_dir) as state:
         if archives:
             _replay(state, archives, to_ms)
         with Progress("restore", state.key_count) as progress:
@@ -177,7 +177,8 @@ def _replay(state: BackupState, directories: Sequence[Path], to_ms: int | None) 
 
 
 @contextmanager
-def _file_errors(directory: Path) -> Iterator[None]:
+def file_errors(directory: Path) -> Iterator[None]:
+    """Turn failures of files and of memory into sentences."""
     try:
         yield
     except OSError as error:

@@ -23,6 +23,7 @@ SUBCOMMANDS = {
     "backup": "backup:backup",
     "controller": "controller:controller",
     "digest": "digest:digest",
+    "export": "export:export_command",
     "group": "group:group",
     "import": "import_command:import_command",
     "local": "local:local",

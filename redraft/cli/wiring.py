@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import random
+import sys
 import threading
 import time
 from collections.abc import AsyncIterator
@@ -276,6 +277,7 @@ async def _run(
     front = FrontEnd(node.api, reactor, security)
     security.watch(lambda: front.reconfigure(security.applied_to(front.config)))
     front.stop_node = stop.set
+    front.rdb_sync.command = _sync_command(front.config)
     peers.on_tls_ports = front.leaders.set_tls_ports
     driver.add_tick(front.tick)
     driver.add_tick(lambda: peers.tick(node.liveness.claims_version))
@@ -308,6 +310,10 @@ async def _run(
             await driver.hand_over()
     finally:
         front.close()
+
+
+def _sync_command(config: Config) -> list[str]:
+    return [sys.executable, "-P", "-m", "redraft.cli.sync_child", str(config.dir), str(config.own_address)]
 
 
 def _log_ports(config: Config) -> None:

@@ -20,7 +20,7 @@ class ClientState:
     __slots__ = (
         "author", "database", "is_restricted", "lib_name", "lib_version", "may_wait", "name", "no_evict",
         "no_touch", "proto", "reply_mode", "subscriber_mode", "subscriptions", "tracking", "transaction",
-        "user", "watched",
+        "user", "wants_functions_only", "wants_rdb_only", "watched",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -41,6 +41,7 @@ class ClientState:
         self.reply_mode = REPLIES_ON
         self.name = self.lib_name = self.lib_version = b""
         self.no_evict = self.no_touch = False
+        self.wants_rdb_only = self.wants_functions_only = False  # as the reply to SYNC
 
     @property
     def needs_dispatcher(self) -> bool:

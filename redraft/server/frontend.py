@@ -61,6 +61,7 @@ from redraft.server.logins import Logins
 from redraft.server.migration_history import MigrationHistory
 from redraft.server.node_commands.info_memory import resident_bytes
 from redraft.server.node_interface import Node, Reactor
+from redraft.server.rdb_sync import RdbSync
 from redraft.server.redirects import Redirects
 from redraft.server.reply_cache import ReplyCache
 from redraft.server.scripts.runner import ScriptRunner
@@ -113,6 +114,7 @@ class FrontEnd:
         self.key_events = KeyEvents(self)
         self.pause = ClientPause(self)
         self.waits = Waits(self)
+        self.rdb_sync = RdbSync(self)
         self.ignored_settings: dict[str, str] = {}  # of Redis, as CONFIG SET got them
         self.changed_settings: set[str] = set()  # for CONFIG REWRITE
         self.stop_node: Callable[[], None] = self.close
@@ -437,6 +439,7 @@ class FrontEnd:
         self.logins.tick(now)
         self.pause.tick(now)
         self.waits.tick()
+        self.rdb_sync.tick()
         self.key_events.tick(now)
         if self.config.sentinel_port:
             self.sentinel_port.tick(now)
@@ -539,6 +542,7 @@ class FrontEnd:
         self._listeners.clear()
         self._suspended.clear()
         self.handshakes.close()
+        self.rdb_sync.close()
         for connection in list(self.connections.values()):
             connection.close()
 

@@ -35,7 +35,7 @@ class Resumable(Protocol):
         """The memory that it needs until then, estimated."""
         ...
 
-    def resume(self, submit: Submit) -> None:
+    def resume(self, submit: Submit, /) -> None:
         """Send the other commands to their groups."""
         ...
 

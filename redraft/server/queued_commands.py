@@ -70,7 +70,7 @@ NOT_QUEUED = frozenset(COMMAND_IDS[name] for name in (b"multi", b"discard", b"wa
 """Commands that are executed at once inside a transaction too."""
 NOT_ALLOWED = frozenset((
     b"subscribe", b"unsubscribe", b"psubscribe", b"punsubscribe", b"ssubscribe", b"sunsubscribe",
-    b"acl|deluser", b"acl|load", b"acl|setuser", b"function", b"script", b"save", b"shutdown",
+    b"acl|deluser", b"acl|load", b"acl|setuser", b"function", b"script", b"save", b"shutdown", b"sync",
     b"migrate", b"client|reply", b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|migration",
     b"redraft|cancel-move", b"redraft|create-group", b"redraft|digest", b"redraft|drain-node",
     b"redraft|backup-instant",

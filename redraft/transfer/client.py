@@ -202,19 +202,22 @@ class Client:
                 raise ConnectionError("it closed the connection")
             return data
 
+    def open_socket(self) -> socket.socket:
+        """Return a new connection, before TLS and the login; raises OSError."""
+        timeout_s = min(self.endpoint.timeout_s, CONNECT_SECONDS_MAX)
+        connection = socket.create_connection(self.endpoint.address[:2], timeout_s)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return connection
+
     def _connected(self) -> socket.socket:
         if self._socket is not None:
             return self._socket
         endpoint = self.endpoint
-        host, port, _ = endpoint.address
         with self._failures():
-            self._socket = socket.create_connection(
-                (host, port), min(endpoint.timeout_s, CONNECT_SECONDS_MAX)
-            )
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._socket = self.open_socket()
             if endpoint.tls is not None:
                 self._socket = endpoint.tls.wrap_socket(
-                    self._socket, server_hostname=endpoint.server_name or host
+                    self._socket, server_hostname=endpoint.server_name or endpoint.address.host
                 )
             self._socket.settimeout(endpoint.timeout_s)
         try:

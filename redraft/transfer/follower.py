@@ -18,10 +18,11 @@ import hiredis
 from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import KIB, MIB, TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX
+from redraft.base.limits import KIB, TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX
 from redraft.commands.generic.sort import reads_other_slots
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.transfer.client import RefusedError, TransferError, encode_command
+from redraft.transfer.list_moves import MOVES, ListEnds
 from redraft.transfer.records import KeyRecord, quoted
 from redraft.transfer.replicated_commands import Words, translate
 from redraft.transfer.replication import ReplicationLink
@@ -30,7 +31,7 @@ from redraft.transfer.target import START_AGAIN, Phase, Position, Target, check_
 READ_BYTES: Final = 128 * KIB
 BLOCK_BYTES_MAX: Final = TRANSACTION_BYTES_MAX // 4
 BLOCK_COMMANDS_MAX: Final = TRANSACTION_COMMANDS_MAX // 4
-COPIED_BYTES_MAX: Final = MIB
+COPIED_BYTES_MAX: Final = 256 * KIB
 
 _DIVIDED_BY_KEY: Final = frozenset((b"del", b"unlink", b"mset"))
 _REPEATABLE: Final = frozenset(b"set setnx setrange mset restore hset hmset hsetnx sadd del unlink".split())
@@ -166,6 +167,8 @@ class Follower:
         self.writes += 1
 
     def _apply(self, steps: list[_Step]) -> None:
+        if any(step.combines_keys for step in steps):
+            steps = list(self._without_moves(steps))
         sizes = self._sizes(steps) if any(step.combines_keys for step in steps) else {}
         for transaction in _transactions(steps, sizes):
             if _Load(sizes).add(transaction).fits:
@@ -173,6 +176,16 @@ class Follower:
             else:
                 [step] = transaction
                 self._commit([step._replace(commands=self._prepare(step))])
+
+    def _without_moves(self, steps: list[_Step]) -> Iterator[_Step]:
+        lists = ListEnds(
+            self._target.client, [(step.database, words) for step in steps for words in step.commands]
+        )
+        for step in steps:
+            if step.commands and (commands := lists.follow(step.database, step.commands[0], step.keys)):
+                yield step._replace(commands=commands, combines_keys=False)
+            else:
+                yield step
 
     def _sizes(self, steps: list[_Step]) -> dict[_Key, int]:
         """Estimate how large the keys are while the steps are applied."""
@@ -191,12 +204,9 @@ class Follower:
         self._target.check_owner()
         client, words = self._target.client, step.commands[0]
         name = words[0]
-        if name in {b"lmove", b"rpoplpush"}:
-            pop, push = [end[:1].lower() for end in words[3:]] or (b"r", b"l")
-            [element] = client.call_in(step.database, [("LINDEX", words[1], 0 if pop == b"l" else -1)])
-            if element is not None:
-                return [[pop + b"pop", words[1]], [push + b"push", words[2], element]]
-        elif name in {b"rename", b"renamenx"}:
+        if name in MOVES:
+            return next(self._without_moves([step])).commands
+        if name in {b"rename", b"renamenx"}:
             payload, ms = client.call_in(step.database, [("DUMP", words[1]), ("PEXPIRETIME", words[1])])
             if payload is not None:
                 self._target.load([KeyRecord(step.database, words[2], ms if ms >= 0 else None, payload)])

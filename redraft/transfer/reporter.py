@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from typing import NamedTuple, Protocol
 
 
@@ -19,3 +19,11 @@ class Reporter(NamedTuple):
 
     say: Callable[[str], None]
     phase: Callable[[str, int | None, str], AbstractContextManager[Meter]]
+
+
+class _NoMeter:
+    def update(self, done: int, total: int | None = None, note: str = "") -> None:
+        """Show nothing."""
+
+
+SILENT = Reporter(lambda _sentence: None, lambda *_phase: nullcontext(_NoMeter()))

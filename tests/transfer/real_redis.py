@@ -120,6 +120,8 @@ def write_randomly(client: Client, rng: random.Random, rounds: int) -> None:
         commands: list[Command] = [command(form) for form in rng.choices(WRITES, k=8)]
         if rng.random() < 0.03:
             commands.insert(4, ("FUNCTION", "LOAD", "REPLACE", library("changing", rng.randrange(99))))
+        if rng.random() < 0.02:
+            commands.insert(2, rng.choice([("SWAPDB", 0, 1), command("UNLINK x:# list:# hash:# zset:#")]))
         client.pipeline([("MULTI",), *commands, ("EXEC",)] if rng.random() < 0.3 else commands)
 
 

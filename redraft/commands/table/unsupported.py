@@ -7,7 +7,7 @@ from typing import Final
 UNSUPPORTED: Final = (
     ("script|debug", "there is no debugger for scripts"),
     ("restore-asking", "the cluster migrates slots itself: `CLUSTER MIGRATION`"),
-    ("replicaof slaveof psync sync replconf failover", "groups replicate with Raft and elect their leaders"),
+    ("replicaof slaveof failover", "groups replicate with Raft and elect their leaders"),
     ("module|load module|loadex module|unload", "there are no modules"),
     ("pfdebug pfselftest", "for tests of Redis itself"),
 )

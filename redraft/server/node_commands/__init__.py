@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from redraft.accel.words import split_request
 from redraft.commands.table.all_commands import COMMAND_IDS
-from redraft.server import client_pause, multi
+from redraft.server import client_pause, multi, rdb_sync
 from redraft.server.diagnostics import latency, monitor, slow_log
 from redraft.server.handler import Handler, container
 from redraft.server.node_commands import (
@@ -33,6 +33,7 @@ HANDLERS: dict[bytes, Handler] = {
     **keyspace.HANDLERS,
     **pubsub.HANDLERS,
     **multi.HANDLERS,
+    **rdb_sync.HANDLERS,
     b"acl": container(b"acl", acl.SUBCOMMANDS),
     b"client": container(
         b"client", client.SUBCOMMANDS | client_pause.SUBCOMMANDS | client_tracking.SUBCOMMANDS

@@ -1,0 +1,46 @@
+"""`redraft export`: writes a cluster's keys and functions, as of one instant, to an RDB file."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+
+import click
+
+from redraft.backup.export import export
+from redraft.cli.backup import file_errors, work_dir_option
+from redraft.cli.endpoint import node_endpoint
+from redraft.cli.options import at_option, timeout_option
+from redraft.cli.progress import Progress
+from redraft.engine.disk_store import fsync_path
+from redraft.transfer.client import TransferError
+from redraft.transfer.reporter import Reporter
+
+
+@click.command("export")
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@work_dir_option
+@at_option
+@timeout_option(60.0)
+def export_command(file: Path, force: bool, work_dir: Path | None, at: str, timeout_s: float) -> None:
+    """Write all keys and functions to an RDB file.
+
+    The file shows one instant, and clients go on meanwhile. Redis 7.0 and later, and Valkey, load it.
+    """
+    endpoint = node_endpoint(at, timeout_s)
+    with file_errors(file):
+        if str(file) == "-" or (file.exists() and not file.is_file()):
+            raise TransferError("FILE must be a regular file; `redis-cli --rdb -` writes to a pipe.")
+        if file.exists() and not force:
+            raise TransferError(f"{file} exists: name another file, or replace it with --force.")
+        final = file.resolve()
+        if not final.parent.is_dir():
+            raise TransferError(f"The directory {final.parent} does not exist.")
+        with tempfile.TemporaryDirectory(prefix="redraft-export-", dir=final.parent) as directory:
+            written = Path(directory, "dump.rdb")
+            count = export(endpoint, written, Reporter(click.echo, Progress), work_dir)
+            fsync_path(written)
+            written.replace(final)
+        fsync_path(final.parent)
+        click.echo(f"Exported {count:,} keys to {file}: {final.stat().st_size / 1e6:,.1f} MB.")
