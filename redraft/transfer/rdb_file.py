@@ -35,6 +35,8 @@ from redraft.transfer.values import TYPES, unsupported
 BLOCK_BYTES: Final = MIB
 
 _HEADER: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
+_HARMLESS_REST: Final = re.compile(rb"([0-9a-f]{40})?\s*")
+"""redis-cli leaves the mark of a diskless transfer on its standard output."""
 _HEADER_BYTES: Final = 9
 _CHECKSUM_SINCE: Final = 5
 _CHECKSUM: Final = struct.Struct("<Q")
@@ -173,11 +175,15 @@ class RdbFile:
 
     def _check_end(self, reader: PayloadReader) -> None:
         version = int(self._data[_HEADER_BYTES - 3 : _HEADER_BYTES])
-        if version >= _CHECKSUM_SINCE and reader.fields(_CHECKSUM)[0] not in {0, self.checksum}:
+        if version < _CHECKSUM_SINCE and reader.is_at_end:
+            return
+        if reader.fields(_CHECKSUM)[0] not in {0, self.checksum}:
             raise TransferError(f"{self._name} is damaged: its checksum is wrong.")
-        # Other bytes may follow: redis-cli leaves the mark of a diskless transfer on its standard output.
-        if not reader.is_at_end and reader.take(1) in b"*#":
+        rest = self._data[reader.offset : reader.offset + BLOCK_BYTES]
+        if rest.startswith((b"*", b"#")):
             raise TransferError(f"{self._name} is an append-only file: commands follow the keys. {_FROM_AOF}")
+        if not _HARMLESS_REST.fullmatch(rest):
+            raise TransferError(f"{self._name} is damaged, or several files: it goes on after its end.")
 
 
 def _skip_value(type_: int, reader: PayloadReader) -> bool:

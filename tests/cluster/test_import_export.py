@@ -1,0 +1,258 @@
+"""From a real redis-server into the cluster, and back."""
+
+from __future__ import annotations
+
+import copy
+import random
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from redraft.cli.main import run
+from redraft.transfer import follower, loader, scan_import
+from redraft.transfer.client import Client, RefusedError, TransferError, UnavailableError
+from redraft.transfer.psync_import import PsyncImport
+from redraft.transfer.replication import ReplicationLink
+from redraft.transfer.reporter import SILENT
+from redraft.transfer.source import Source
+from redraft.transfer.target import Phase, Position, TakenOverError, Target
+from tests.cluster.harness import Cluster
+from tests.cluster.move_in import import_line, importer, wait_for_offset, writing
+from tests.cluster.wait import wait_until
+from tests.transfer.real_redis import (
+    LATER_MS,
+    assert_equal,
+    client_of,
+    fill,
+    library,
+    running,
+    write_randomly,
+)
+
+Output = pytest.CaptureFixture[str]
+
+
+@pytest.fixture
+def node(cluster: Cluster) -> Iterator[Client]:
+    with client_of(cluster.nodes[0].port) as client:
+        client.call("FUNCTION", "FLUSH")
+        yield client
+        client.call("FUNCTION", "FLUSH")
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Iterator[Client]:
+    with running(tmp_path) as client:
+        yield client
+
+
+def at(node: Client, *words: object) -> int:
+    return run([*map(str, words), "--at", str(node.endpoint.address)])
+
+
+def send(client: Client, commands: str) -> None:
+    client.call_all([each.split() for each in commands.split(";")])
+
+
+@contextmanager
+def following(source: Client, node: Client) -> Iterator[follower.Follower]:
+    """Load a snapshot; the test decides when commands are applied."""
+    with closing(ReplicationLink(source.endpoint)) as link:
+        link.request_snapshot()
+        yield PsyncImport(link, Source(source, 0), Target(node), SILENT).load_snapshot()
+
+
+def catch_up(applying: follower.Follower, source: Client) -> None:
+    while applying.position.offset < Source(source, 0).offset():
+        applying.advance()
+
+
+@pytest.mark.slow
+def test_every_type_comes_in_and_goes_out(source: Client, node: Client, tmp_path: Path) -> None:
+    """By `export` and by `redis-cli --rdb`; Redis's own digest agrees too."""
+    fill(source)
+    source.call_in(0, [("SET", "many-parts", random.Random(1).randbytes(1 << 20)), ("SAVE",)])
+    assert at(node, "import", file := tmp_path / "dump.rdb") == 0
+    assert assert_equal(source, node) > 25
+    assert at(node, "export", file) == 1
+    assert at(node, "export", file, "--force") == 0
+    for option, name in (("--rdb", "cli.rdb"), ("--functions-rdb", "functions.rdb")):
+        subprocess.run(
+            ["redis-cli", "-u", f"redis://{node.endpoint.address}", option, tmp_path / name], check=True
+        )
+    for name in ("dump.rdb", "cli.rdb"):
+        with running(tmp_path, "--dbfilename", name) as back:
+            assert_equal(source, back)
+            assert back.call("DEBUG", "DIGEST") == source.call("DEBUG", "DIGEST")
+    with running(tmp_path, "--dbfilename", "functions.rdb") as back:
+        assert back.call_all([("DBSIZE",), ("FCALL", "first", 0)]) == [0, 1]
+
+
+def test_a_replica_is_refused(node: Client) -> None:
+    """It would get a snapshot and never a write."""
+    for command in ("REPLCONF listening-port 6380", "PSYNC ? -1", "SYNC"):
+        with pytest.raises(RefusedError, match="can't have Redis replicas"):
+            send(node, command)
+
+
+def test_a_file_is_resumed_and_overwrites_only_on_request(
+    source: Client, node: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Output
+) -> None:
+    """Expired keys count for the position; a damaged file changes nothing, even with --flush."""
+    send(source, "DEBUG SET-ACTIVE-EXPIRE 0; DEBUG POPULATE 30")
+    source.call_all([*[("SET", n, "gone", "PX", 1) for n in range(30)], ("SAVE",)])
+    send(node, "SET key:1 own")
+    file, cut = tmp_path / "dump.rdb", tmp_path / "cut.rdb"
+    cut.write_bytes(file.read_bytes()[:-20])
+    assert (at(node, "import", file), at(node, "import", cut, "--flush")) == (1, 1)
+    assert node.call_all([("DBSIZE",), ("GET", "key:1")]) == [1, b"own"]
+
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(loader, "WINDOW_KEYS_MAX", 10)
+        patch.setattr("redraft.cli.progress.Progress.update", interrupt)
+        assert at(node, "import", file, "--replace") == 130
+    assert at(node, "import", file) == 0
+    assert "complete (keys: 20," in capsys.readouterr().out
+    assert assert_equal(source, node) == 30
+
+
+@pytest.mark.slow
+def test_a_live_import_loses_no_write(source: Client, node: Client) -> None:
+    """The importer is killed, its connection too, and the cut-over takes over from a running one."""
+    fill(source, members=10)
+    with writing(source, seed=1), importer(source, node) as process:
+        wait_for_offset(process, source, node)
+        assert source.call("CLIENT", "KILL", "TYPE", "replica") == 1
+        write_randomly(source, random.Random(2), 40)
+        wait_for_offset(process, source, node)
+    with importer(source, node) as process:
+        write_randomly(source, random.Random(3), 40)
+        wait_for_offset(process, source, node)
+        write_randomly(source, random.Random(4), 40)
+        assert run(import_line(source, node, "--cut-over")) == 0
+        assert process.wait(30) == 0
+    assert_equal(source, node)
+    assert source.info("stats")["sync_full"] == "1"
+    with Client(source.endpoint) as late:
+        late.send(b"SET late 1\r\n")
+        wait_until(lambda: source.info("clients")["blocked_clients"] == "1", timeout_s=10, what="the pause")
+
+
+@pytest.mark.parametrize("limits", [{}, {"COPIED_BYTES_MAX": 0}, {"BLOCK_BYTES_MAX": 30}], ids=str)
+def test_commands_that_need_care_are_followed(
+    source: Client, node: Client, monkeypatch: pytest.MonkeyPatch, limits: dict[str, int]
+) -> None:
+    """Together, and divided as for large keys; the snapshot comes from the source's disk."""
+    for name, value in limits.items():
+        monkeypatch.setattr(follower, name, value)
+    send(source, "CONFIG SET repl-diskless-sync no; SET old 1")
+    with following(source, node) as applying:
+        send(source, "FLUSHALL; RPUSH a 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16; RPUSH one 1; EXPIRE one 9000")
+        catch_up(applying, source)
+        send(source, "RPOPLPUSH a b; LPOP a 2; LMOVE a b LEFT RIGHT; RPOPLPUSH b c; RPOPLPUSH one one")
+        send(source, "LREM a 0 15; RPOPLPUSH a b; EXPIRE b 9000; MULTI; RENAME b d; SWAPDB 0 1; INCR a; EXEC")
+        send(source, "SELECT 1; RPOPLPUSH a c; SADD s 1 2; SMOVE s t 1")
+        source.call_all([("RESTORE", "r", 9_000_000, source.call("DUMP", "a")), ("SELECT", 0)])
+        source.call_all([("FUNCTION", "LOAD", library(name)) for name in "fg"])
+        functions = source.call("FUNCTION", "DUMP")
+        source.call_all(
+            [("FUNCTION", "FLUSH"), ("FUNCTION", "RESTORE", functions), ("FUNCTION", "DELETE", "f")]
+        )
+    assert run(import_line(source, node, "--cut-over")) == 0
+    assert_equal(source, node)
+
+
+def test_a_block_is_applied_whole(source: Client, node: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """However its bytes arrive."""
+    monkeypatch.setattr(follower, "READ_BYTES", 9)
+    with following(source, node) as applying:
+        send(source, "MULTI; INCR a; INCR b; EXEC")
+        while (values := node.call("MGET", "a", "b")) == [None, None]:
+            applying.advance()
+    assert values == [b"1", b"1"]
+
+
+def test_a_key_does_not_expire_while_its_extension_is_on_the_way(source: Client, node: Client) -> None:
+    """And one that has expired at the source is gone after the cut-over."""
+    with following(source, node):
+        send(source, "DEBUG SET-ACTIVE-EXPIRE 0; SET gone 1 PX 1")
+        send(source, f"MULTI; SET session 1 PX 50; SET clock 1 PX 100; PEXPIREAT session {LATER_MS}; EXEC")
+        wait_until(lambda: not source.call("EXISTS", "clock"), timeout_s=10, what="the first deadline")
+    assert run(import_line(source, node, "--cut-over")) == 0
+    assert node.call_all([("KEYS", "*"), ("PEXPIRETIME", "session")]) == [[b"session"], LATER_MS]
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_transaction_without_a_reply_is_applied_once(node: Client, is_late: bool) -> None:
+    """Whether it was executed, or reaches the node only after it was sent again."""
+    delayed: list[Any] = []
+
+    class Unlucky(Client):
+        def pipeline(self, commands: Any) -> list[Any]:
+            if commands[-1] != ("EXEC",) or delayed:
+                return super().pipeline(commands)
+            delayed.extend((copy.copy(self), commands))
+            self._socket = None
+            if not is_late:
+                delayed[0].pipeline(commands)
+            raise UnavailableError("The connection is lost.")
+
+    with Unlucky(node.endpoint) as client:
+        target = Target(client)
+        target.claim()
+        target.commit(Position(Phase.FOLLOW, ""), [("INCR", "a"), ("INCR", "b")])
+        with delayed[0] as first:
+            assert not is_late or first.pipeline(delayed[1])[-1] is None
+        Target(node).claim()
+        with pytest.raises(TakenOverError):
+            target.commit(Position(Phase.FOLLOW, ""), [("INCR", "a")])
+    assert node.call("MGET", "a", "b") == [b"1", b"1"]
+
+
+def test_a_lost_source_does_not_cost_the_copy(source: Client, node: Client, capsys: Output) -> None:
+    """A source that comes back empty is not followed."""
+    send(source, f"SET k v PXAT {LATER_MS}")
+    with following(source, node):
+        send(source, "DEBUG CHANGE-REPL-ID; FLUSHALL")
+    assert run(import_line(source, node)) == 1
+    assert "repl-backlog-size" in capsys.readouterr().err
+    assert run(import_line(source, node, "--without-source")) == 0
+    assert node.call_all([("KEYS", "*"), ("PEXPIRETIME", "k")]) == [[b"k"], LATER_MS]
+
+
+def test_a_failed_command_is_not_resumed_past(source: Client, node: Client) -> None:
+    """Its transaction has stored the position after it."""
+    with following(source, node) as applying:
+        send(node, "SET k text")
+        send(source, "INCR k")
+        with pytest.raises(TransferError, match="the two differ"):
+            catch_up(applying, source)
+    assert run(import_line(source, node, "--cut-over")) == 1
+
+
+def test_a_source_without_psync_is_copied_and_compared(
+    source: Client, node: Client, monkeypatch: pytest.MonkeyPatch, capsys: Output
+) -> None:
+    """Only what has changed is written again, and a write during the comparison is noticed."""
+    fill(source, members=10)
+    send(source, "ACL SETUSER mover on >p@ss ~* +@all -psync -memory")
+    url = f"redis://mover:p%40ss@{source.endpoint.address}"
+    assert at(node, "import", url.replace("p%40ss", "wrong")) == 1
+    assert at(node, "import", url, "--method", "psync") == 1
+    assert at(node, "import", url) == 0
+    with monkeypatch.context() as patch:
+        patch.setattr(scan_import, "_copy_differing", lambda *_: source.call("SET", "late", 1))
+        assert at(node, "import", url, "--cut-over", "--pause", 0) == 1
+    assert "written to during the comparison" in capsys.readouterr().err
+    source.select(0)
+    send(source, "DEL geo; PERSIST hash:4; LSET list:10 5 x; XACK stream:4 g 1-1; SET set:4 x")
+    assert at(node, "import", url, "--cut-over") == 0
+    assert "copied again: 5, deleted: 1" in capsys.readouterr().out
+    assert_equal(source, node)
