@@ -7,7 +7,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-from redraft.monitoring.vitals import CommandFigures, Load
+from redraft.monitoring.vitals import HISTORY_SECONDS, CommandFigures, Load
 from redraft.server.diagnostics.command_stats import Totals
 
 if TYPE_CHECKING:
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
 SAMPLE_MS: Final = 1000.0
 WINDOW_SAMPLES: Final = 5
-HISTORY_SECONDS: Final = 120
 SLOTS_MAX: Final = 32
 """Of each sample, the most used ones are kept."""
 _WAITING: Final = frozenset(("wait", "waitaof", "save"))

@@ -164,7 +164,10 @@ class HttpServer:
 
 async def _receive(protocol: h11.Connection, stream: trio.abc.Stream) -> h11.Request | None:
     while (event := protocol.next_event()) is h11.NEED_DATA:
-        room = REQUEST_BYTES_MAX - len(protocol.trailing_data[0])
+        received, _ = protocol.trailing_data
+        if received.startswith(b"*"):  # it would wait in vain
+            raise h11.RemoteProtocolError("a Redis client")
+        room = REQUEST_BYTES_MAX - len(received)
         protocol.receive_data(bytes(await stream.receive_some(max(1, room))))
     return event if isinstance(event, h11.Request) else None
 

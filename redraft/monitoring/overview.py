@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from redraft.monitoring.activity import HISTORY_SECONDS, load_of, total_load
+from redraft.monitoring.activity import load_of, total_load
 from redraft.monitoring.units import format_duration
 from redraft.monitoring.vitals import (
+    HISTORY_SECONDS,
     CommandFigures,
     GroupView,
     HotSlot,

@@ -7,9 +7,8 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from redraft.monitoring.activity import HISTORY_SECONDS
 from redraft.monitoring.units import UNKNOWN, format_count, format_duration, format_ms, format_size
-from redraft.monitoring.vitals import GroupView, NodeView, Overview
+from redraft.monitoring.vitals import HISTORY_SECONDS, GroupView, NodeView, Overview
 
 Tone = Literal["", "good", "warn", "bad", "dim"]
 RANGES_SHOWN_MAX: Final = 2

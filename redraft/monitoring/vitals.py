@@ -6,7 +6,11 @@ Rates and times are those of the last few seconds; a time is None if nothing was
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec import Struct
+
+HISTORY_SECONDS: Final = 120
 
 
 class Load(Struct):

@@ -176,7 +176,7 @@ async def test_http_answers_bad_requests_and_survives_its_bugs(site, monkeypatch
     async with serving(site) as web:
         for request, status in (
             (b"\x16\x03\x01", 400),
-            (b"PING\r\n\r\n", 400),
+            (b"*1\r\n$4\r\nPING\r\n", 400),
             (b"HEAD / HTTP/1.1\r\n\r\n", 400),
             (start + b"X: " + b"x" * 20_000 + b"\r\n\r\n", 431),
             (start + b"Content-Length: 999999999\r\n\r\n", 400),
