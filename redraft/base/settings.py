@@ -93,6 +93,13 @@ class Settings(KeyspaceSettings):
         """The address under which other nodes and cluster clients reach this node, as listed in `cluster`.
         Default: `listen`. Required when listening on all interfaces (0.0.0.0).""",
     )
+    previous_address: Address | None = setting(
+        None,
+        OPTIONAL_ADDRESS,
+        NODE,
+        """The address that this node had before it [moved](operations.md#change-a-nodes-address). Without it,
+        a data directory is refused at another address.""",
+    )
     announce: AnnouncedAddress | None = setting(
         None,
         OPTIONAL_ANNOUNCED,

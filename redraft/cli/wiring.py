@@ -162,6 +162,7 @@ def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) ->
         groups_given=config.groups_given,
         joins=config.join is not None,
         has_users=users is not None and tuple(users.values()) != INITIAL_ACL.users,
+        previous=config.previous_address,
     )
 
 
@@ -232,6 +233,7 @@ def _node(
         AccessSettings(
             identity.protected, identity.founded_with_users, users, directory.new_local_password()
         ),
+        config.own_address,
     )
     return Node(
         config,
@@ -301,6 +303,7 @@ async def _run(
                 )
 
             nursery.start_soon(keep_linked)
+            nursery.start_soon(peers.search, _new_addresses(node.context.config))
             nursery.start_soon(_until_removed, node, peers)
             if archive := node.context.config.archive_dir:
                 writer = ArchiveWriter(archive, node.topology.cluster.cluster_id, node.context.node_id)
@@ -314,6 +317,12 @@ async def _run(
 
 def _sync_command(config: Config) -> list[str]:
     return [sys.executable, "-P", "-m", "redraft.cli.sync_child", str(config.dir), str(config.own_address)]
+
+
+def _new_addresses(config: Config) -> list[Address]:
+    """Return where a node that has moved looks for the others, which may have moved too."""
+    listed = (*config.cluster, config.join) if config.previous_address is not None else ()
+    return [each for each in listed if each is not None and each.client != config.own_address.client]
 
 
 def _log_ports(config: Config) -> None:

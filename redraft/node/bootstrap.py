@@ -99,11 +99,13 @@ class Bootstrap:
         groups_given: bool = False,
         joins: bool = False,
         has_users: bool = False,
+        previous: Address | None = None,
     ) -> None:
         """Raises DirectoryError if the directory belongs to another node or cluster.
 
         With `joins` a new node does not form a cluster, but waits until one admits it (`complete_join`).
         `has_users`: its settings have users; then those of all founders must, or one of them would be open.
+        `previous` is the address from which the node has moved.
         """
         self._directory = directory
         self._own = own
@@ -123,8 +125,11 @@ class Bootstrap:
         self._known_members: KnownMembers | None = None
         assert own.client in self._peer_ports, "--cluster must contain this node"
         if self.stage != BootstrapStage.NEW:
+            if previous is not None and previous.client == directory.identity.address != own.client:
+                self._move()
             self._check_directory()
             self._update_ports(self.descriptor())
+            self.known_members.peer_seen(self.descriptor())  # the topology may have its previous address
         self._advance()
 
     # ---- state ----
@@ -410,6 +415,17 @@ class Bootstrap:
             )
         )
 
+    def _move(self) -> None:
+        """Take the new address.  The founders' first addresses stay: the initial topology has them."""
+        identity = self._directory.identity
+        if not self.is_formed or self._directory.semantics < semantics.ADDRESS_CHANGES:
+            raise DirectoryError(
+                "A node's address can change once its cluster is formed, and all nodes have run this release "
+                f"for upgrade_delay_ms: until then, start it at {identity.address}."
+            )
+        log.info("this node has moved from %s to %s", identity.address, self._own.client)
+        self._directory.save(msgspec.structs.replace(identity, address=self._own.client))
+
     def _check_directory(self) -> None:
         identity = self._directory.identity
         path = self._directory.path
@@ -418,7 +434,8 @@ class Bootstrap:
         if identity.address != self._own.client:
             raise DirectoryError(
                 f"Data directory {path} belongs to node {identity.address}, this is {self._own.client}: "
-                "choose the directory of this node with --dir."
+                "choose the directory of this node with --dir, or, if the node has moved, add "
+                f"--previous-address {identity.address}."
             )
         if not any(each.hex_id == identity.hex_id for each in identity.members):
             return  # it joined later, so --cluster need not match

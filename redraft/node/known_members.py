@@ -1,7 +1,8 @@
 """The members of the cluster as this node knows them, and the check whether a peer is one.
 
 They are those of the newest topology that it has seen, and newer ones that have contacted it.  Peers are
-authenticated before they are checked, so their descriptors are trusted.
+authenticated before they are checked, so their descriptors are trusted.  That includes a new address: the
+topology can't record it before a majority is linked.
 
 Invariants: `topology` never returns to an older epoch.  Node ids are assigned in ascending order and never
 reused.  So an unknown node with an id that this topology has not assigned yet joined later, and one with an
@@ -35,6 +36,7 @@ class KnownMembers:
         self._mapped: MappedTopology | None = None
         self._stale = True  # whether the last map is outdated
         self._newer: dict[str, Member] = {}  # members that are newer than this topology
+        self._met: dict[str, Member] = {}  # members as they have introduced themselves since this start
 
     def is_newer(self, topology: Topology) -> bool:
         """Whether `update` would take over a topology."""
@@ -48,6 +50,13 @@ class KnownMembers:
         """
         if not self.is_newer(topology):
             return False
+        known = {(each.hex_id, each.address) for each in self.topology.nodes}
+        known |= {(each.hex_id, each.address) for each in self._met.values()}
+        self._met = {  # an address that is news here may be newer than the last contact
+            node.hex_id: self._met[node.hex_id]
+            for node in topology.nodes
+            if node.hex_id in self._met and (node.hex_id, node.address) in known
+        }
         self.topology = topology
         self._stale = True
         self._newer = {
@@ -65,22 +74,31 @@ class KnownMembers:
         return self._mapped.map
 
     def members(self) -> list[Member]:
-        """All nodes that should be linked, including this one."""
-        return [*self.map().members, *self._newer.values()]
+        """All nodes that should be linked, including this one; not those whose address another has taken."""
+        met = self._met
+        taken = {member.address for member in met.values()}
+        members = [each for each in self.map().members if each.hex_id in met or each.address not in taken]
+        return [*(met.get(each.hex_id, each) for each in members), *self._newer.values()]
 
     def peer_seen(self, peer: NodeDescriptor) -> bool:
-        """Record a node's ports.  Returns True for a new member that this topology does not contain yet."""
+        """Record a node's address and ports.  Returns whether that changes whom to link, or where."""
         member = _member(peer)
         if self._by_id(peer.hex_id) is not None:
+            before = self._addresses()
             self._stale |= self._seen_members.get(peer.hex_id) != member
             self._seen_members[peer.hex_id] = member
-            return False
+            self._met = {hex_id: each for hex_id, each in self._met.items() if each.address != peer.address}
+            self._met[peer.hex_id] = member
+            return self._addresses() != before
         if peer.node_id < self.topology.next_node_id or peer.cluster_id != self.cluster_id:
             return False
         if self._newer.get(peer.hex_id) == member:
             return False
         self._newer[peer.hex_id] = member
         return True
+
+    def _addresses(self) -> list[tuple[int, str]]:
+        return [(each.node_id, each.address) for each in self.members()]
 
     def check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
         """Return why a node is refused, or None."""
@@ -125,7 +143,7 @@ class KnownMembers:
         )
 
     def _check_member(self, peer: NodeDescriptor, member: NodeRecord) -> Refusal | None:
-        if peer.address != member.address:
+        if peer.address != member.address and peer.semantics < semantics.ADDRESS_CHANGES:
             return Refusal(
                 RefusalKind.IDENTITY,
                 f"The node at {peer.address} is known as {member.address}: "

@@ -20,6 +20,7 @@ from redraft.topology.state import (
     TOPOLOGY_GROUP,
     Announce,
     Forget,
+    SetAddress,
     SetLocality,
     Settled,
     can_forget_node,
@@ -53,8 +54,8 @@ class Reconciler:
     """Moves each group that this node leads towards its placement."""
 
     __slots__ = (
-        "_announced", "_checked", "_checked_ms", "_client", "_context", "_heartbeat", "_hosted", "_lifecycle",
-        "_ports", "_reconciled_ms", "_replicas", "_topology", "_work",
+        "_address", "_announced", "_checked", "_checked_ms", "_client", "_context", "_heartbeat", "_hosted",
+        "_lifecycle", "_ports", "_reconciled_ms", "_replicas", "_topology", "_work",
     )  # fmt: skip
 
     def __init__(
@@ -70,6 +71,7 @@ class Reconciler:
         work: PendingWork,
     ) -> None:
         self._context = context
+        self._address = startup.address
         self._ports = startup.ports
         self._announced = startup.announced
         self._topology = topology
@@ -111,6 +113,8 @@ class Reconciler:
         ports = own.primary_port, own.replica_port, own.peer_port
         if ports != self._ports or own.announced != self._announced:
             self._client.put(Announce(own.node_id, *self._ports, self._announced))
+        if self._address is not None and own.address != self._address.client:
+            self._client.put(SetAddress(own.node_id, self._address.host, self._address.port))
         locality = self._context.config.locality
         if own.locality != locality and self._context.semantics >= semantics.LOCALITIES:
             self._client.put(SetLocality(own.node_id, locality))

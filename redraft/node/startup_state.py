@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from redraft.base.address import NOT_ANNOUNCED, AnnouncedAddress
+from redraft.base.address import NOT_ANNOUNCED, Address, AnnouncedAddress
 from redraft.base.settings import SETTING_BY_NAME
 from redraft.node.known_members import KnownMembers
 from redraft.raft.configuration import Configuration
@@ -80,6 +80,8 @@ class StartupState:
     groups_given: bool = False
     """Whether the initial number of groups was given, not left at its default."""
     access: AccessSettings = field(default_factory=AccessSettings)
+    address: Address | None = None
+    """The address of this node, if the topology may have another one."""
 
     @property
     def groups_chosen(self) -> int:

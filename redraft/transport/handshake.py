@@ -75,6 +75,7 @@ class RefusalKind(StrEnum):
     REMOVED = "removed"
     IDENTITY = "identity"
     OLDER_COPY = "older copy"
+    DUPLICATE = "duplicate"
     NOT_READY = "not ready"
     TLS = "tls"
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final, Protocol
 
 import trio
@@ -60,7 +61,7 @@ INTRODUCE_AGAIN_S: Final = 2.0
 """Interval at which a node introduces itself to a member that should dial it but has not."""
 KEEPALIVE_AGAIN_S: Final = 2.0
 """Interval at which a node tries to open a missing keepalive connection."""
-FINAL_REFUSALS: Final = (RefusalKind.REMOVED, RefusalKind.OLDER_COPY)
+FINAL_REFUSALS: Final = (RefusalKind.REMOVED, RefusalKind.OLDER_COPY, RefusalKind.DUPLICATE)
 """Refusals by a member after which this node can't go on."""
 LOGGED_MAX: Final = 256
 """Number of peers whose last log message is kept, to avoid repeating it."""
@@ -160,6 +161,19 @@ class Peers:
             address.client, address.host, address.peer_port, Purpose.INTRODUCE
         )
         connection.close()
+
+    async def search(self, addresses: Sequence[Address]) -> None:
+        """Look for members that have moved to these addresses, until each has answered once."""
+
+        async def find(address: Address) -> None:
+            while True:
+                with suppress(OSError, PeerRefusedError):  # logged already
+                    return await self.introduce(address)
+                await trio.sleep(INTRODUCE_AGAIN_S)
+
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                nursery.start_soon(find, address)
 
     async def join(self, host: str, port: int) -> tuple[NodeDescriptor, Admitted]:
         """Ask the node at a peer address to admit this node.  Returns its descriptor and the reply.
@@ -282,7 +296,7 @@ class Peers:
     ) -> tuple[HandshakeResult, AnySocket] | None:
         """Dial a member.  Returns None if that failed, which is logged already."""
         try:
-            return await self._dial(member.address, member.host, member.peer_port, purpose)
+            result, connection = await self._dial(member.address, member.host, member.peer_port, purpose)
         except PeerRefusedError as error:
             if isinstance(error, RemoteRefusalError) and error.kind in FINAL_REFUSALS:
                 if error.kind == RefusalKind.REMOVED:
@@ -291,6 +305,10 @@ class Peers:
             return None
         except OSError:
             return None
+        if result.peer.hex_id != member.hex_id:  # another member has moved there, and has its own task
+            connection.close()
+            return None
+        return result, connection
 
     async def _dial(
         self, name: str, host: str, port: int, purpose: Purpose
@@ -380,7 +398,7 @@ class Peers:
     # ---- callbacks ----
 
     def _check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
-        refusal = self._membership.check_peer(peer, purpose)
+        refusal = self._membership.check_peer(peer, purpose) or self._check_duplicate(peer)
         ready = purpose == Purpose.INTRODUCE or (
             self.admit is not None if purpose == Purpose.JOIN else self._nursery is not None
         )
@@ -389,6 +407,23 @@ class Peers:
                 RefusalKind.NOT_READY, f"{self._membership.descriptor().address} is still starting."
             )
         return refusal
+
+    def _check_duplicate(self, peer: NodeDescriptor) -> Refusal | None:
+        """Refuse a node that claims to have moved while it is linked at its previous address."""
+        member, link = self._members.get(peer.hex_id), self.links.get(peer.node_id)
+        if (
+            member is None
+            or link is None
+            or member.address == peer.address
+            or link.incarnation == peer.incarnation
+        ):
+            return None
+        return Refusal(
+            RefusalKind.DUPLICATE,
+            f"Node {member.node_id} is still linked at {member.address}. If it runs there, "
+            f"{peer.address} has an outdated copy of its data directory: delete the copy, stop the node, "
+            "and copy it again. If not, start again in a few seconds.",
+        )
 
     def _on_handshake(self, result: HandshakeResult) -> None:
         if self._membership.peer_seen(result.peer):

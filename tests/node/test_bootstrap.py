@@ -35,6 +35,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
             cluster: tuple[Address, ...] = THREE,
             own: Address | None = None,
             groups: int = 3,
+            previous: Address | None = None,
         ) -> Bootstrap:
             name = f"{number}{life}"
             if name in running:
@@ -50,6 +51,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
                 cluster=cluster,
                 groups=groups,
                 replication_factor=3,
+                previous=previous,
             )
 
         yield begin
@@ -287,3 +289,19 @@ def test_bootstrap_updates_ports(start: Start) -> None:
     nodes[0] = start(0, cluster=moved)
     assert introduce(nodes[2], nodes[0]) == ""
     assert nodes[0].initial_cluster.members == nodes[2].initial_cluster.members
+
+
+def test_node_moves_only_from_its_own_address_and_after_the_switch(start: Start, tmp_path: Path) -> None:
+    """It may take the address of a member that is down; the initial topology stays."""
+    nodes = [start(0), start(1), start(2)]
+    form(nodes)
+    with pytest.raises(DirectoryError, match="upgrade_delay_ms"):
+        start(0, own=THREE[2], previous=THREE[0])
+    (tmp_path / "0" / "semantics").write_text("3")
+    with pytest.raises(DirectoryError, match=f"--previous-address {THREE[0]}"):
+        start(0, own=THREE[2], previous=THREE[1])
+    moved = start(0, own=THREE[2], previous=THREE[0])
+    assert introduce(moved, nodes[1]) == ""
+    for node in (moved, nodes[1], start(0, own=THREE[2])):
+        assert {each.node_id: each.client_port for each in node.members()} == {1: 6381, 2: 6380}
+        assert node.initial_cluster.topology == nodes[2].initial_cluster.topology
