@@ -34,6 +34,8 @@ class Config(Settings):
     """Whether `groups` was given: somebody has chosen the number, even if it is the default."""
     file: Path | None = dataclasses.field(default=None, compare=False)
     """The configuration file, if there is one."""
+    notes: tuple[str, ...] = dataclasses.field(default=(), compare=False)
+    """What of that file has no effect, or another one than in Redis."""
     entry_settings: EntrySettings = dataclasses.field(init=False)
 
     def __post_init__(self) -> None:

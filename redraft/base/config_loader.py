@@ -1,6 +1,6 @@
-"""Loads the configuration: defaults, then the TOML file, then REDRAFT_* variables, then flags; the last wins.
+"""Loads the configuration: defaults, then the file, then REDRAFT_* variables, then flags; the last wins.
 
-An unknown key in the file is an error, as a typo must not silently mean "default".  Unknown variables are
+An unknown key in a TOML file is an error, as a typo must not silently mean "default".  Unknown variables are
 only listed for a warning (`unknown_variables`), as the environment is shared with other programs.
 """
 
@@ -10,10 +10,13 @@ import codecs
 import difflib
 import tomllib
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError
+from redraft.base.redis_conf import redis_conf_settings
+from redraft.base.redis_conf_syntax import directives_in, is_redis_conf
 from redraft.base.settings import SETTING_BY_NAME, SETTINGS
 
 OTHER_VARIABLES = frozenset(
@@ -33,7 +36,7 @@ def load_config(
     environ = environ or {}
     if file is None and environ.get("REDRAFT_CONFIG"):
         file = Path(environ["REDRAFT_CONFIG"])
-    values: dict[str, object] = settings_in_file(file) if file is not None else {}
+    values, notes = _read_file(file) if file is not None else ({}, ())
     values |= {each.name: environ[each.variable] for each in SETTINGS if each.variable in environ}
     values |= {name: value for name, value in (flags or {}).items() if value is not None}
     read = {name: SETTING_BY_NAME[name].read(value) for name, value in values.items()}
@@ -41,7 +44,16 @@ def load_config(
         secret_file = read.get(f"{name}_file")
         if secret_file is not None and not read.get(name):
             read[name] = read_secret(secret_file)
-    return Config(**read, groups_given="groups" in read, file=file.absolute() if file else None)
+    return Config(**read, groups_given="groups" in read, file=file.absolute() if file else None, notes=notes)
+
+
+def _read_file(path: Path) -> tuple[dict[str, object], tuple[str, ...]]:
+    """Return the settings in a file of either format, and notes for the log."""
+    read = partial(read_text, what="The configuration file")
+    text = read(path)
+    if is_redis_conf(path, text):
+        return redis_conf_settings(directives_in(path, text, read))
+    return _toml_settings(path, text), ()
 
 
 def read_secret(path: Path) -> str:
@@ -94,7 +106,10 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
 
 def settings_in_file(path: Path) -> dict[str, object]:
     """Return the values in a TOML file by the names of their settings; raises ConfigError."""
-    text = read_text(path, "The configuration file")
+    return _toml_settings(path, read_text(path, "The configuration file"))
+
+
+def _toml_settings(path: Path, text: str) -> dict[str, object]:
     try:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

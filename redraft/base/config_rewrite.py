@@ -15,6 +15,8 @@ from tomlkit.exceptions import TOMLKitError
 from redraft.base.config import Config
 from redraft.base.config_loader import read_text
 from redraft.base.errors import ConfigError
+from redraft.base.redis_conf_syntax import is_redis_conf, quoted
+from redraft.base.redis_settings import BUFFER_LIMITS
 from redraft.base.settings import SETTING_BY_NAME
 
 
@@ -22,14 +24,50 @@ def rewrite_config(path: Path, config: Config, names: Iterable[str]) -> None:
     """Replace the file by one with the current values of these settings, as UTF-8; raises ConfigError."""
     path = path.resolve()
     try:
-        document = tomlkit.parse(read_text(path, "The configuration file"))
-        spelled = {key.replace("-", "_").lower(): key for key in document}
-        for name in sorted(names):
-            text = SETTING_BY_NAME[name].show(getattr(config, name))
-            document[spelled.get(name, name)] = int(text) if re.fullmatch(r"0|-?[1-9][0-9]*", text) else text
-        _replace(path, document.as_string().encode())
+        text = read_text(path, "The configuration file")
+        rewrite = _as_redis_conf if is_redis_conf(path, text) else _as_toml
+        _replace(path, rewrite(text, config, sorted(names)).encode())
     except (OSError, TOMLKitError) as error:
         raise ConfigError(f"The configuration file {path} can't be rewritten: {error}.") from None
+
+
+def _shown(config: Config, name: str) -> str:
+    return SETTING_BY_NAME[name].show(getattr(config, name))
+
+
+def _as_toml(text: str, config: Config, names: list[str]) -> str:
+    document = tomlkit.parse(text)
+    spelled = {key.replace("-", "_").lower(): key for key in document}
+    for name in names:
+        value = _shown(config, name)
+        document[spelled.get(name, name)] = int(value) if re.fullmatch(r"0|-?[1-9][0-9]*", value) else value
+    return document.as_string()
+
+
+def _as_redis_conf(text: str, config: Config, names: list[str]) -> str:
+    """Move the settings to the end, where they override aliases and included files."""
+    newline = "\r\n" if "\r\n" in text else "\n"
+    text = re.sub(r"\r(?!\n)", newline, text)
+    text += "" if text.endswith("\n") else newline
+    for head, words in dict(_directive(config, name) for name in names).items():
+        # A line with several classes of clients stays, for the other ones.
+        rest = r"(?:[ \t]+\S+){3}[ \t]*" if len(words) > 1 else r"[ \t][^\r\n]*"
+        text = re.sub(rf"(?im)^[ \t]*{head}{rest}\r?\n", "", text)
+        text += " ".join((head, *map(quoted, words))) + newline
+    return text
+
+
+def _directive(config: Config, name: str) -> tuple[str, list[str]]:
+    """Return the beginning of a setting's line, as Redis spells it, and its values."""
+    for kind, fields in BUFFER_LIMITS.items():
+        if name in fields:
+            return f"client-output-buffer-limit {kind}", [_shown(config, field) for field in fields]
+    if name == "log_level":
+        return "loglevel", [config.log_level.replace("info", "notice").replace("error", "nothing")]
+    value = getattr(config, name)
+    return name.replace("_", "-"), [
+        str(value.absolute()) if isinstance(value, Path) else _shown(config, name)
+    ]
 
 
 def _replace(path: Path, data: bytes) -> None:

@@ -47,3 +47,11 @@ class RemovedError(RedraftError):
 
 class OutdatedError(RedraftError):
     """The data was written by a newer release that this one does not understand."""
+
+
+def reason_of(error: BaseException) -> RedraftError | None:
+    """Return the error for an operator; None if a bug is among the errors, which Trio may have grouped."""
+    if isinstance(error, BaseExceptionGroup):
+        reasons = [reason_of(part) for part in error.exceptions]
+        return None if None in reasons else reasons[0]
+    return error if isinstance(error, RedraftError) else None

@@ -65,7 +65,7 @@ IMMUTABLE: Final = _table("""
     appendfilename=appendonly.aof bgsave_cpulist= bio_cpulist= cluster-announce-hostname=
     cluster-announce-ip= cluster-announce-port=0 cluster-announce-tls-port=0 cluster-config-file=nodes.conf
     cluster-port=0 daemonize=no dbfilename=dump.rdb disable-thp=yes enable-module-command=no
-    enable-protected-configs=no io-threads=1 io-threads-do-reads=no logfile= pidfile= rdbchecksum=yes
+    enable-protected-configs=no io-threads=1 io-threads-do-reads=no pidfile= rdbchecksum=yes
     replicaof= server_cpulist= set-proc-title=yes socket-mark-id=0 supervised=no syslog-enabled=no
     syslog-facility=local0 syslog-ident=redis tls-ciphersuites= tls-dh-params-file= tls-replication=no
 """)
@@ -76,3 +76,17 @@ HIDDEN: Final = frozenset((
     "rdb-key-save-delay", "use-exit-on-panic", "watchdog-period",
 ))  # fmt: skip
 """CONFIG GET shows them by their names only, not by a pattern."""
+
+BUFFER_LIMITS: Final = {
+    "normal": (
+        "client_output_buffer_limit",
+        "client_output_buffer_soft_limit",
+        "client_output_buffer_soft_seconds",
+    ),
+    "pubsub": (
+        "pubsub_output_buffer_limit",
+        "pubsub_output_buffer_soft_limit",
+        "pubsub_output_buffer_soft_seconds",
+    ),
+}
+"""The settings behind `client-output-buffer-limit`, by class of clients."""

@@ -163,9 +163,18 @@ class Settings(KeyspaceSettings):
         "info",
         LOG_LEVEL,
         NODE,
-        "The level of log messages on stderr.",
+        "The level of log messages.",
         choices=("debug", "info", "warning", "error"),
         live=True,
+    )
+    log_format: str = setting(
+        "text", WORD, NODE, "Their [format](running.md#logs).", choices=("text", "json")
+    )
+    logfile: Path | None = setting(
+        None,
+        OPTIONAL_PATH,
+        NODE,
+        "A file to which they are appended; SIGHUP opens it again. Default: stderr.",
     )
 
     cluster: tuple[Address, ...] = setting(

@@ -21,6 +21,7 @@ A setting can be given in several places. Later ones override earlier ones:
 | place | example |
 | --- | --- |
 | a TOML file, named by `--config FILE` or `REDRAFT_CONFIG` | `maxmemory = "1gb"` |
+| or a [redis.conf](running.md#an-existing-redisconf) in its place | `maxmemory 1gb` |
 | the environment | `REDRAFT_MAXMEMORY=1gb` |
 | a flag of `redraft server` | `--maxmemory 1gb` |
 

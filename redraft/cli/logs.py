@@ -1,15 +1,22 @@
-"""The format of log messages on stderr: one line each, with the time first.
+"""Log messages, on stderr or in a file: one line each, as text or JSON, with the time first.
 
 Every layer logs to `logging.getLogger("redraft.<layer>")`.  Only a traceback, which means a bug in redraft,
-has several lines.
+has several lines, as text.
 """
 
 from __future__ import annotations
 
+import io
+import json
 import logging
+import os
 import sys
-from datetime import UTC, datetime
-from typing import TextIO
+from contextlib import suppress
+from pathlib import Path
+
+from redraft.base.config import Config
+from redraft.base.errors import ConfigError
+from redraft.base.recent_log import RECENT_LOG, time_of
 
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 COLOURS = {
@@ -31,26 +38,92 @@ class LineFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record as one line, followed by its traceback, if any."""
-        moment = (
-            datetime.fromtimestamp(record.created, UTC)
-            .isoformat(timespec="milliseconds")
-            .replace("+00:00", "Z")
-        )
+        moment = time_of(record)
         level = record.levelname.lower()
         source = record.name.removeprefix("redraft.")
-        message = record.getMessage().replace("\n", "\\n")
+        message = "".join(each if each.isprintable() else repr(each)[1:-1] for each in record.getMessage())
         if self._coloured:
             moment, level = f"{DIM}{moment}{PLAIN}", f"{COLOURS.get(level, '')}{level:<7}{PLAIN}"
         line = f"{moment} {level:<7} {source}: {message}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
 
 
-def start_logging(level: str, stream: TextIO | None = None) -> None:
-    """Send log messages of `level` and above to stderr; called once by a command."""
-    stream = stream or sys.stderr
-    handler = logging.StreamHandler(stream)
-    handler.setFormatter(LineFormatter(coloured=stream.isatty()))
+class JsonFormatter(logging.Formatter):
+    """An object with `time`, `level`, `logger`, `pid`, `message`, and perhaps `traceback`."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the record as one line of ASCII."""
+        fields = {
+            "time": time_of(record),
+            "level": record.levelname.lower(),
+            "logger": record.name.removeprefix("redraft."),
+            "pid": record.process,
+            "message": record.getMessage(),
+        }
+        if record.exc_info:
+            fields["traceback"] = self.formatException(record.exc_info)
+        return json.dumps(fields)
+
+
+class LogFile(logging.Handler):
+    """Appends to a file; lines that it does not take go to stderr.  Raises ConfigError.
+
+    Unlike `logging.FileHandler` it buffers nothing on a full disk, and keeps its file if it can't open the
+    next.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._file = self._open()
+        super().__init__()
+
+    def _open(self) -> io.FileIO:
+        try:  # O_NONBLOCK: the node must not wait for the reader of a pipe
+            return io.FileIO(
+                self._path, "a", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK, 0o640)
+            )
+        except OSError as error:
+            raise ConfigError(f"The log file {self._path} can't be opened: {error.strerror}.") from None
+
+    def reopen(self) -> None:
+        """Go on in the file that has the name now; raises ConfigError."""
+        with self._open() as fresh:
+            os.dup2(fresh.fileno(), self._file.fileno(), inheritable=False)  # atomic for other threads
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Write one line."""
+        try:
+            line = self.format(record) + "\n"
+            data = line.encode(errors="backslashreplace")
+            with suppress(OSError):
+                if self._file.write(data) == len(data):
+                    return
+            sys.stderr.write(line)
+        except (OSError, TypeError, ValueError):
+            self.handleError(record)
+
+    def close(self) -> None:
+        """Close the file."""
+        self._file.close()
+        super().close()
+
+
+def start_logging(config: Config) -> None:
+    """Send log messages where the settings say; called once by a command.  Raises ConfigError."""
+    handler = LogFile(config.logfile) if config.logfile else logging.StreamHandler(sys.stderr)
+    coloured = config.logfile is None and sys.stderr.isatty()
+    handler.setFormatter(JsonFormatter() if config.log_format == "json" else LineFormatter(coloured=coloured))
     logger = logging.getLogger("redraft")
-    logger.handlers[:] = [handler]
-    logger.setLevel(LEVELS[level])
+    logger.handlers[:] = [handler, RECENT_LOG]
+    logger.setLevel(LEVELS[config.log_level])
     logger.propagate = False
+
+
+def reopen_log_file() -> None:
+    """Open the log file again, if there is one: it may have been rotated."""
+    for handler in logging.getLogger("redraft").handlers:
+        if isinstance(handler, LogFile):
+            try:
+                handler.reopen()
+            except ConfigError as error:
+                logging.getLogger("redraft.server").warning("%s The old one stays in use.", error)

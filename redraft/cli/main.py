@@ -15,13 +15,15 @@ from typing import NoReturn, TextIO
 import click
 
 from redraft import __version__
-from redraft.base.errors import RedraftError
+from redraft.base.errors import reason_of
 
 INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
 
 SUBCOMMANDS = {
     "backup": "backup:backup",
     "controller": "controller:controller",
+    "debug": "debug:debug",
+    "defrag": "defrag:defrag",
     "digest": "digest:digest",
     "export": "export:export_command",
     "group": "group:group",
@@ -94,14 +96,6 @@ def run(arguments: list[str]) -> int:
         _complain(str(reason), sys.stderr)
         return reason.exit_code
     return code if isinstance(code, int) else 0
-
-
-def reason_of(error: BaseException) -> RedraftError | None:
-    """Return the error for an operator; None if a bug is among the errors, which Trio may have grouped."""
-    if isinstance(error, BaseExceptionGroup):
-        reasons = [reason_of(part) for part in error.exceptions]
-        return None if None in reasons else reasons[0]
-    return error if isinstance(error, RedraftError) else None
 
 
 def _complain(sentence: str, stream: TextIO) -> None:

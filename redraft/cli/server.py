@@ -21,9 +21,9 @@ from redraft import __version__
 from redraft.accel.native import PURE_REASON
 from redraft.base.config import Config
 from redraft.base.config_loader import load_config, unknown_variables
-from redraft.base.errors import ConfigError, DirectoryError
+from redraft.base.errors import ConfigError, DirectoryError, reason_of
 from redraft.cli.local_directory import SHAPE_FILE
-from redraft.cli.logs import start_logging
+from redraft.cli.logs import reopen_log_file, start_logging
 from redraft.cli.options import SectionedCommand, setting_flags
 from redraft.cli.port_checks import check_ports
 from redraft.cli.wiring import serve
@@ -39,23 +39,40 @@ log = logging.getLogger("redraft.server")
     "config_file",
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="A TOML file with settings. REDRAFT_* variables and flags override it.",
+    help="A TOML file or a redis.conf. REDRAFT_* variables and flags override it.",
 )
 @click.option("--stop-with-stdin", is_flag=True, hidden=True, help="Stop when standard input closes.")
-def server(config_file: Path | None, stop_with_stdin: bool, **flags: str | None) -> None:
+@click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
+def server(file: Path | None, config_file: Path | None, stop_with_stdin: bool, **flags: str | None) -> None:
     """Run one node in the foreground. Stop it with SIGTERM or Ctrl-C.
 
-    Settings are given in a TOML file, in the environment (REDRAFT_LISTEN for --listen) or as flags; later
-    ones in this list override earlier ones. Without --cluster and --join the node is a cluster of its own.
-    SIGHUP reloads certificates, TLS settings and cluster secrets.
+    Settings are given in FILE (TOML or a redis.conf), in the environment (REDRAFT_LISTEN for --listen) or as
+    flags; later ones in this list override earlier ones. Without --cluster and --join the node is a cluster
+    of its own.  SIGHUP opens the log file again, and reloads certificates, TLS settings and cluster secrets.
 
     \b
     redraft server --listen 10.0.0.1:6379 --cluster 10.0.0.1:6379,10.0.0.2:6379,10.0.0.3:6379 \\
         --dir /var/lib/redraft --cluster-secret-file /etc/redraft/secret
     """
-    load = partial(load_config, flags, file=config_file, environ=os.environ)
+    if file and config_file:
+        raise click.UsageError("Give one configuration file: FILE or --config.")
+    load = partial(load_config, flags, file=file or config_file, environ=os.environ)
     config = load()
-    start_logging(config.log_level)
+    start_logging(config)
+    for note in config.notes:
+        log.warning("%s", note)
+    try:
+        _start(config, load, stop_with_stdin)
+    except Exception as error:
+        reason, is_json = reason_of(error), config.log_format == "json"
+        if config.logfile or is_json:
+            log.error("%s", reason or "the node ends by an internal error", exc_info=reason is None)
+        if is_json and not config.logfile:  # stderr has nothing but JSON
+            raise click.exceptions.Exit(reason.exit_code if reason else 1) from None
+        raise
+
+
+def _start(config: Config, load: Callable[[], Config], stop_with_stdin: bool) -> None:
     if (config.dir / SHAPE_FILE).exists():
         raise DirectoryError(
             f"{config.dir} is a directory of `redraft local`: use that command, or choose another --dir."
@@ -124,6 +141,7 @@ async def _reload_on_signal(
     with trio.open_signal_receiver(signal.SIGHUP) as signals:
         task_status.started()
         async for _number in signals:
+            reopen_log_file()
             try:  # in a thread, for the secret may have come from a pipe that nobody writes to any more
                 security.reload(await trio.to_thread.run_sync(load, abandon_on_cancel=True))
             except (ConfigError, RuntimeError) as error:  # RuntimeError: no thread can be started

@@ -14,11 +14,12 @@ many groups, so the map grows with the tree: between writes, while there are no 
 from __future__ import annotations
 
 import errno
+import shutil
 import struct
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 from zlib import crc32
 
 import lmdb
@@ -39,7 +40,9 @@ page is used again, and the map can't grow."""
 
 DATA: Final = "data.mdb"
 NEW: Final = "new.mdb"
-"""A new tree that is not durable yet."""
+"""A new tree that is not durable yet, or a compact copy that is not in use yet."""
+SPARE_BYTES: Final = 16 << 20
+"""What a compact copy must leave free on the disk."""
 UNSYNCED: Final = "unsynced"
 """A file that exists while a tree is loaded without syncs."""
 
@@ -60,6 +63,7 @@ class BTreeStore:
         """Whether the last write needed a larger map."""
         if (path / UNSYNCED).exists() or not (path / DATA).exists():
             self._create()
+        self.discard_copy()
         self._open()
 
     def _create(self) -> None:
@@ -103,9 +107,9 @@ class BTreeStore:
 
     def _is_tight(self, room_bytes: int) -> bool:
         """Whether the next write may not find enough room in the map."""
-        info = self._env.info()
-        used = (info["last_pgno"] + 1) * self._env.stat()["psize"]
-        return self._is_full or info["map_size"] < MAP_FACTOR // 2 * (used + room_bytes)
+        return self._is_full or self._env.info()["map_size"] < MAP_FACTOR // 2 * (
+            self.file_bytes + room_bytes
+        )
 
     def get(self, key: bytes) -> bytes | None:
         """See `DiskStore.get`."""
@@ -146,9 +150,49 @@ class BTreeStore:
             try:
                 self._open(room_bytes)
             except OSError as error:
-                raise StorageFailedError(
-                    f"{self._path} can't be opened again: {error}; this node stops"
-                ) from error
+                raise self._unusable(error) from error
+
+    def _unusable(self, error: OSError) -> StorageFailedError:
+        return StorageFailedError(f"{self._path} can't be opened again: {error}; this node stops")
+
+    @property
+    def file_bytes(self) -> int:
+        """The size of the tree, with its free pages."""
+        return (self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"]
+
+    def write_copy(self) -> None:
+        """Write a durable copy without free pages.  Runs in a worker; raises OSError."""
+        with _errors(self._path):
+            pages = self._env.stat()
+        count = pages["branch_pages"] + pages["leaf_pages"] + pages["overflow_pages"]
+        needed = count * pages["psize"] + SPARE_BYTES
+        if shutil.disk_usage(self._path).free < needed:
+            raise OSError(errno.ENOSPC, f"its copy needs {needed / 1e6:.0f} MB of free space")
+        with (self._path / NEW).open("wb") as file, _errors(self._path):
+            shutil.copymode(self._path / DATA, self._path / NEW)
+            self._env.copyfd(file.fileno(), compact=True)
+        fsync_path(self._path / NEW)
+
+    def switch_to_copy(self) -> BinaryIO:
+        """Use the copy.  There must be no views, and no write since it was begun; a crash leaves either file.
+
+        Returns the old file, for a worker to close: freeing it takes long.
+        Raises OSError if nothing has changed, else StorageFailedError.
+        """
+        old = (self._path / DATA).open("rb")
+        self.close()
+        try:
+            (self._path / NEW).replace(self._path / DATA)
+            fsync_path(self._path)
+            self._open()
+        except OSError as error:
+            old.close()
+            raise self._unusable(error) from error
+        return old
+
+    def discard_copy(self) -> None:
+        """Remove a copy that is not used, if there is one."""
+        (self._path / NEW).unlink(missing_ok=True)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
         """See `DiskStore.bulk_load`."""

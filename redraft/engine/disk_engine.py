@@ -468,6 +468,16 @@ class DiskEngine(LayeredStore):
         """See `Engine.lazy_free`: a worker deletes from disk instead (`collect_garbage`)."""
         return False
 
+    @property
+    def store(self) -> DiskStore:
+        """The store below, for its maintenance."""
+        return self._store
+
+    @property
+    def has_read_view(self) -> bool:
+        """Whether a read view is open, so that the store must stay open too."""
+        return self._read_view is not None
+
     def open_read_view(self) -> DiskReadView:
         """See `Engine.open_read_view`: the view shows the newest checkpoint."""
         assert self._read_view is None, "one read view at a time"

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.pending_work import PendingWork
     from redraft.replica.replica import Replica
-    from redraft.snapshot.worker import Worker
+    from redraft.snapshot.worker import Done, Job, Worker
 
 RETRY_MS: Final = 2000.0
 """How long after a failure (a full disk) a checkpoint is tried again."""
@@ -37,8 +37,21 @@ class Checkpoints:
     """One node's; `written` is called after every checkpoint, if its replica is still here."""
 
     __slots__ = (
-        "_collecting", "_context", "_due", "_engine", "_failure", "_garbage", "_next_collection_ms",
-        "_queue", "_replica", "_replicas", "_retry_ms", "_then", "_work", "_worker", "_written",
+        "_context",
+        "_due",
+        "_engine",
+        "_failure",
+        "_garbage",
+        "_is_held",
+        "_next_collection_ms",
+        "_queue",
+        "_replica",
+        "_replicas",
+        "_retry_ms",
+        "_then",
+        "_work",
+        "_worker",
+        "_written",
     )  # fmt: skip
 
     def __init__(
@@ -65,13 +78,13 @@ class Checkpoints:
         self._due: set[int] = set()
         self._garbage: set[int] = set()
         """Groups whose engine may have something to delete."""
-        self._collecting = False
+        self._is_held = False
         self._next_collection_ms = 0.0
 
     @property
     def may_begin(self) -> bool:
         """Whether the worker has time for one."""
-        return self._engine is None and not self._collecting and not self._queue
+        return self._engine is None and not self._is_held and not self._queue
 
     @property
     def idle(self) -> bool:
@@ -115,7 +128,7 @@ class Checkpoints:
         self._write_next()
 
     def _write_next(self) -> None:
-        if self._queue and self._engine is None and not self._collecting:
+        if self._queue and self._engine is None and not self._is_held:
             self._replica, self._engine, self._then = self._queue.popleft()
             self._submit(self._engine)
 
@@ -176,12 +189,25 @@ class Checkpoints:
             more = engine.collect_garbage()
 
         def collected(error: OSError | None) -> None:
-            self._collecting = False
             self._next_collection_ms = self._context.now_ms() + (GARBAGE_MS if error is None else RETRY_MS)
             if more or error is not None:
                 self._garbage.add(group)
-            self._write_next()
 
         engine.recover()
-        self._collecting = True
-        self._worker.submit(collect, collected)
+        self.run_between(collect, collected)
+
+    def has_garbage(self, group: int) -> bool:
+        """Whether a group's engine may have more to delete, while `may_begin`."""
+        return group in self._garbage
+
+    def run_between(self, job: Job, done: Done) -> None:
+        """Give the worker a job; nothing else is written to an engine until `done` has returned."""
+
+        def ended(error: OSError | None) -> None:
+            self._is_held = False
+            done(error)
+            self._write_next()
+
+        assert self.may_begin
+        self._is_held = True
+        self._worker.submit(job, ended)

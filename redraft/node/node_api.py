@@ -41,6 +41,7 @@ class NodeApi:
         self.keys_used = node.key_usage.used
         self.used_bytes = node.health.used_bytes
         self.progress = node.progress
+        self.defrag = node.snapshots.defrag
         self.saves = node.snapshots.saves
         self.reloads = node.reloads
         self.backups = node.snapshots.backups

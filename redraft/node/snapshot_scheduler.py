@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.engine.interface import is_durable
 from redraft.node.backup_holds import BackupHolds
 from redraft.node.checkpoints import Checkpoints
+from redraft.node.defrag import Defrag
 from redraft.node.digest_scheduler import Digests
 from redraft.node.log_compactor import LogCompactor, Pin
 from redraft.node.saves import Saves
@@ -78,6 +79,7 @@ class SnapshotScheduler:
         "_writer",
         "backups",
         "checkpoints",
+        "defrag",
         "digests",
         "receiver",
         "saves",
@@ -101,6 +103,7 @@ class SnapshotScheduler:
         self.sender = SnapshotSender(context, hosted.replicas, store=store, links=links, work=work)
         self.receiver = SnapshotReceiver(context, hosted, store=store, loader=loader, links=links)
         self.checkpoints = Checkpoints(context, hosted.replicas, store.worker, work, self._checkpoint_written)
+        self.defrag = Defrag(context, hosted.replicas, self.checkpoints, store.worker)
         self.saves = Saves(context)
         self.digests = Digests(self)
         self.backups = BackupHolds(context, hosted.replicas, store)
@@ -137,6 +140,7 @@ class SnapshotScheduler:
         rate = self._context.config.snapshot_bytes_per_s
         self._budget = min(self._budget + rate * (now_ms - self._refilled_ms) / 1000, rate / 20)
         self._refilled_ms = now_ms
+        self.defrag.tick()
         self.checkpoints.tick(now_ms)
         self.digests.tick()
         if self._builder is not None:

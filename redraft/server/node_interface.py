@@ -15,6 +15,7 @@ from redraft.node.blocked_keys import BlockedRequest
 from redraft.node.change_feed import ChangeFeed
 from redraft.node.cluster_users import Edit
 from redraft.node.context import Clients
+from redraft.node.defrag import Defrag
 from redraft.node.heartbeat import Contact
 from redraft.node.lanes import Lanes
 from redraft.node.peer_progress import PeerProgress
@@ -209,6 +210,7 @@ class Node(Groups, Protocol):
     served_keys: ServedKeys
     progress: PeerProgress
     saves: Saves
+    defrag: Defrag
     reloads: Reloads
     backups: BackupHolds
     initial_topology: Topology

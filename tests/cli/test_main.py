@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from redraft import __version__
-from redraft.base.errors import ConfigError, RemovedError
-from redraft.cli.main import reason_of, run
+from redraft.base.errors import ConfigError, RemovedError, reason_of
+from redraft.cli.main import run
 from tests.campaign import first_then_slow
 from tests.cluster.ports import LOCALHOST, free_client_port
 

@@ -1,7 +1,7 @@
 """REDRAFT REMOVE-NODE, MOVE-GROUP, MOVE-SLOTS, SPLIT-GROUP and the like: commands for the topology group.
 
 The reply comes once the topology has changed.  What follows from that (replicas are placed, slots migrate)
-goes on in the background; REDRAFT STATUS shows it.
+goes on in the background; REDRAFT STATUS shows it.  DEFRAG and RECENT-LOG concern this node alone.
 """
 
 from __future__ import annotations
@@ -9,6 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+import msgspec
+
+from redraft.base.recent_log import RECENT_LOG
 from redraft.commands.errors import SYNTAX, CommandError
 from redraft.commands.semantics import AVOIDED_NODES
 from redraft.replica.topology_applier import topology_request
@@ -80,6 +83,19 @@ def _drop_group(connection: Connection, args: list[bytes]) -> Value | Reply:
     return _submit(connection, DropGroup(group))
 
 
+def _defrag(connection: Connection, args: list[bytes]) -> Value:
+    defrag = connection.front.node.defrag
+    if len(args) == 2:
+        defrag.begin()
+    elif len(args) > 3 or args[2].lower() != b"status":
+        raise CommandError(SYNTAX)
+    return msgspec.json.encode(defrag.progress)
+
+
+def _recent_log(_connection: Connection, _args: list[bytes]) -> Value:
+    return "\n".join([*RECENT_LOG.lines, ""]).encode(errors="backslashreplace")
+
+
 def _submit(connection: Connection, command: Command) -> Reply:
     """Send a command to the topology group, unless this node knows why it would be refused."""
     refusal = connection.front.node.objection(command)
@@ -118,11 +134,13 @@ def _parse_ids(args: Sequence[bytes]) -> list[int]:
 SUBCOMMANDS: dict[bytes, Handler] = {
     b"cancel-move": _cancel_move,
     b"create-group": _create_group,
+    b"defrag": _defrag,
     b"drain-node": _drain_node,
     b"drop-group": _drop_group,
     b"merge-groups": _merge_groups,
     b"move-group": _move_group,
     b"move-slots": _move_slots,
+    b"recent-log": _recent_log,
     b"remove-node": _remove_node,
     b"split-group": _split_group,
     b"undrain-node": _drain_node,

@@ -17,7 +17,7 @@ from redraft.acl.rules import with_password
 from redraft.base.config import Config
 from redraft.base.config_rewrite import rewrite_config
 from redraft.base.errors import ConfigError
-from redraft.base.redis_settings import ALIASES, FIXED, HIDDEN, IGNORED, IMMUTABLE
+from redraft.base.redis_settings import ALIASES, BUFFER_LIMITS, FIXED, HIDDEN, IGNORED, IMMUTABLE
 from redraft.base.setting_types import SIZE
 from redraft.base.settings import SETTING_BY_NAME, SETTINGS
 from redraft.commands import semantics
@@ -42,20 +42,8 @@ VALUE_BYTES_MAX = 4096
 log = logging.getLogger("redraft.server")
 
 _LIMIT = "client-output-buffer-limit"
-_LIMIT_FIELDS = {
-    "normal": (
-        "client_output_buffer_limit",
-        "client_output_buffer_soft_limit",
-        "client_output_buffer_soft_seconds",
-    ),
-    "pubsub": (
-        "pubsub_output_buffer_limit",
-        "pubsub_output_buffer_soft_limit",
-        "pubsub_output_buffer_soft_seconds",
-    ),
-}
 _SINCE_NODE_SIZES = frozenset(("active_expire", "list_max_listpack_size", "stream_node_max_bytes"))
-_ELSEWHERE = frozenset((*_LIMIT_FIELDS["normal"], *_LIMIT_FIELDS["pubsub"], "listen"))
+_ELSEWHERE = frozenset((*BUFFER_LIMITS["normal"], *BUFFER_LIMITS["pubsub"], "listen"))
 
 
 def parameters(connection: Connection) -> dict[str, str]:
@@ -76,7 +64,7 @@ def parameters(connection: Connection) -> dict[str, str]:
     shown["port"] = str(config.port if config.plain_ports else 0)
     shown[_LIMIT] = " ".join(
         " ".join((kind, *(str(getattr(config, name)) for name in fields)))
-        for kind, fields in _LIMIT_FIELDS.items()
+        for kind, fields in BUFFER_LIMITS.items()
     )
     shown["cluster-enabled"] = "yes" if connection.port.cluster_enabled else "no"
     shown |= {alias: shown[name] for alias, name in ALIASES.items()}
@@ -222,8 +210,8 @@ def _limit_changes(value: str) -> dict[str, object]:
         kind = words[at].lower()
         if kind not in ("normal", "slave", "replica", "pubsub"):
             raise _failed(_LIMIT, "Invalid client class specified in buffer limit configuration.")
-        if kind in _LIMIT_FIELDS:  # there are no clients of the other kinds
-            changes.update(zip(_LIMIT_FIELDS[kind], words[at + 1 : at + 4], strict=True))
+        if kind in BUFFER_LIMITS:  # there are no clients of the other kinds
+            changes.update(zip(BUFFER_LIMITS[kind], words[at + 1 : at + 4], strict=True))
     return changes
 
 

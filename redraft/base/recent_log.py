@@ -1,0 +1,71 @@
+"""The last log messages of this process, without users' data, for `redraft debug`.
+
+A message's template is a constant (ruff's rules G), and is kept.  Its arguments may be anything: a key in an
+error, what a script has logged.  So they are left out unless they are known to be harmless, and a new message
+is safe by default.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import traceback
+from collections import deque
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+MESSAGES_KEPT: Final = 2000
+MESSAGE_CHARACTERS_MAX: Final = 4000
+REDACTED: Final = "(redacted)"
+_PEERS: Final = "redraft.peers"
+_CLUSTER_TEMPLATES: Final = (
+    "controller: ", "group %d: changing to voters", "redraft %s, pid", "node %s, initial cluster",
+    "node %d of cluster", "this node has moved", "serving %s on port",
+    '%s is "%s", as CONFIG SET has stored',
+)  # fmt: skip
+"""Like the messages of `_PEERS`, those that begin so are about nodes, groups and public settings alone."""
+_SYSTEM_ERRORS: Final = frozenset(map(os.strerror, errno.errorcode))
+
+
+class RecentLog(logging.Handler):
+    """Keeps redacted messages in memory."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lines: deque[str] = deque(maxlen=MESSAGES_KEPT)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Keep a message; of a traceback the places, and not the exception's text."""
+        text = str(record.msg)
+        is_harmless = record.name == _PEERS or text.startswith(_CLUSTER_TEMPLATES)
+        with suppress(TypeError, ValueError):  # the other handler reports arguments that don't fit
+            text %= record.args if is_harmless else tuple(map(_redacted, record.args or ()))
+        if record.exc_info:
+            text += f" {_redacted(record.exc_info[1])}"
+            for frame, line in traceback.walk_tb(record.exc_info[2]):
+                text += f"\n  {frame.f_code.co_filename}:{line} in {frame.f_code.co_name}"
+        source = record.name.removeprefix("redraft.")
+        self.lines.append(
+            f"{time_of(record)} {record.levelname.lower():<7} {source}: {text[:MESSAGE_CHARACTERS_MAX]}"
+        )
+
+
+def time_of(record: logging.LogRecord) -> str:
+    """Return `2026-01-31T12:00:00.123Z`."""
+    return (
+        datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    )
+
+
+def _redacted(value: object) -> object:
+    if isinstance(value, int | float | Path) or (isinstance(value, str) and value in _SYSTEM_ERRORS):
+        return value
+    if isinstance(value, OSError) and isinstance(value.errno, int):
+        return os.strerror(value.errno)
+    return type(value).__name__ if isinstance(value, BaseException) else REDACTED
+
+
+RECENT_LOG: Final = RecentLog()

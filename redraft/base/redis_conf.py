@@ -1,0 +1,170 @@
+"""What the directives of a redis.conf mean here.
+
+Invariant: each directive is used, named in a note, or refused.  It is refused if the node would let in more
+without it, or would look like a server that it is not.
+"""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from redraft.base.address import Address
+from redraft.base.errors import ConfigError
+from redraft.base.redis_conf_syntax import Directive
+from redraft.base.redis_settings import ALIASES, BUFFER_LIMITS, FIXED, IGNORED, IMMUTABLE
+from redraft.base.setting_types import (
+    NAMES,
+    OPTIONAL_DIRECTORY,
+    OPTIONAL_PATH,
+    PERCENTILES,
+    SAVE_POINTS,
+    Setting,
+)
+from redraft.base.settings import SETTING_BY_NAME
+
+_REFUSED: Final = {
+    "rename-command": "deny the command to users instead, as in `user default ... -flushall` in an aclfile",
+    "user": "move these lines as they are to a file, and name that with `aclfile`",
+    "replicaof": "nodes replicate by `cluster` or `join`, and `redraft import` copies the data of a Redis",
+    "loadmodule": "there are no modules",
+    "sentinel": "every node answers Sentinel's clients on its `sentinel-port`",
+    "tls-ciphersuites": "TLS 1.3 uses the suites of OpenSSL's configuration",
+}
+_PROTECTIVE: Final = (
+    "requirepass", "aclfile", "protected-mode", "rename-command", "include", "user", "unixsocketperm",
+    "tls-port", "tls-cluster", "tls-replication", "tls-protocols", "tls-ciphers",
+)  # fmt: skip
+"""An unknown name that resembles one of these is taken for a typo."""
+_INSTEAD: Final = {
+    "daemonize": "the node stays in the foreground",
+    "min-replicas-to-write": "a write needs a majority of its group, which in a cluster of one node is one",
+    "masterauth": "nodes authenticate each other by cluster-secret-file",
+    "cluster-enabled": "cluster clients have ports of their own",
+    "cluster-announce-ip": "set announce",
+    "cluster-announce-hostname": "set announce",
+    "syslog-enabled": "messages go to logfile or stderr",
+}
+_WILDCARDS: Final = {"*": "0.0.0.0", "::*": "::"}  # noqa: S104 - what the file asks for
+_BUFFER_LIMIT: Final = "client-output-buffer-limit"
+
+
+def redis_conf_settings(directives: Iterable[Directive]) -> tuple[dict[str, object], tuple[str, ...]]:
+    """Return the settings by name, and notes on what is not used; raises ConfigError."""
+    lines: dict[str, Directive] = {}
+    for directive in directives:
+        if directive.name == "save" and "save" in lines and _text(directive):
+            lines["save"] = directive._replace(words=lines["save"].words + directive.words)
+            continue
+        for each in _buffer_limits(directive) if directive.name == _BUFFER_LIMIT else [directive]:
+            lines[ALIASES.get(each.name, each.name)] = each  # the last one counts
+    notes: list[str] = []
+    if "enable-debug-command" in lines and _text(lines["enable-debug-command"]).lower() == "local":
+        notes.append(f"{lines.pop('enable-debug-command').place}: enable-debug-command local is taken as no")
+    values: dict[str, object] = {
+        setting.name: _value(lines.pop(name), setting)
+        for name in list(lines)
+        if (setting := SETTING_BY_NAME.get(name.replace("-", "_"))) is not None
+    }
+    replication = lines.pop("tls-replication", None)
+    if replication is not None and _value(replication, SETTING_BY_NAME["tls_cluster"]).lower() == "yes":
+        values["tls_cluster"] = "yes"
+    notes += _set_address(values, lines) + _set_paths(values, lines)
+    return values, (*notes, *_unused(lines))
+
+
+def _text(line: Directive) -> str:
+    return " ".join(line.words)
+
+
+def _value(line: Directive, setting: Setting) -> str:
+    text = _text(line)
+    if len(line.words) > 1 and setting.kind not in (NAMES, PERCENTILES, SAVE_POINTS):
+        raise ConfigError(
+            f"{line.place}: {line.name} takes one value: quote spaces, and give a comment its own line."
+        )
+    if setting.secret and text != text.strip():
+        raise ConfigError(f"{line.place}: {line.name} can't begin or end with white space.")
+    try:
+        setting.read(text)
+    except ConfigError as error:
+        raise ConfigError(f"{line.place}: {str(error).replace(setting.flag, line.name)}") from None
+    return text
+
+
+def _buffer_limits(line: Directive) -> Iterable[Directive]:
+    """Yield a directive for each setting in the line."""
+    for at in range(0, len(line.words), 4):
+        kind, *limits = (word.lower() for word in line.words[at : at + 4])
+        if len(limits) != 3 or kind not in (*BUFFER_LIMITS, "replica", "slave"):
+            raise ConfigError(f"{line.place}: write {line.name} normal|pubsub|replica HARD SOFT SECONDS.")
+        if kind not in BUFFER_LIMITS:
+            yield line._replace(name=f"{line.name} replica")
+        for name, limit in zip(BUFFER_LIMITS.get(kind, ()), limits, strict=False):
+            yield Directive(name.replace("_", "-"), [limit], line.place)
+
+
+def _set_address(values: dict[str, object], lines: dict[str, Directive]) -> list[str]:
+    """Make `listen` of `bind` and `port`, unless it is given; return notes."""
+    default = SETTING_BY_NAME["listen"].default
+    port = int(_value(lines["port"], SETTING_BY_NAME["peer_port"])) if "port" in lines else default.port
+    if not port:
+        values["plain_ports"] = "no"
+        port = int(str(values.get("tls_port", 0))) or default.port
+        del lines["port"]
+    if "listen" in values:
+        return []
+    lines.pop("port", None)
+    bind = lines.pop("bind", None)
+    if bind is None:
+        values["listen"] = Address(default.host, port)
+        return [f"the file has no bind: that means {default.host} here, not all interfaces"]
+    hosts = [word.removeprefix("-") for word in bind.words]
+    if not all(re.fullmatch(r"[\w.:%*-]+", host) for host in hosts):
+        raise ConfigError(f"{bind.place}: bind takes addresses, separated by spaces.")
+    addresses = [Address(_WILDCARDS.get(host, host), port) for host in hosts]
+    values["listen"] = chosen = min(addresses, key=lambda address: address.is_loopback)
+    return [f"{bind.place}: a node binds one address: {chosen.host} is taken"] if len(hosts) > 1 else []
+
+
+def _set_paths(values: dict[str, object], lines: dict[str, Directive]) -> list[str]:
+    """Take `dir` for the working directory, as Redis does, whose files there stay untouched; return notes."""
+    directory = Path(str(values.get("dir", "")))
+    for name, value in values.items():
+        if SETTING_BY_NAME[name].kind in (OPTIONAL_PATH, OPTIONAL_DIRECTORY) and value:
+            values[name] = directory / str(value)
+    values["dir"] = directory / SETTING_BY_NAME["dir"].default
+    files = [
+        directory / (_text(lines[name]) if name in lines else IMMUTABLE[name])
+        for name in ("dbfilename", "appenddirname", "appendfilename")
+    ]
+    return [
+        f"the data in {file} is not loaded: `redraft import` takes an RDB file or a running Redis"
+        for file in files
+        if os.access(file, os.F_OK)
+    ]
+
+
+def _unused(lines: dict[str, Directive]) -> list[str]:
+    """Return notes that name these directives; raises ConfigError for one that must not be left out."""
+    notes, others = [], []
+    known = {*FIXED, *IGNORED, *IMMUTABLE, *_REFUSED, *_INSTEAD, "bind", "port", f"{_BUFFER_LIMIT} replica"}
+    for name, line in lines.items():
+        is_off = _text(line).lower() in ("", "no", "0", "no one")
+        if name in _REFUSED and not is_off:
+            raise ConfigError(
+                f"{line.place}: {line.name} is not supported, nor safe to ignore: {_REFUSED[name]}."
+            )
+        if name in _INSTEAD and not is_off:
+            notes.append(f"{line.place}: {name} has no effect: {_INSTEAD[name]}")
+        elif name in known or name.replace("-", "_") in known:
+            others.append(line.name)
+        elif close := difflib.get_close_matches(name, _PROTECTIVE, n=1, cutoff=0.8):
+            raise ConfigError(f"{line.place}: {name} is not a setting: did you mean {close[0]}?")
+        else:
+            notes.append(f"{line.place}: {name} is unknown, and has no effect")
+    return [*notes, f"these settings of Redis have no effect here: {', '.join(others)}"] if others else notes

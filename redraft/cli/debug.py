@@ -1,0 +1,167 @@
+"""`redraft debug`: packs the state of all nodes into a ZIP file for a maintainer.
+
+Invariant: the file has no key, value, script, channel, name of a user or client, password or secret.  Replies
+that may have one are reduced to fields that are known to have none.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import re
+import shutil
+import zipfile
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import trio
+
+from redraft import __version__
+from redraft.base.address import Address, parse_address
+from redraft.base.errors import DirectoryError, RedraftError
+from redraft.base.settings import SETTINGS
+from redraft.cli.node_client import NoAnswerError, send_command
+from redraft.cli.options import at_option, timeout_option
+from redraft.cli.status_report import fetch_report
+from redraft.node.data_directory import IDENTITY, PEERS, SEMANTICS
+
+SLOW_COMMANDS_MAX: Final = 1024
+_OTHER_ERRORS: Final = re.compile(
+    r"^errorstat_(?!(ERR|WRONGTYPE|OOM|TIMEOUT|CLUSTERDOWN|TRYAGAIN|MOVED|BUSY|NOAUTH|NOPERM|WRONGPASS|NOSCRIPT"
+    r"|EXECABORT|MISCONF):count=\d+\r).*\n",
+    re.MULTILINE,
+)
+"""Scripts choose their own error codes."""
+
+
+def _text(reply: bytes) -> str:
+    return reply.decode(errors="replace")
+
+
+def _settings(reply: list[bytes]) -> str:
+    public = {each.name.replace("_", "-") for each in SETTINGS if not each.secret}
+    pairs = zip(map(_text, reply[::2]), map(_text, reply[1::2]), strict=True)
+    return json.dumps({name: value for name, value in pairs if name in public}, indent=1)
+
+
+def _slow_commands(reply: list[Any]) -> str:
+    rows = [{"unix_s": row[1], "microseconds": row[2], "command": _text(row[3][0])} for row in reply]
+    return json.dumps(rows, indent=1)
+
+
+_PARTS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
+    "status.json": ("REDRAFT STATUS", _text),
+    "controller.json": ("REDRAFT CONTROLLER", _text),
+    "log.txt": ("REDRAFT RECENT-LOG", _text),
+    "info.txt": ("INFO everything", lambda reply: _OTHER_ERRORS.sub("", _text(reply))),
+    "settings.json": ("CONFIG GET *", _settings),
+    "slowlog.json": (f"SLOWLOG GET {SLOW_COMMANDS_MAX}", _slow_commands),
+    "latency.json": ("LATENCY LATEST", partial(json.dumps, default=_text)),
+}
+"""By file: the command, and what is kept of its reply."""
+
+
+@click.command()
+@click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
+@at_option
+@click.option(
+    "--dir",
+    "directory",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Also list this data directory; then no node has to answer.",
+)
+@timeout_option(5.0)
+def debug(file: Path | None, at: str, directory: Path | None, timeout_s: float) -> None:
+    """Pack what a maintainer needs to see into a ZIP file.
+
+    Of every node that answers: status, settings, statistics and its last log messages. It has addresses and
+    paths, but no keys, values, passwords or secrets. FILE is redraft-debug-TIME.zip by default.
+    """
+    file = file or Path(f"redraft-debug-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.zip")
+    bundle = _Bundle(timeout_s)
+    try:
+        trio.run(bundle.add_cluster, parse_address(at))
+    except NoAnswerError as error:
+        if directory is None:
+            raise
+        bundle.miss("all nodes", error)
+    if directory is not None:
+        bundle.add_directory(directory)
+    try:
+        bundle.write(file)
+    except OSError as error:
+        raise RedraftError(f"{file} can't be written: {error.strerror}.") from None
+    click.echo(f"wrote {file} with {len(bundle.files)} files")
+
+
+class _Bundle:
+    """The files that are gathered, by name."""
+
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self.files = {
+            "about.txt": f"made at {datetime.now(UTC):%FT%TZ} by redraft {__version__}, "
+            f"Python {platform.python_version()}, {platform.platform()}\n"
+        }
+
+    def miss(self, what: str, error: Exception) -> None:
+        """Note what is missing.  The reason may name a user, so only the terminal gets it."""
+        self.files["about.txt"] += f"missing: {what} ({type(error).__name__})\n"
+        click.echo(f"missing: {what}: {error}", err=True)
+
+    async def add_cluster(self, address: Address) -> None:
+        """Ask all members, also those that are down for the first one: it may be cut off itself."""
+        report = await fetch_report(address, self._timeout_s)
+        async with trio.open_nursery() as nursery:
+            for row in report.nodes:
+                nursery.start_soon(
+                    self._add_node, row.id, address if row.id == report.node else row.client_address
+                )
+
+    async def _add_node(self, node_id: int, address: Address) -> None:
+        for name, (command, keep) in _PARTS.items():
+            try:
+                reply = await send_command(address, self._timeout_s, *command.split())
+            except NoAnswerError as error:
+                if "NOPERM" not in str(error):
+                    self.miss(f"node {node_id}, from {name} on", error)
+                    return
+                reply = error
+            if isinstance(reply, Exception):
+                self.miss(f"node-{node_id}/{name}", reply)
+            else:
+                self.files[f"node-{node_id}/{name}"] = keep(reply)
+
+    def add_directory(self, path: Path) -> None:
+        """Add the names and sizes of a node's files, and the few that have nothing but ids and addresses."""
+        if not os.access(path, os.R_OK):
+            raise DirectoryError(
+                f"{path} is missing, or can't be read: name a node's data directory with --dir."
+            )
+        lines = [str(shutil.disk_usage(path))]
+        for each in sorted(path.rglob("*")):
+            with suppress(OSError):  # a running node removes files
+                lines.append(f"{each.stat().st_size:>14} {each.relative_to(path)}")
+        self.files["directory/files.txt"] = "\n".join(lines)
+        for name in (IDENTITY, PEERS, SEMANTICS):
+            try:
+                self.files[f"directory/{name}"] = _text((path / name).read_bytes())
+            except OSError as error:
+                self.miss(f"directory/{name}", error)
+
+    def write(self, path: Path) -> None:
+        """Write a new file, or none; raises OSError."""
+        path.touch(mode=0o600, exist_ok=False)
+        try:
+            with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
+                for name, text in sorted(self.files.items()):
+                    archive.writestr(name, text.encode(errors="replace"))
+        except OSError:
+            path.unlink()
+            raise

@@ -1,0 +1,63 @@
+"""`redraft defrag`: gives the free pages of LMDB's files back to the file system."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+import msgspec
+import trio
+
+from redraft.base.address import Address, parse_address
+from redraft.base.errors import RedraftError
+from redraft.cli.node_client import send_command
+from redraft.cli.options import at_option, timeout_option
+from redraft.cli.status_report import fetch_report
+from redraft.node.defrag import DefragProgress
+
+POLL_S: Final = 0.1
+
+
+@click.command()
+@at_option
+@click.option("--cluster", "all_nodes", is_flag=True, help="All nodes, one after another.")
+@timeout_option(10.0)
+def defrag(at: str, all_nodes: bool, timeout_s: float) -> int:
+    """Shrink the files of a running node with the engine btree.
+
+    The node copies one group at a time, and needs free space for that group's data. It goes on if this
+    command is interrupted.
+    """
+    addresses = [parse_address(at)]
+    if all_nodes:
+        addresses = [row.client_address for row in trio.run(fetch_report, addresses[0], timeout_s).nodes]
+    failed = False
+    for address in addresses:
+        failed |= not trio.run(_defragment, address, timeout_s)
+    return int(failed)
+
+
+async def _defragment(address: Address, timeout_s: float) -> bool:
+    """Show each group when it is done; return whether all have succeeded."""
+    progress, shown = await _ask(address, timeout_s), 0
+    if not progress.waiting:
+        click.echo(f"{address}: nothing to do: it has no replica in the engine btree")
+    while progress.waiting:
+        await trio.sleep(POLL_S)
+        progress = await _ask(address, timeout_s, "STATUS")
+        for group, (before, after) in list(progress.sizes.items())[shown:]:
+            click.echo(f"{address}: group {group}: {before / 1e6:.1f} MB -> {after / 1e6:.1f} MB")
+        shown = len(progress.sizes)
+    for group, why in progress.failures.items():
+        click.echo(f"{address}: group {group} is unchanged: {why}", err=True)
+    return not progress.failures
+
+
+async def _ask(address: Address, timeout_s: float, *words: str) -> DefragProgress:
+    reply = await send_command(address, timeout_s, "REDRAFT", "DEFRAG", *words)
+    if not isinstance(reply, bytes):
+        raise RedraftError(f"The server at {address} can't defragment: it answered {reply}")
+    progress = msgspec.json.decode(reply, type=DefragProgress)
+    if not progress.is_begun:
+        raise RedraftError(f"The node at {address} has restarted: run the command again.")
+    return progress
