@@ -54,7 +54,7 @@ def test_defrag_keeps_the_replica_equal(
             engine.close_read_view()
             assert cluster.run(5000, until=lambda: not defrag.progress.waiting)
             assert bool(defrag.progress.failures) == (trouble == "space")
-        cluster.settle()
+            assert cluster.run(5000, until=lambda: not cluster.workers[2].busy and not engine.checkpointing)
         cluster.crash(2)
         cluster.start(2)
         assert cluster.run(5000, until=lambda: in_step(cluster))
