@@ -171,8 +171,8 @@ def sync(connection: Connection, _args: list[bytes]) -> Reply:
 
 
 def psync(_connection: Connection, _args: list[bytes]) -> NoReturn:
-    """PSYNC replicationid offset."""
-    raise CommandError(NO_REPLICAS)
+    """PSYNC replicationid offset: after this error code a replica waits a second, after others not at all."""
+    raise CommandError(NO_REPLICAS.replace("ERR", "NOMASTERLINK", 1))
 
 
 HANDLERS: dict[bytes, Handler] = {b"psync": psync, b"replconf": replconf, b"sync": sync}

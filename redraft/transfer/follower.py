@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import KIB, TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX
+from redraft.commands.errors import KEYS_TOO_LARGE
 from redraft.commands.generic.sort import reads_other_slots
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.transfer.client import RefusedError, TransferError, encode_command
@@ -171,11 +172,17 @@ class Follower:
             steps = list(self._without_moves(steps))
         sizes = self._sizes(steps) if any(step.combines_keys for step in steps) else {}
         for transaction in _transactions(steps, sizes):
-            if _Load(sizes).add(transaction).fits:
-                self._commit(transaction)
-            else:
+            if not _Load(sizes).add(transaction).fits:
                 [step] = transaction
                 self._commit([step._replace(commands=self._prepare(step))])
+                continue
+            try:
+                self._commit(transaction)
+            except RefusedError as error:
+                if error.reply != KEYS_TOO_LARGE.decode() or len(steps) == 1:
+                    raise
+                for step in transaction:  # a key has grown since it was measured
+                    self._apply([step])
 
     def _without_moves(self, steps: list[_Step]) -> Iterator[_Step]:
         lists = ListEnds(

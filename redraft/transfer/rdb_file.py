@@ -193,8 +193,9 @@ def _skip_value(type_: int, reader: PayloadReader) -> bool:
         stream_value.read_metadata(type_, reader)
         return True
     if type_ not in _SKIP_ELEMENT:
+        start = reader.offset
         reader.skip_string()
-        return True
+        return reader.offset - start != _EMPTY_BYTES.get(type_)
     count, steps = reader.length(), _SKIP_ELEMENT[type_]
     for _ in range(count):
         for step in steps:
@@ -207,6 +208,8 @@ def _skip_text_score(reader: PayloadReader) -> None:
     reader.take(0 if length in sorted_set_value.NAMED_SCORES else length)
 
 
+_EMPTY_BYTES: Final = {**dict.fromkeys((10, 12, 13), 12), **dict.fromkeys((16, 17, 20), 8)}
+"""By type, the size of a ziplist or listpack without elements."""
 _SKIP_ELEMENT: Final[dict[int, tuple[Callable[[PayloadReader], object], ...]]] = {
     1: (PayloadReader.skip_string,),  # list
     2: (PayloadReader.skip_string,),  # set

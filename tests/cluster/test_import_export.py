@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from redraft.cli.main import run
-from redraft.transfer import follower, loader, scan_import
-from redraft.transfer.client import Client, RefusedError, TransferError, UnavailableError
+from redraft.transfer import follower, loader, psync_import, scan_import
+from redraft.transfer.client import Client, TransferError, UnavailableError
 from redraft.transfer.psync_import import PsyncImport
 from redraft.transfer.replication import ReplicationLink
 from redraft.transfer.reporter import SILENT
@@ -95,7 +95,7 @@ def test_every_type_comes_in_and_goes_out(source: Client, node: Client, tmp_path
 def test_a_replica_is_refused(node: Client) -> None:
     """It would get a snapshot and never a write."""
     for command in ("REPLCONF listening-port 6380", "PSYNC ? -1", "SYNC"):
-        with pytest.raises(RefusedError, match="can't have Redis replicas"):
+        with pytest.raises(TransferError, match="can't have Redis replicas"):
             send(node, command)
 
 
@@ -169,6 +169,16 @@ def test_commands_that_need_care_are_followed(
     assert_equal(source, node)
 
 
+@pytest.mark.campaign
+def test_a_value_beyond_the_limits_of_transactions_is_followed(source: Client, node: Client) -> None:
+    """It is renamed before the importer has seen its size in the cluster."""
+    send(source, "CONFIG SET repl-backlog-size 100mb")
+    with following(source, node):
+        source.call_all([("SET", "a", bytes(65 << 20)), ("RENAME", "a", "b")])
+    assert run(import_line(source, node, "--cut-over")) == 0
+    assert_equal(source, node)
+
+
 def test_a_block_is_applied_whole(source: Client, node: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """However its bytes arrive."""
     monkeypatch.setattr(follower, "READ_BYTES", 9)
@@ -225,6 +235,15 @@ def test_a_lost_source_does_not_cost_the_copy(source: Client, node: Client, caps
     assert "repl-backlog-size" in capsys.readouterr().err
     assert run(import_line(source, node, "--without-source")) == 0
     assert node.call_all([("KEYS", "*"), ("PEXPIRETIME", "k")]) == [[b"k"], LATER_MS]
+
+
+def test_a_write_during_the_cut_over_is_reported(
+    source: Client, node: Client, monkeypatch: pytest.MonkeyPatch, capsys: Output
+) -> None:
+    """The pause may have ended early."""
+    monkeypatch.setattr(psync_import, "release_deadlines", lambda *_: send(source, "CLIENT UNPAUSE; SET k v"))
+    assert run(import_line(source, node, "--cut-over")) == 1
+    assert "written to during the cut-over" in capsys.readouterr().err
 
 
 def test_a_failed_command_is_not_resumed_past(source: Client, node: Client) -> None:

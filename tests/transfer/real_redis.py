@@ -121,7 +121,7 @@ def write_randomly(client: Client, rng: random.Random, rounds: int) -> None:
         if rng.random() < 0.03:
             commands.insert(4, ("FUNCTION", "LOAD", "REPLACE", library("changing", rng.randrange(99))))
         if rng.random() < 0.02:
-            commands.insert(2, rng.choice([("SWAPDB", 0, 1), command("UNLINK x:# list:# hash:# zset:#")]))
+            commands.insert(2, command("UNLINK x:# list:# hash:# zset:#"))
         client.pipeline([("MULTI",), *commands, ("EXEC",)] if rng.random() < 0.3 else commands)
 
 

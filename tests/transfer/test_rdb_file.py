@@ -53,6 +53,7 @@ def test_opcodes_and_versions_are_read() -> None:
     """A deadline counts for one key, across hints; a checksum may be absent or 0."""
     items = b"\xfa\x0erepl-stream-db\xc0\3\xf5\4code\xfe\2\xfb\1\1\xf4\1\1\1"
     items += b"\xfd\7\0\0\0\xf8\x41\0\xf9\xff\0\1a\1x" + b"\2\5empty\0" + b"\0\1b\1y"
+    items += b"\x11\5empty" + encode_string(struct.pack("<IHB", 7, 0, 0xFF))
     for data in (
         sealed(items, b"VALKEY080"),
         sealed(items) + b"0123456789" * 4,
