@@ -145,6 +145,7 @@ def test_a_live_import_loses_no_write(source: Client, node: Client) -> None:
         wait_until(lambda: source.info("clients")["blocked_clients"] == "1", timeout_s=10, what="the pause")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{}, {"COPIED_BYTES_MAX": 0}, {"BLOCK_BYTES_MAX": 30}], ids=str)
 def test_commands_that_need_care_are_followed(
     source: Client, node: Client, monkeypatch: pytest.MonkeyPatch, limits: dict[str, int]
@@ -256,6 +257,7 @@ def test_a_failed_command_is_not_resumed_past(source: Client, node: Client) -> N
     assert run(import_line(source, node, "--cut-over")) == 1
 
 
+@pytest.mark.slow
 def test_a_source_without_psync_is_copied_and_compared(
     source: Client, node: Client, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
