@@ -24,7 +24,7 @@ def check_is_empty(client: Client) -> None:
         if count := client.retry(partial(_count_keys, client, database)):
             raise BackupError(
                 f"The cluster is not empty: database {database} has {count:,} keys. "
-                "Restore into a new cluster, or let --replace delete all keys of this one."
+                "Restore into a new cluster, or let --flush delete all keys of this one."
             )
 
 
@@ -32,7 +32,7 @@ def restore(
     state: BackupState,
     endpoint: Endpoint,
     *,
-    replaces: bool,
+    flushes: bool,
     with_configuration: bool,
     on_progress: Callable[[int], None],
 ) -> int:
@@ -43,7 +43,7 @@ def restore(
             raise BackupError(
                 f"The backup has keys in database {state.last_database}: raise the setting databases."
             )
-        if replaces:
+        if flushes:
             _call(client, "FLUSHALL")
             _call(client, "FUNCTION", "FLUSH")
         else:

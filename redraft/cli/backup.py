@@ -123,7 +123,7 @@ def parse_time(text: str) -> int | None:
     help="A time after the backup: ISO 8601 (local without a zone), Unix seconds, or `latest`.",
 )
 @_archive_option
-@click.option("--replace", is_flag=True, help="Delete all keys and functions of the cluster first.")
+@click.option("--flush", is_flag=True, help="Delete all keys and functions of the cluster first.")
 @click.option("--data-only", is_flag=True, help="Leave the cluster's users and settings as they are.")
 @work_dir_option
 @timeout_option(60.0)
@@ -132,7 +132,7 @@ def restore_command(
     at: str,
     to: str | None,
     archives: Sequence[Path],
-    replace: bool,
+    flush: bool,
     data_only: bool,
     work_dir: Path | None,
     timeout_s: float,
@@ -147,7 +147,7 @@ def restore_command(
     to_ms = None if to is None else parse_time(to)
     endpoint = node_endpoint(at, timeout_s)
     with Client(endpoint) as client:
-        if not replace:
+        if not flush:
             check_is_empty(client)
     with file_errors(directory), open_backup(directory, work_dir) as state:
         if archives:
@@ -156,7 +156,7 @@ def restore_command(
             count = restore(
                 state,
                 endpoint,
-                replaces=replace,
+                flushes=flush,
                 with_configuration=not data_only,
                 on_progress=progress.update,
             )

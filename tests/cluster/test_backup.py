@@ -69,10 +69,10 @@ def test_restore_to_the_moment_before_a_flush(tmp_path, capsys):
         ):
             ada.execute_command("REDRAFT", "BACKUP-LOG", "name", 1, 0, 9)
         assert "database 2 has 3 keys" in redraft("restore", backup, at=new)[1]
-        assert redraft("restore", backup, "--replace", at=new)[0] == 0
+        assert redraft("restore", backup, "--flush", at=new)[0] == 0
         assert sorted(client.keys()) == [b"a", b"b"]
         client.config_set("maxmemory", 1, "maxmemory-policy", "allkeys-lru")
-        assert "OOM" in redraft("restore", backup, "--replace", at=new)[1]
+        assert "OOM" in redraft("restore", backup, "--flush", at=new)[1]
         assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "allkeys-lru"}
 
 
