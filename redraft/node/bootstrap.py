@@ -33,7 +33,7 @@ from redraft import __version__
 from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.commands import semantics
-from redraft.node.data_directory import DataDirectory, Identity, MemberRecord, PeerStart
+from redraft.node.data_directory import DUPLICATE, DataDirectory, Identity, MemberRecord, PeerStart
 from redraft.node.known_members import KnownMembers
 from redraft.topology.cluster_map import Member, initial_map
 from redraft.topology.records import Topology
@@ -277,6 +277,10 @@ class Bootstrap:
         """Another node has seen a later start of this one: it must not start again with this directory."""
         self._directory.save(msgspec.structs.replace(self._directory.identity, is_older_copy=True))
 
+    def mark_duplicate(self) -> None:
+        """This node is still linked elsewhere: restarts must not get in as soon as that link ends."""
+        self._directory.mark_duplicate()
+
     def _is_older_copy(self, peer: NodeDescriptor) -> bool:
         """Whether this node has seen a later start of a peer, or another one with the same incarnation."""
         seen = self._peer_starts.get(peer.hex_id)
@@ -431,6 +435,12 @@ class Bootstrap:
         path = self._directory.path
         if identity.is_older_copy:
             raise DirectoryError(f"Data directory {path} was restored from an older copy, {REBUILD}")
+        if (path / DUPLICATE).exists():
+            raise DirectoryError(
+                f"Data directory {path} was refused, as its node was still linked at another address, and "
+                "may lack acknowledged writes: delete this copy, stop the node, and copy it again. Only if "
+                f"the node had stopped before its directory was copied or moved, delete {path / DUPLICATE}."
+            )
         if identity.address != self._own.client:
             raise DirectoryError(
                 f"Data directory {path} belongs to node {identity.address}, this is {self._own.client}: "

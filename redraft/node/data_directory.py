@@ -7,6 +7,7 @@
     DIR/clock       the wall clock minus the monotonic one, since the machine started, in JSON
     DIR/semantics   the semantics version that the cluster uses, in JSON; missing for the oldest
     DIR/password    the password of the node's local user; a new one at each start
+    DIR/duplicate   exists if the node was still linked at another address; only an operator removes it
     DIR/reserve     space for a new version of these files on a full disk; unused otherwise
     DIR/log/        the write-ahead log (`redraft.wal`)
     DIR/snapshots/  the newest snapshot of each group (`redraft.snapshot`)
@@ -48,7 +49,8 @@ PEERS: Final = "peers"
 CLOCK: Final = "clock"
 SEMANTICS: Final = "semantics"
 LOCAL_LOGIN: Final = "password"
-REPLACED: Final = (IDENTITY, TOPOLOGY, PEERS, CLOCK, SEMANTICS, LOCAL_LOGIN)
+DUPLICATE: Final = "duplicate"
+REPLACED: Final = (IDENTITY, TOPOLOGY, PEERS, CLOCK, SEMANTICS, LOCAL_LOGIN, DUPLICATE)
 """Files that are replaced as a whole, by way of NAME.new."""
 OWN: Final = frozenset(
     (LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, *REPLACED, *(f"{name}.new" for name in REPLACED))
@@ -172,6 +174,10 @@ class DataDirectory:
         _replace(self.path, IDENTITY, line + b"%08x\n" % zlib.crc32(line))
         self.identity = identity
 
+    def mark_duplicate(self) -> None:
+        """Record that this may be a copy of a running node's directory.  Durable when this returns."""
+        _replace(self.path, DUPLICATE, b"")
+
     @property
     def dropped(self) -> frozenset[int]:
         """Groups whose replica was dropped here and not created again."""
@@ -275,7 +281,7 @@ class DataDirectory:
         count = sum(each.name.startswith(DAMAGED) for each in self.path.iterdir())
         kept = self.path / (DAMAGED if not count else f"{DAMAGED}-{count + 1}")
         kept.mkdir(mode=0o700)
-        for name in (LOG, SNAPSHOTS, ENGINE, PEERS, CLOCK, TOPOLOGY, IDENTITY):
+        for name in (LOG, SNAPSHOTS, ENGINE, PEERS, CLOCK, TOPOLOGY, DUPLICATE, IDENTITY):
             if (self.path / name).exists():
                 (self.path / name).rename(kept / name)
         _sync_directory(kept)

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import Final, Protocol
 
 import trio
@@ -81,6 +80,10 @@ class Membership(Protocol):
 
     def mark_older_copy(self) -> None:
         """Record that a peer has seen a later start of this node than the one in its data directory."""
+        ...
+
+    def mark_duplicate(self) -> None:
+        """Record that a peer is still linked with this node at another address."""
         ...
 
     def members(self) -> Sequence[Member]:
@@ -167,8 +170,11 @@ class Peers:
 
         async def find(address: Address) -> None:
             while True:
-                with suppress(OSError, PeerRefusedError):  # logged already
+                try:
                     return await self.introduce(address)
+                except (OSError, PeerRefusedError) as error:  # logged already
+                    if isinstance(error, RemoteRefusalError) and error.kind == RefusalKind.DUPLICATE:
+                        raise
                 await trio.sleep(INTRODUCE_AGAIN_S)
 
         async with trio.open_nursery() as nursery:
@@ -319,6 +325,8 @@ class Peers:
         except PeerRefusedError as error:
             if isinstance(error, RemoteRefusalError) and error.kind == RefusalKind.OLDER_COPY:
                 self._membership.mark_older_copy()
+            if isinstance(error, RemoteRefusalError) and error.kind == RefusalKind.DUPLICATE:
+                self._membership.mark_duplicate()
             if not (isinstance(error, RemoteRefusalError) and error.kind == RefusalKind.NOT_READY):
                 self._log_once(
                     name, "refused by" if isinstance(error, RemoteRefusalError) else "refusing", str(error)
@@ -422,7 +430,7 @@ class Peers:
             RefusalKind.DUPLICATE,
             f"Node {member.node_id} is still linked at {member.address}. If it runs there, "
             f"{peer.address} has an outdated copy of its data directory: delete the copy, stop the node, "
-            "and copy it again. If not, start again in a few seconds.",
+            "and copy it again. If not, delete the file `duplicate` in it, and start again in a few seconds.",
         )
 
     def _on_handshake(self, result: HandshakeResult) -> None:

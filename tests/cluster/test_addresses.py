@@ -52,6 +52,7 @@ def test_all_nodes_move_and_a_copy_is_refused(directory: Path) -> None:
         finally:
             copy.discard()
         assert "is still linked at" in copy.tail()
+        assert (directory / "copy" / "duplicate").exists()
         move_all(cluster, ports)
         with cluster.client(cluster.leader_of("key")) as client:
             assert client.get("key") == b"kept"

@@ -305,3 +305,14 @@ def test_node_moves_only_from_its_own_address_and_after_the_switch(start: Start,
     for node in (moved, nodes[1], start(0, own=THREE[2])):
         assert {each.node_id: each.client_port for each in node.members()} == {1: 6381, 2: 6380}
         assert node.initial_cluster.topology == nodes[2].initial_cluster.topology
+
+
+def test_a_refused_copy_stays_down_until_the_operator_decides(start: Start, tmp_path: Path) -> None:
+    """A service manager would restart it until the node with the newer log stops."""
+    nodes = [start(0), start(1), start(2)]
+    form(nodes)
+    nodes[0].mark_duplicate()
+    with pytest.raises(DirectoryError, match="may lack acknowledged writes"):
+        start(0)
+    (tmp_path / "0" / "duplicate").unlink()
+    assert introduce(start(0), nodes[1]) == ""
