@@ -24,6 +24,7 @@ from redraft.topology.users import EVERYTHING, READ, WRITE, SelectorRecord, User
 
 _CHANNELS_END: Final = {b"publish": 2, b"spublish": 2, b"subscribe": 0, b"ssubscribe": 0, b"psubscribe": 0}
 """The position after a command's channels; 0: all its arguments are channels."""
+_READING_ALL_KEYS: Final = (b"redraft|backup-read", b"redraft|backup-log")
 _SORTING: Final = (b"sort", b"sort_ro")
 
 
@@ -148,6 +149,8 @@ class _Selector:
                     return Denial(Reason.CHANNEL, at, words[at])
         if self._record.all_keys:
             return None
+        if name in _READING_ALL_KEYS and not self._reads_all_keys:
+            return Denial(Reason.KEY, 0, b"*")
         for at, needed in _keys(command, words):
             if not any(access & needed == needed and match(words[at]) for match, access in self._keys):
                 return Denial(Reason.KEY, at, words[at])
