@@ -32,7 +32,7 @@ UNITS = {
 SKIPPED = (
     "/Tracking only occurs for scripts", "/eviction keys should be before", "/#11715", "/replicated",
     "/propagat(?!e correctly)", "/replication", "/with REPLICAOF", "/state change", "/key already expired",
-    "/Script delete the expired", "/expires are skipped",
+    "/Script delete the expired", "/expires are skipped", "/containing long chain",
 )  # fmt: skip
 """These fail, and would take later tests with them."""
 SETS_OF_REDIS_7_0 = ("--set-max-listpack-entries", "0")

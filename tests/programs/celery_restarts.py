@@ -43,7 +43,7 @@ from tests.cluster.ports import HOST
 from tests.cluster.processes import DiedError, Process
 from tests.cluster.wait import wait_until
 
-PATIENCE_S = 60
+PATIENCE_S = 180  # a worker may take half a minute to notice that it has lost its broker
 BACKLOG = 12  # tasks that a producer is ahead of its worker
 STRETCH = 20  # tasks of each worker before, during and after an outage
 TAG = "{tasks}"  # all queues have one leader

@@ -188,3 +188,8 @@ def test_exec_waits_for_a_woken_client_that_writes_a_watched_key(served):
     served.run(40)
     served.client(2).call("LPUSH", "a", 1)
     assert client.next() is None
+
+
+def test_sizes_of_nodes_are_refused_during_an_upgrade(site):
+    site.node.semantics = semantics.NODE_SIZES - 1
+    assert b"upgrade" in site.client().ask("CONFIG", "SET", "stream-node-max-bytes", "1")
