@@ -21,12 +21,12 @@ from redraft.base.address import Address, parse_address
 from redraft.base.errors import RedraftError
 from redraft.cli.credentials import local_credentials
 from redraft.commands.errors import error
+from redraft.node.data_directory import EXPORT
 from redraft.scripting.programs import dumped_libraries
 from redraft.transfer.client import Client, Endpoint, TransferError, UnavailableError
 from redraft.transfer.rdb_file import write_rdb
 from redraft.transfer.reporter import SILENT
 
-SUBDIRECTORY: Final = "export"
 TIMEOUT_SECONDS: Final = 20.0
 _OTHER_NODES: Final = "SYNC can't log in at other nodes: use `redraft export`."
 
@@ -64,7 +64,7 @@ def main(node_directory: str, address: str, mode: str) -> None:
     """Write the file's size and the file, or an error."""
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: sys.exit(1))
-    path = Path(node_directory, SUBDIRECTORY, "dump.rdb")
+    path = Path(node_directory, EXPORT, "dump.rdb")
     shutil.rmtree(path.parent, ignore_errors=True)  # of a process that was killed
     with suppress(ConnectionError), open(sys.stdout.fileno(), "wb", closefd=False) as output:
         try:

@@ -47,6 +47,7 @@ RESERVE: Final = "reserve"
 RESERVE_BYTES: Final = 1024 * 1024
 PEERS: Final = "peers"
 CLOCK: Final = "clock"
+EXPORT: Final = "export"
 SEMANTICS: Final = "semantics"
 LOCAL_LOGIN: Final = "password"
 DUPLICATE: Final = "duplicate"
@@ -281,7 +282,7 @@ class DataDirectory:
         count = sum(each.name.startswith(DAMAGED) for each in self.path.iterdir())
         kept = self.path / (DAMAGED if not count else f"{DAMAGED}-{count + 1}")
         kept.mkdir(mode=0o700)
-        for name in (LOG, SNAPSHOTS, ENGINE, PEERS, CLOCK, TOPOLOGY, DUPLICATE, IDENTITY):
+        for name in (LOG, SNAPSHOTS, ENGINE, EXPORT, PEERS, CLOCK, TOPOLOGY, DUPLICATE, IDENTITY):
             if (self.path / name).exists():
                 (self.path / name).rename(kept / name)
         _sync_directory(kept)

@@ -205,3 +205,11 @@ def test_data_directory_keeps_the_semantics_version(tmp_path: Path) -> None:
         assert directory.semantics == OLDEST
         directory.save_semantics(NEWEST)
         assert directory.semantics == NEWEST
+
+
+def test_a_directory_that_was_set_aside_takes_a_new_node(tmp_path: Path) -> None:
+    """Also after an export that was killed."""
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        (tmp_path / "export").mkdir()
+        assert (directory.set_aside() / "export").exists()
+    DataDirectory.open(tmp_path).close()
