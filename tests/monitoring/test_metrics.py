@@ -91,3 +91,10 @@ def test_dashboard_alerts_and_documentation_use_real_names(site):
                 assert shown <= set(re.findall(r'(\w+)="', line)), query
     documented = set(NAME.findall((ROOT / "docs/monitoring.md").read_text(encoding="utf-8")))
     assert {name for name in documented ^ families if name.startswith("redraft_")} == set()
+
+
+def test_alerts_link_to_runbooks_that_exist():
+    for rule in RULES:
+        page, _, anchor = rule["annotations"]["runbook_url"].partition("#")
+        text = (ROOT / page).read_text(encoding="utf-8").lower()
+        assert not anchor or f"# {anchor.replace('-', ' ')}\n" in text, rule["alert"]
