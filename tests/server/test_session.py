@@ -151,7 +151,7 @@ def test_client_list_describes_connections_as_redis_does(site: Site, redis_serve
     assert listed == text.replace("cmd=client|info", "cmd=client|list")
     theirs = fresh(redis_server, ["CLIENT", "INFO"]).split(b"\r\n")[1].decode()
     names = [field.partition("=")[0] for field in text.split()]
-    assert names.pop(names.index("multi") + 1) == "watch"
+    assert names.pop() == "watch"
     assert names == [field.partition("=")[0] for field in theirs.split()] + ["lib-name", "lib-ver"]
     fields = dict(field.partition("=")[::2] for field in text.split())
     assert (fields["name"], fields["lib-name"], fields["lib-ver"], fields["cmd"]) == (
