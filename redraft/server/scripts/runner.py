@@ -36,11 +36,15 @@ class ScriptRunner:
         """Whether scripts may call DEBUG."""
         self.committed: Callable[[Workspace], None] = lambda _workspace: None
         """Called for the statistics."""
+        self._expected = 0
+        """Clients that were answered, and are probably about to send the next script."""
         self.conflicts = 0
         """How often a batch had to be run again."""
 
     def submit(self, jobs: Sequence[Job]) -> None:
         """Run some jobs in this order."""
+        if self._expected:
+            self._expected -= 1
         slot_map, transactions = self.node.group_of_slot, self.node.transactions
         groups = frozenset([slot_map[key_slot(key)] for job in jobs for key in job.keys])
         lane = self, transactions.lane_of(groups)
@@ -52,12 +56,13 @@ class ScriptRunner:
         by_groups: dict[frozenset[int], list[Sequence[Job]]] = {}
         for groups, jobs in submitted:
             by_groups.setdefault(groups, []).append(jobs)
-        awaited = set(by_groups)
+        awaited, self._expected = set(by_groups), 0
 
         def ended(groups: frozenset[int]) -> None:
             awaited.discard(groups)
+            self._expected += len(by_groups[groups])
             if not awaited:
-                done(len(by_groups[groups]))
+                done(self._expected)
 
         for groups, own in by_groups.items():
             lane = Batch, groups
