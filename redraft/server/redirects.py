@@ -21,26 +21,31 @@ Must not know: connections, ports.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from itertools import islice
 from typing import Final, NamedTuple
 
 from redraft.accel.scan import LOOSE, key_slot, scan_args, scan_buffer_args
+from redraft.accel.words import split_request
 from redraft.base.limits import REDIRECT_RETRY_MS, REDIRECT_RETRY_MS_MAX
 from redraft.commands.errors import CROSSSLOT, SLOT_UNSERVED, error
-from redraft.commands.group_transactions import KEPT_FREE_MS
-from redraft.commands.reply import NULL_ARRAY, REFUSED
+from redraft.commands.group_transactions import CHANGED, KEPT_FREE_MS
+from redraft.commands.reply import NULL_ARRAY, REFUSED, array, bulk
 from redraft.commands.request_slots import keys_of_request, slots_of_request
 from redraft.commands.semantics import GROUP_TRANSACTIONS
-from redraft.commands.table.all_commands import COMMANDS
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.command import CommandKind
-from redraft.commands.transaction import watched_keys
+from redraft.commands.transaction import segments_of, watched_keys, watched_of
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.server import multi_group_reads, multi_group_writes
+from redraft.server.divided_writes import WatchedKey
 from redraft.server.key_division import ClientCommand
 from redraft.server.node_interface import Groups
 from redraft.server.pipeline import Destination, MergedReply, store_replies
 from redraft.server.split_commands import SPLIT_BY_KEY, GroupRequest, split_by_key, split_by_slot
 from redraft.topology.slots import SLOTS
+
+_EXEC: Final = COMMAND_IDS[b"exec"]
 
 LOCKS_MS_MAX: Final = 100.0
 """How long commands wait for the end of one transaction after the other."""
@@ -245,7 +250,7 @@ class Redirects:
         requests: dict[int, _ResentRequest] = {}
         chunks: dict[int, list[bytes]] = {}
         for at, (destination, command) in enumerate(zip(refused.destinations, refused.commands, strict=True)):
-            if not too_late and self._is_for_several_groups(command):
+            if not too_late and self._is_for_several_groups(command, refused.group):
                 if not (original.write and at):
                     self._execute_in_several_groups(original, destination, command)
                 if original.write:
@@ -277,12 +282,14 @@ class Redirects:
             node.submit(request)
         original.part_done()
 
-    def _is_for_several_groups(self, command: bytes) -> bool:
+    def _is_for_several_groups(self, command: bytes, refused_by: int) -> bool:
         """Whether a client's command has keys in several groups now, and all nodes know transactions."""
         node = self._node
         number, slot, _argc = scan_args(command)[0]
         if slot >= 0 or node.semantics < GROUP_TRANSACTIONS:
             return False
+        if number == _EXEC:
+            return route(command, node.group_of_slot, refused_by, 2) == TRYAGAIN
         if number < 0 or COMMANDS[number & (LOOSE - 1)].kind is CommandKind.LOCAL:  # made by this node
             return False
         groups = {node.group_of_slot[each] for each in _slots_and_keys(command)[0]}
@@ -297,10 +304,36 @@ class Redirects:
             store_replies(original.replies, (destination,), (reply,))
             original.part_done()
 
-        writes = COMMANDS[scan_args(command)[0][0] & (LOOSE - 1)].kind is CommandKind.WRITE
-        execute = multi_group_writes.execute_one if writes else multi_group_reads.execute
+        number = scan_args(command)[0][0]
+        writes = COMMANDS[number & (LOOSE - 1)].kind is CommandKind.WRITE
+        execute = (
+            _exec
+            if number == _EXEC
+            else multi_group_writes.execute_one
+            if writes
+            else multi_group_reads.execute
+        )
         original.pending += 1
         execute(self._node, ClientCommand(command, original.proto), then)
+
+
+def _exec(node: Groups, command: ClientCommand, then: Callable[[bytes], None]) -> None:
+    """Execute the EXEC for one group in several, and reply as that group would; no watched key has moved."""
+    words = split_request(command.request)
+    segments = segments_of(words)
+
+    def executed(result: list[bytes] | bytes) -> None:
+        if isinstance(result, bytes):
+            then(NULL_ARRAY[command.proto] if result == CHANGED else result)
+        elif len(segments) == 1:
+            then(array(result))
+        else:
+            replies = iter(result)
+            then(array([bulk(b"".join(islice(replies, count))) for count, _, _ in segments]))
+
+    commands = [ClientCommand(each, proto) for _, proto, data in segments for each in split_requests(data)]
+    watched = [WatchedKey(key, node.group_of_slot[key_slot(key)], since) for key, since in watched_of(words)]
+    multi_group_writes.execute(node, commands, watched, executed)
 
 
 def _defer(refused: _RefusedCommands, first: int) -> None:

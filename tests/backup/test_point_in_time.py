@@ -53,7 +53,7 @@ class Bank:
 @pytest.mark.parametrize("seed", campaign.seeds(1, 10))
 def test_any_time_has_whole_transactions_and_all_acknowledged_writes(tmp_path, seed):
     rng = random.Random(seed)
-    with Site(tmp_path, leader_wait_ms=3000, request_timeout_ms=3000) as site:
+    with Site(tmp_path, leader_wait_ms=1500, request_timeout_ms=1500) as site:
         bank, admin = Bank(site, rng), site.client()
         split_at = rng.randrange(3, 20)
 

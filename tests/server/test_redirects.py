@@ -367,18 +367,32 @@ def test_transaction_follows_its_keys(migrating: MigratingSite) -> None:
 
 
 def test_transaction_whose_keys_migrate_to_several_groups(migrating: MigratingSite) -> None:
-    """It is not executed if the node did not know, else it is for several groups."""
+    """It is executed, whether the node knew or not."""
     client = migrating.client()
     one, two, three = migrating.key(1), migrating.key(1, 1), migrating.key(1, 2)
     start_transaction(client, ("INCR", one), ("INCR", two))
     migrating.node.hand_over([slot_of(two)], 2)
     client.send(request("EXEC"))
     migrating.node.show()
-    client.expect(TRYAGAIN)
+    client.expect(b"*2\r\n:1\r\n:1\r\n")
     start_transaction(client, ("INCR", one), ("INCR", three))
     migrating.node.migrate([slot_of(three)], 2)
-    assert client.ask("EXEC") == b"*2\r\n:1\r\n:1\r\n"
-    assert client.ask("EXISTS", one, two, three) == b":2\r\n"
+    assert client.ask("EXEC") == b"*2\r\n:2\r\n:1\r\n"
+    assert client.ask("EXISTS", one, two, three) == b":3\r\n"
+
+
+@pytest.mark.parametrize("changes", [False, True])
+def test_such_a_transaction_keeps_its_watch_and_local_commands(migrating: MigratingSite, changes) -> None:
+    client = migrating.client()
+    one, two = migrating.key(1), migrating.key(1, 1)
+    client.ask("WATCH", one)
+    start_transaction(client, ("PING",), ("INCR", one), ("PING",), ("INCRBY", two, "5"))
+    if changes:
+        migrating.client().ask("SET", one, "7")
+    migrating.node.hand_over([slot_of(two)], 2)
+    client.send(request("EXEC"))
+    migrating.node.show()
+    client.expect(b"*-1\r\n" if changes else b"*4\r\n+PONG\r\n:1\r\n+PONG\r\n:5\r\n")
 
 
 def test_transaction_fails_when_a_watched_slot_has_migrated(migrating: MigratingSite) -> None:
