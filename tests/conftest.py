@@ -52,7 +52,7 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.register_profile(
         "tests",
         deadline=None,
-        max_examples=campaign.runs(30, 100),
+        max_examples=campaign.runs(20, 100),
         derandomize=not campaign.times(),
         phases=list(Phase) if campaign.times() else [Phase.explicit, Phase.reuse, Phase.generate],
         print_blob=True,

@@ -367,7 +367,7 @@ def test_redis_benchmark_cluster_follows_leaders_that_change(directory: Path) ->
 # ---- other addresses outside ----
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_announced_host_is_where_clients_are_sent(directory: Path) -> None:
     """SLOTS, MOVED and redis-cli --cluster name it; announced anew at a restart, the others tell so too."""
     with Cluster(directory, command=redraft_command("--groups", "3", "--announce", ALIAS)) as cluster:

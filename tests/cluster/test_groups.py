@@ -140,7 +140,7 @@ def test_groups_come_and_go_while_nodes_are_down(directory: Path) -> None:
         see_all(cluster)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_empty_groups_disturb_nobody(directory: Path) -> None:
     """A group without slots is led and listed; cluster clients and commands on all keys go on as before."""
     with Cluster(directory, command=redraft_command("--groups", "3"), settings=SETTINGS) as cluster:

@@ -47,7 +47,7 @@ def test_kill_of_all_nodes_at_once_loses_nothing_acknowledged(cluster: Cluster) 
     assert load.judge(cluster.nodes) == []
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_clean_restart_of_each_node_in_turn_costs_no_errors(cluster: Cluster) -> None:
     """SIGTERM hands leadership over first: a rolling restart shows as short pauses and nothing else."""
     print("seed", SEED)
@@ -63,7 +63,7 @@ def test_clean_restart_of_each_node_in_turn_costs_no_errors(cluster: Cluster) ->
     assert max(load.longest_pauses().values()) <= PAUSE_MAX_S
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_clean_stop_and_start_of_all_keeps_everything(cluster: Cluster) -> None:
     """Stopped as by `redraft local` and started again on the same directories, all keys are there."""
     with cluster.client(0) as client:
@@ -98,7 +98,7 @@ def test_node_whose_disk_fails_ends_with_a_sentence(cluster: Cluster) -> None:
     cluster.restart(victim)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_cluster_serves_again_after_a_majority_was_lost(cluster: Cluster) -> None:
     """With one of three nodes left requests wait, then are told so; when another is back, all goes on."""
     with cluster.client(0) as client:

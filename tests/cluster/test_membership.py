@@ -53,7 +53,7 @@ def refused(command: subprocess.CompletedProcess[str]) -> str:
     return command.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_cluster_grows_and_shrinks_under_load(directory: Path) -> None:
     """Three nodes become five, groups move there and back, and no client notices more than a pause."""
     print("seed", SEED)
@@ -202,7 +202,7 @@ def test_changes_that_can_not_be_are_refused_in_a_sentence(directory: Path) -> N
         cluster.restart(third)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_recover_makes_the_node_that_is_left_the_cluster(directory: Path) -> None:
     """Two of three are gone for good: the third goes on alone, and becomes three again."""
     with Cluster(directory) as cluster:

@@ -23,7 +23,7 @@ def states(node: Node, task: str) -> list[str]:
     return [row[b"state"].decode() for row in rows]
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_migration_import_brings_slots_and_keys(directory: Path) -> None:
     """To the node that was asked, while a cluster client goes on; every node says when it has completed."""
     with Cluster(directory) as cluster:

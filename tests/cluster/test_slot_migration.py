@@ -104,7 +104,7 @@ def test_moves_go_on_through_kills(directory: Path) -> None:
         assert [*load.judge(cluster.nodes), *load.judge_errors(), *bank.judge()] == []
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_keyspace_is_seen_whole_while_slots_move(directory: Path) -> None:
     """SCAN, KEYS and DBSIZE at any node have each key once; values and deadlines come along."""
     chance = random.Random(SEED)

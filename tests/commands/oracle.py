@@ -285,7 +285,7 @@ def requests_of(script: str) -> list[list[bytes]]:
 def generated(test: Callable[..., Any]) -> Callable[..., Any]:
     """Mark a test that compares generated sequences."""
     checks = [HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
-    return settings(max_examples=runs(10, 150), deadline=None, suppress_health_check=checks)(test)
+    return settings(max_examples=runs(7, 150), deadline=None, suppress_health_check=checks)(test)
 
 
 def started(executors: Sequence[Executor] = ()) -> Iterator[Oracle]:

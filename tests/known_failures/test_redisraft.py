@@ -247,7 +247,7 @@ def test_redisraft_proxied_replies_crossing_clients(variant: Variant) -> None:
 
 
 @also_mutated(log_compacted_before_snapshot_is_durable="starts after the last entry|missing")
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_redisraft_gap_between_snapshot_and_log_at_restart(variant: Variant) -> None:
     """#43: after a restart the log of a node started after the end of its snapshot.
 

@@ -141,7 +141,7 @@ def test_restarted_node_leads_once_it_has_applied(monkeypatch: pytest.MonkeyPatc
     assert cluster.run(10_000, until=lambda: cluster.leader() == first)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_node_that_loses_its_group_again_and_again_is_offered_it_less_often() -> None:
     """Each change of leader stops the clients; who fails at once will not do better five seconds later."""
     cluster = settled_cluster()

@@ -470,7 +470,7 @@ def test_snapshot_without_space_is_loaded_later(
     assert not [name for name in files.names(Path("/snapshots")) if name.endswith(".new")]
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_engine_on_disk_deletes_old_data_when_idle(made: Make) -> None:
     """Dropped data is deleted gradually, without further writes."""
     cluster = made(1, "btree", size=1)

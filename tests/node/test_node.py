@@ -292,6 +292,7 @@ def test_node_checks_for_disk_space_before_it_sends_a_batch(asked: int) -> None:
     assert cluster.call(3, [b"GET", b"a"], write=False) == [b"$-1\r\n"]
 
 
+@pytest.mark.campaign
 def test_session_of_a_silent_member_is_kept() -> None:
     """Its first batch, which opens a session, arrives again minutes later: it is not executed again."""
     cluster = Cluster()

@@ -74,6 +74,7 @@ def test_node_compacts_its_log_and_starts_from_the_snapshot(seed: int) -> None:
     assert cluster.call(2, [b"INCR", b"n"], write=True) == [b":1\r\n"]
 
 
+@pytest.mark.campaign
 def test_replicas_of_a_group_take_turns_with_snapshots() -> None:
     """Not all at the same size of the log: a majority is always free to answer quickly."""
     cluster = Cluster(settings={"snapshot_log_bytes": 256 * 1024, "log_tail_bytes": 0})

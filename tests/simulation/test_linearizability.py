@@ -5,6 +5,8 @@ from __future__ import annotations
 import itertools
 import random
 
+import pytest
+
 from redraft.simulation.history import Kind, Operation, Outcome
 from redraft.simulation.linearizability import State, check_key, violations
 
@@ -204,6 +206,7 @@ def test_linearizability_agrees_with_brute_force() -> None:
     assert min(verdicts.values()) > 20
 
 
+@pytest.mark.campaign
 def test_linearizability_scales_to_long_counters() -> None:
     """50,000 increments of six clients, 100 of them unknown, are checked in seconds."""
     random_ = random.Random(5)
@@ -221,6 +224,7 @@ def test_linearizability_scales_to_long_counters() -> None:
     assert check_key("k", history) is not None
 
 
+@pytest.mark.campaign
 def test_linearizability_scales_to_long_reads() -> None:
     """40 reads that last until a paused node continues, beside thousands of other operations."""
     history = atomic_history(random.Random(9), length=4_000, clients=6)

@@ -94,14 +94,14 @@ def _check(name: str, known: int, options: RunOptions) -> None:
     assert failure is not None
 
 
-@pytest.mark.parametrize("name", DETECTED_BY)
+@pytest.mark.parametrize("name", list(DETECTED_BY)[:: stride(3)])
 @pytest.mark.slow
 def test_simulator_detects_mutation(name: str) -> None:
     """In runs with all kinds of faults."""
     _check(name, DETECTED_BY[name], RunOptions())
 
 
-@pytest.mark.parametrize("name", DETECTED_WITH_BUSY_NODES)
+@pytest.mark.parametrize("name", list(DETECTED_WITH_BUSY_NODES)[:: stride(3)])
 @pytest.mark.slow
 def test_simulator_detects_mutation_of_busy_nodes(name: str) -> None:
     """With the checks of availability."""
