@@ -100,7 +100,7 @@ COUNTING = {
         for name, each in COUNTING.items()
     ],
 )
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_redis_py_cluster_lives_through_moves(fresh: Cluster, count: Callable[..., Any]) -> None:
     """It writes, and reads from replicas what it wrote, with no error; each increment took effect once."""
     with count(fresh, fresh.nodes[1].port, "moving") as counts:
@@ -119,7 +119,7 @@ def told_by(port: int, key: str) -> int:
     return int(told.value.port)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_who_knows_the_old_owner_is_sent_to_the_new_one(fresh: Cluster) -> None:
     """MOVED at the primary port, for each slot that has moved; a client of before goes there by itself."""
     with RedisCluster(host=HOST, port=fresh.nodes[2].port) as client:

@@ -104,7 +104,7 @@ def test_redis_py_cluster_from_any_seed(spread: Cluster, distance: int, protocol
 
 
 @SEEDS
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_redis_py_asyncio_cluster_from_any_seed(cluster: Cluster, distance: int) -> None:
     """The asyncio client likewise, each read from any replica."""
 
@@ -153,7 +153,7 @@ def master_id(node: Node) -> str:
 
 
 @SEEDS
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_redis_benchmark_cluster_from_any_seed(spread: Cluster, distance: int) -> None:
     """It finds three masters and says no error."""
     for node in spread.nodes:
@@ -302,7 +302,7 @@ def flags(at: Node, of: Node) -> set[str]:
         pytest.param(counting_async, id="asyncio"),
     ],
 )
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_redis_py_cluster_lives_through_a_kill_and_a_restart(
     directory: Path, count: Callable[..., Any]
 ) -> None:

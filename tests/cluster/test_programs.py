@@ -88,7 +88,7 @@ def test_redis_cli_pipe_loads_in_bulk(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("load", [(), ("-P", "16", "-r", "100000", "-c", "200")], ids=["plain", "pipelined"])
 @pytest.mark.parametrize("number", [0, 1, 2], ids=["node 0", "node 1", "node 2"])
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_redis_benchmark_runs_on_any_node(cluster: Cluster, number: int, load: tuple[str, ...]) -> None:
     """`redis-benchmark -t ping,set,get,incr -q`, with and without a pipeline, says no error."""
     arguments = ("-t", "ping,set,get,incr", "-q", "-n", "2000", *load)

@@ -152,7 +152,7 @@ EVERYWHERE = [
         max_size=20,
     )
 )
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_generated_search_finds_what_redis_finds(
     oracle: Oracle, proto: int, searches: list[list[bytes]]
 ) -> None:

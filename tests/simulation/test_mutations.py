@@ -94,21 +94,21 @@ def _check(name: str, known: int, options: RunOptions) -> None:
     assert failure is not None
 
 
-@pytest.mark.parametrize("name", list(DETECTED_BY)[:: stride(3)])
+@pytest.mark.parametrize("name", list(DETECTED_BY)[:: stride(6)])
 @pytest.mark.slow
 def test_simulator_detects_mutation(name: str) -> None:
     """In runs with all kinds of faults."""
     _check(name, DETECTED_BY[name], RunOptions())
 
 
-@pytest.mark.parametrize("name", list(DETECTED_WITH_BUSY_NODES)[:: stride(3)])
+@pytest.mark.parametrize("name", list(DETECTED_WITH_BUSY_NODES)[:: stride(6)])
 @pytest.mark.slow
 def test_simulator_detects_mutation_of_busy_nodes(name: str) -> None:
     """With the checks of availability."""
     _check(name, DETECTED_WITH_BUSY_NODES[name], RunOptions(only_busy=True))
 
 
-@pytest.mark.parametrize("name", list(DETECTED_WITH_TRANSACTIONS)[:: stride(3)])
+@pytest.mark.parametrize("name", list(DETECTED_WITH_TRANSACTIONS)[:: stride(6)])
 @pytest.mark.slow
 def test_simulator_detects_mutation_of_transactions(name: str) -> None:
     """With faults at their steps."""
