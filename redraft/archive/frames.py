@@ -136,8 +136,13 @@ def encode_entries(entries: Iterable[Entry]) -> bytes:
 
 def decode_entries(frame: StoredFrame) -> list[Entry]:
     """Read an ENTRIES frame."""
-    rows = msgspec.msgpack.decode(frame.read(), type=list[tuple[int, int, bytes]])
-    return [Entry(term, index, kind, data) for index, (term, kind, data) in enumerate(rows, frame.first)]
+    return entries_of(frame.read(), frame.first)
+
+
+def entries_of(body: bytes, first: int) -> list[Entry]:
+    """Read the body of an ENTRIES frame, given the first index."""
+    rows = msgspec.msgpack.decode(body, type=list[tuple[int, int, bytes]])
+    return [Entry(term, index, kind, data) for index, (term, kind, data) in enumerate(rows, first)]
 
 
 def _damaged(path: Path, offset: int) -> CorruptionError:

@@ -76,7 +76,25 @@ def take_backup(
 ) -> Manifest:
     """Write a backup to a new directory, or complete one; raises a RedraftError or OSError."""
     with closing(Sources(endpoint, connect)) as sources, _locked(directory):
-        return _Download(sources, directory, endpoint.timeout_s, on_progress, sleep).run()
+        download = _Download(sources, directory, endpoint.timeout_s, on_progress, sleep)
+        manifest = download.run()
+        sources.release(download.name)
+        return manifest
+
+
+@contextmanager
+def held_backup(
+    endpoint: Endpoint, directory: Path, connect: Callable[[Endpoint], Client], sleep: Callable[[float], None]
+) -> Iterator[tuple[Sources, str]]:
+    """Write a backup; within this, the nodes keep the logs after it under the name that is yielded."""
+    directory.mkdir(0o700)
+    with closing(Sources(endpoint, connect)) as sources:
+        download = _Download(sources, directory, endpoint.timeout_s, lambda _bytes, _note: None, sleep)
+        try:
+            download.run()
+            yield sources, download.name
+        finally:
+            sources.release(download.name)
 
 
 @contextmanager
@@ -135,6 +153,7 @@ class _Download:
         self._on_progress = on_progress
         self._sleep = sleep
         self._state = _begin_or_resume(directory, sources.cluster_id)
+        self.name = self._state.name
         self._indexes: dict[int, int] = {}
         """By group with a complete snapshot, the last entry that its files have."""
         self._restarts: Counter[int] = Counter()
@@ -155,7 +174,6 @@ class _Download:
                 self._sleep(10 * POLL_S)
         write_json(self._directory / MANIFEST, manifest)
         (self._directory / UNFINISHED).unlink()
-        self._sources.release(self._state.name)
         return manifest
 
     def _attempt(self) -> Manifest:

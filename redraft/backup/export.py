@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from redraft.backup.download import take_backup
-from redraft.backup.state import open_backup
+from redraft.backup.state import BackupState, open_backup
 from redraft.transfer.client import Client, Endpoint, TransferError
 from redraft.transfer.rdb_file import write_rdb
 from redraft.transfer.records import KeyRecord
@@ -33,10 +33,6 @@ def export(
     def counted(records: Iterator[KeyRecord]) -> Iterator[KeyRecord]:
         nonlocal count
         for count, record in enumerate(records, 1):
-            if record.key == POSITION_KEY and not record.database:
-                raise TransferError(
-                    "An import is unfinished, so keys or their deadlines may be wrong: finish it."
-                )
             if not count % PROGRESS_KEYS:
                 meter.update(count)
             yield record
@@ -49,5 +45,15 @@ def export(
         reporter.phase("Writing", state.key_count, "keys") as meter,
         path.open("wb") as file,
     ):
-        write_rdb(file, counted(state.records()), state.libraries())
+        write_rdb(file, counted(exported_records(state)), state.libraries())
     return count
+
+
+def exported_records(state: BackupState) -> Iterator[KeyRecord]:
+    """Yield all keys; raises TransferError if they are those of an unfinished import."""
+    for record in state.records():
+        if record.key == POSITION_KEY and not record.database:
+            raise TransferError(
+                "An import is unfinished, so keys or their deadlines may be wrong: finish it."
+            )
+        yield record

@@ -58,7 +58,17 @@ class Sources:
         self._status = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STATUS"), type=_Status)
         if self._status.cluster_id != self.cluster_id:
             raise BackupError("A node of another cluster has answered: the backup can't go on.")
+        return self.groups
+
+    @property
+    def groups(self) -> list[int]:
+        """As of the last `refresh`."""
         return [TOPOLOGY_GROUP, *(group.id for group in self._status.groups)]
+
+    @property
+    def first(self) -> Client:
+        """The connection to the node that the user has named."""
+        return self._clients[self._first]
 
     def node_of(self, group: int) -> int:
         """Return the node to ask for a group."""

@@ -119,14 +119,19 @@ class BackupState:
 
     def libraries(self) -> list[bytes]:
         """Return the source of each library of functions."""
-        stored = self._values(stored_scripts.LIBRARIES)
-        return [msgspec.msgpack.decode(each, type=LibraryRecord).code for each in stored]
+        return list(self.libraries_by_name().values())
+
+    def libraries_by_name(self) -> dict[bytes, bytes]:
+        """Return the same by the libraries' names."""
+        stored = self._read(b"HGETALL", stored_scripts.LIBRARIES)
+        records = (msgspec.msgpack.decode(each, type=LibraryRecord) for each in stored[1::2])
+        return {name: record.code for name, record in zip(stored[::2], records, strict=True)}
 
     def scripts(self) -> list[bytes]:
         """Return the source of each script that SCRIPT LOAD has stored."""
-        return self._values(stored_scripts.LOADED)
+        return self._read(b"HVALS", stored_scripts.LOADED)
 
-    def _values(self, key: bytes) -> list[bytes]:
+    def _read(self, *words: bytes) -> list[bytes]:
         reader = hiredis.Reader()
-        reader.feed(self.groups[TOPOLOGY_GROUP].execute([b"HVALS", key]))
+        reader.feed(self.groups[TOPOLOGY_GROUP].execute(list(words)))
         return list(reader.gets())

@@ -1,22 +1,27 @@
 """The process that makes a node's reply to SYNC (`redraft.server.rdb_sync`).
 
-Its arguments are the node's directory and address, and "functions", "memory" or "disk".  Standard input is a
-connection to the node, so it needs no port or certificate; standard output takes the reply.
+Its arguments are the node's directory and address, a mode, and a number that no other such process has.  The
+modes for a file are "functions", "memory" and "disk"; those for a replica "sync" and "psync".  Standard input
+is a connection to the node, so it needs no port or certificate; standard output takes the reply.
 """
 
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import signal
 import socket
 import sys
-from contextlib import suppress
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from redraft.backup.export import export
+from redraft.backup.replication_stream import ReplicationStream, open_stream
 from redraft.base.address import Address, parse_address
 from redraft.base.errors import RedraftError
 from redraft.cli.credentials import local_credentials
@@ -28,6 +33,8 @@ from redraft.transfer.rdb_file import write_rdb
 from redraft.transfer.reporter import SILENT
 
 TIMEOUT_SECONDS: Final = 20.0
+KEEPALIVE_SECONDS: Final = 1.0
+_ENDING_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _OTHER_NODES: Final = "SYNC can't log in at other nodes: use `redraft export`."
 
 
@@ -44,7 +51,31 @@ class _ParentClient(Client):
             raise TransferError(str(failure)) from None
 
 
-def _write(path: Path, node_directory: Path, address: Address, mode: str) -> None:
+@contextmanager
+def _keeping_alive(output: BinaryIO) -> Iterator[None]:
+    """Send empty lines, as Redis does while a replica waits for its file."""
+    done = threading.Event()
+
+    def send() -> None:
+        with suppress(OSError):
+            while not done.wait(KEEPALIVE_SECONDS):
+                output.write(b"\n")
+                output.flush()
+
+    thread = threading.Thread(target=send)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
+@contextmanager
+def _prepared(
+    path: Path, node_directory: Path, address: Address, mode: str
+) -> Iterator[ReplicationStream | None]:
+    """Write the file; yield what follows it."""
     local = local_credentials(node_directory)
 
     def connect(endpoint: Endpoint) -> Client:
@@ -53,32 +84,59 @@ def _write(path: Path, node_directory: Path, address: Address, mode: str) -> Non
         return Client(endpoint)
 
     endpoint = Endpoint(address, timeout_s=TIMEOUT_SECONDS, login_hint=_OTHER_NODES)
+    if mode in {"sync", "psync"}:
+        with open_stream(endpoint, path, connect) as stream:
+            yield stream
+        return
     if mode == "functions":
         with connect(endpoint) as client, path.open("wb") as file:
             write_rdb(file, (), dumped_libraries(client.call("FUNCTION", "DUMP")))
     else:
         export(endpoint, path, SILENT, path.parent if mode == "disk" else None, connect)
+    yield None
 
 
-def main(node_directory: str, address: str, mode: str) -> None:
-    """Write the file's size and the file, or an error."""
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: sys.exit(1))
-    path = Path(node_directory, EXPORT, "dump.rdb")
-    shutil.rmtree(path.parent, ignore_errors=True)  # of a process that was killed
-    with suppress(ConnectionError), open(sys.stdout.fileno(), "wb", closefd=False) as output:
+def _serve(output: BinaryIO, path: Path, node_directory: Path, address: Address, mode: str) -> None:
+    with ExitStack() as stack:
+        stack.callback(shutil.rmtree, path.parent, ignore_errors=True)
         try:
+            path.parent.parent.mkdir(0o700, exist_ok=True)
             path.parent.mkdir(0o700)
-            _write(path, Path(node_directory), parse_address(address), mode)
+            with _keeping_alive(output):
+                stream = stack.enter_context(_prepared(path, node_directory, address, mode))
             file = path.open("rb")
         except (RedraftError, OSError) as failure:
-            output.write(error(f"ERR The export has failed: {failure}"))
+            stack.close()
+            output.write(
+                error(f"{'NOMASTERLINK' if mode == 'psync' else 'ERR'} The export has failed: {failure}")
+            )
             return
-        finally:
-            shutil.rmtree(path.parent, ignore_errors=True)
         with file:
+            path.unlink()
+            if stream is None:
+                stack.close()
+            if mode == "psync":
+                output.write(b"+FULLRESYNC %b 0\r\n" % secrets.token_hex(20).encode())
             output.write(b"$%d\r\n" % os.fstat(file.fileno()).st_size)
             shutil.copyfileobj(file, output)
+        if stream is not None:
+            stream.send(output.write, output.flush)
+
+
+def main(node_directory: str, address: str, mode: str, number: str = "0") -> None:
+    """Write the file's size, the file and any stream; or an error."""
+    for each in _ENDING_SIGNALS:
+        signal.signal(each, lambda *_: sys.exit(1))
+    path = Path(node_directory, EXPORT, number, "dump.rdb")
+    shutil.rmtree(path.parent, ignore_errors=True)  # of a process that was killed
+    try:
+        with suppress(ConnectionError), open(sys.stdout.fileno(), "wb", closefd=False) as output:
+            _serve(output, path, Path(node_directory), parse_address(address), mode)
+    except (RedraftError, OSError) as failure:
+        sys.exit(f"A Redis replica is disconnected, and has to start again: {failure}")
+    finally:
+        signal.pthread_sigmask(signal.SIG_BLOCK, _ENDING_SIGNALS)
+        shutil.rmtree(path.parent, ignore_errors=True)
 
 
 if __name__ == "__main__":

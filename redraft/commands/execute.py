@@ -142,7 +142,8 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         assert ctx.write or command.kind is not CommandKind.WRITE, f"{command.name!r} in a batch of reads"
         if ctx.deny_oom and command.denied_on_oom:
             return error(OVER_MEMORY)
-        reply = handler(ctx, words)
+        interceptor = keyspace.interceptor
+        reply = handler(ctx, words) if interceptor is None else interceptor(ctx, command, words)
     except CommandError as refused:
         keyspace.undo_command()
         if (

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from array import array
 from binascii import crc32
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -51,6 +51,8 @@ from redraft.topology.slots import SLOTS
 
 if TYPE_CHECKING:
     from redraft.commands.change_recorder import ChangeRecorder
+    from redraft.commands.context import Context
+    from redraft.commands.table.command import Command
 
 KEY_BYTES: Final = 136
 """Memory per key besides the bytes of key and record: two bytes objects and a dict entry (measured)."""
@@ -127,10 +129,10 @@ class Keyspace:
 
     __slots__ = (
         "changes", "collections_made", "data_bytes", "databases", "digest_requested", "dropped", "engine",
-        "expiring_count", "expiry_queue", "foreign", "guarded", "hits", "importing", "index", "journal",
-        "key_count", "misses", "modified", "modified_keys", "modified_unnamed", "now_ms", "open_collections",
-        "ownership", "readers", "settings", "slots", "tracker", "tracks_keys", "transactions", "visits_left",
-        "writing",
+        "expiring_count", "expiry_queue", "foreign", "guarded", "hits", "importing", "index",
+        "interceptor", "journal", "key_count", "misses", "modified", "modified_keys", "modified_unnamed",
+        "now_ms", "open_collections", "ownership", "readers", "settings", "slots", "tracker", "tracks_keys",
+        "transactions", "visits_left", "writing",
     )  # fmt: skip
 
     def __init__(self, engine: Engine, slots: Iterable[int], counts: Counts | None = None) -> None:
@@ -149,6 +151,8 @@ class Keyspace:
         self.importing: frozenset[int] = frozenset()
         """Slots whose keys a migration is importing."""
         self.tracker: WriteObserver | None = None
+        self.interceptor: Callable[[Context, Command, list[bytes]], bytes] | None = None
+        """Calls the handlers, beside a `tracker`; never in a node (`redraft.backup.propagation`)."""
         self.readers: list[MemberObserver] = []
         """Long reads that are under way (`redraft.commands.collections.member_reader`)."""
         self.changes: ChangeRecorder | None = None

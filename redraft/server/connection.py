@@ -178,7 +178,7 @@ class Connection(ClientState):
         self._readable = True
         if self.busy:
             if self.closing:
-                self._discard_input()
+                self.discard_input()
             elif self._output.unread:
                 self._read_ahead()
             elif self.hung_up:
@@ -690,11 +690,12 @@ class Connection(ClientState):
         """
         with suppress(OSError):  # the client may be gone
             self.sock.shutdown(socket.SHUT_WR)
-        self._discard_input()
+        self.discard_input()
         self.close()
 
-    def _discard_input(self) -> None:
+    def discard_input(self) -> None:
         """Read what follows the last command: TCP drops replies when a socket is closed with unread bytes."""
+        self._take_ahead(len(self._ahead))
         with suppress(OSError):
             for _ in range(CLIENT_READS_PER_TURN):
                 if not self._recv(CLIENT_BULK_READ_BYTES):

@@ -338,6 +338,8 @@ class FrontEnd:
 
     def published(self, message: Published) -> int:
         """Send a message to the subscribers of this node; return how many there are."""
+        if self.rdb_sync.messages:
+            self.rdb_sync.published(message)
         publish = self.channels.publish_shard if message.shard else self.channels.publish
         return publish(message.channel, message.message)
 

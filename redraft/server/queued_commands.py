@@ -73,7 +73,7 @@ NOT_ALLOWED = frozenset((
     b"acl|deluser", b"acl|load", b"acl|setuser", b"function", b"script", b"save", b"shutdown", b"sync",
     b"migrate", b"client|reply", b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|migration",
     b"redraft|cancel-move", b"redraft|create-group", b"redraft|digest", b"redraft|drain-node",
-    b"redraft|backup-instant",
+    b"redraft|backup-instant", b"redraft|backup-news",
     b"redraft|drop-group", b"redraft|merge-groups", b"redraft|move-group", b"redraft|move-slots",
     b"redraft|remove-node", b"redraft|split-group", b"redraft|undrain-node",
 ))  # fmt: skip

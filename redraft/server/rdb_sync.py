@@ -1,7 +1,8 @@
-"""SYNC and REPLCONF as `redis-cli --rdb` uses them: one RDB file, and no replication stream.
+"""SYNC, PSYNC and REPLCONF: an RDB file for `redis-cli --rdb`, or that and the later writes for a replica.
 
-A child process makes the reply.  The node only relays it, a part whenever the client has read the one before.
-Always true: a node has at most one such process.
+A child process makes the reply (`redraft.cli.sync_child`).  The node only relays it, a part whenever the
+client has read the one before.  Always true: a node has at most one such process for a file, and
+`REPLICAS_MAX` for replicas.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ import select
 import socket
 import subprocess
 import sys
+from collections import deque
 from collections.abc import Sequence
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final
 
-from redraft.base.limits import CLIENT_BULK_READ_BYTES, MIB
+from redraft.base.limits import CLIENT_BULK_READ_BYTES, MIB, PUBLISHED_BYTES_MAX
 from redraft.commands import arguments
 from redraft.commands.errors import SYNTAX, CommandError, error
 from redraft.server.handler import Handler, Reply
@@ -25,72 +27,133 @@ from redraft.server.resp_encoder import OK, Value
 if TYPE_CHECKING:
     from redraft.server.connection import Connection
     from redraft.server.frontend import FrontEnd
+    from redraft.transport.node_messages import Published
 
 IN_MEMORY_BYTES_MAX: Final = 256 * MIB
 """With more data in the node, the child unpacks the keys on disk."""
 UNREAD_MS_MAX: Final = 60_000
 """A client that reads nothing for so long is disconnected, as by Redis's `repl-timeout`."""
-
-NO_REPLICAS: Final = (
-    "ERR redraft replicates with Raft and can't have Redis replicas. "
-    "`redraft export` or `redis-cli --rdb` (6.2 or later) writes an RDB file"
-)
+REPLICAS_MAX: Final = 3
+"""Of one node; the process of each has a copy of all keys on disk."""
+MESSAGE_BYTES: Final = 200
+"""The memory of a waiting message, besides its channel and text."""
 
 log = logging.getLogger("redraft.server")
 
+_FOR_REPLICAS: Final = ("sync", "psync")
+_IGNORED_OPTIONS: Final = frozenset((b"capa", b"version", b"listening-port", b"ip-address"))
+
+
+class WaitingMessages:
+    """Those that were published and are not in a replica's stream yet; beyond a limit it misses them."""
+
+    def __init__(self) -> None:
+        self._messages: deque[Published] = deque()
+        self._bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._messages)
+
+    def add(self, message: Published) -> None:
+        """Keep a message."""
+        if self._bytes <= PUBLISHED_BYTES_MAX:
+            self._messages.append(message)
+            self._bytes += _bytes_of(message)
+
+    def take(self, count: int) -> list[Value]:
+        """Return the commands for the oldest ones."""
+        taken = [self._messages.popleft() for _ in range(count)]
+        self._bytes -= sum(map(_bytes_of, taken))
+        return [[b"SPUBLISH" if each.shard else b"PUBLISH", each.channel, each.message] for each in taken]
+
+
+def _bytes_of(message: Published) -> int:
+    return len(message.channel) + len(message.message) + MESSAGE_BYTES
+
 
 class RdbSync:
-    """Serves the clients of SYNC one after the other; `command` starts the child process."""
+    """Serves replicas at once, and files one after the other; `command` starts a child process."""
 
     def __init__(self, front: FrontEnd) -> None:
         self.command: Sequence[str] = ()
         self._front = front
-        self._waiting: list[Connection] = []
-        self._relay: _Relay | None = None
+        self._waiting: dict[Connection, str] = {}
+        """With the mode of the process."""
+        self._relays: dict[int, _Relay] = {}
+        """By the number of the process's directory; 0 is for files."""
+        self.replicas: set[Connection] = set()
+        self.messages: dict[Connection, WaitingMessages] = {}
+        """By the connection of a replica's process."""
 
-    def add(self, connection: Connection) -> None:
-        """Reply to a client's SYNC when it is its turn."""
+    def add(self, connection: Connection, command: str) -> None:
+        """Reply to a client's "sync" or "psync" when it is its turn; raises CommandError."""
+        if not self.command:
+            raise CommandError("ERR This node can't start the process for an RDB file")
+        if connection.port.cluster_enabled:
+            raise CommandError("ERR The RDB file has the keys of all slots: ask for it at the client port")
+        if connection.wants_rdb_only and command == "sync":
+            front = self._front
+            is_small = front.config.engine == "hash" and front.node.used_bytes() <= IN_MEMORY_BYTES_MAX
+            command = "functions" if connection.wants_functions_only else "memory" if is_small else "disk"
+        elif sum(not (each.closed or each.hung_up) for each in self.replicas) >= REPLICAS_MAX:
+            raise CommandError(f"ERR A node serves at most {REPLICAS_MAX} Redis replicas: use another node")
+        else:
+            self.replicas.add(connection)
         connection.busy = True
-        self._waiting.append(connection)
+        self._waiting[connection] = command
+
+    def published(self, message: Published) -> None:
+        """Pass a message on to the replicas."""
+        for messages in self.messages.values():
+            messages.add(message)
+
+    def messages_for(self, connection: Connection) -> WaitingMessages:
+        """Return the messages for a replica's process; other clients have none."""
+        return self.messages.get(connection, WaitingMessages())
 
     def tick(self) -> None:
-        """End the process of a client that is gone, and begin the next."""
-        if self._relay is not None and self._relay.has_ended():
-            self._relay = None
-        if not self._waiting:
+        """End the processes of clients that are gone, and begin the next."""
+        if not (self._relays or self._waiting):
             return
-        for connection in self._waiting:
-            if connection.hung_up:
+        self._relays = {number: relay for number, relay in self._relays.items() if not relay.has_ended()}
+        for connection, mode in list(self._waiting.items()):
+            numbers = range(1, REPLICAS_MAX + 1) if mode in _FOR_REPLICAS else (0,)
+            if connection.closed or connection.hung_up:
                 connection.close()
-        self._waiting = [each for each in self._waiting if not each.closed]
-        if self._waiting and self._relay is None:
-            connection = self._waiting.pop(0)
-            try:
-                self._relay = self._begin(connection)
-            except OSError as failure:
-                connection.reply(error(f"ERR The export can't be started: {failure.strerror}"))
+                del self._waiting[connection]
+            elif free := set(numbers).difference(self._relays):
+                del self._waiting[connection]
+                self._begin(connection, mode, min(free))
+        self.replicas = {each for each in self.replicas if not each.closed}
+        self.messages = {each: messages for each, messages in self.messages.items() if not each.closed}
 
     def close(self) -> None:
-        """End the process."""
-        if self._relay is not None:
-            self._relay.end()
+        """End the processes."""
+        for relay in self._relays.values():
+            relay.end()
 
-    def _begin(self, connection: Connection) -> _Relay:
+    def _begin(self, connection: Connection, mode: str, number: int) -> None:
         front = self._front
-        is_small = front.config.engine == "hash" and front.node.used_bytes() <= IN_MEMORY_BYTES_MAX
-        mode = "functions" if connection.wants_functions_only else "memory" if is_small else "disk"
         with ExitStack() as stack:
-            requests, stdin = map(stack.enter_context, socket.socketpair())
-            reply, stdout = map(stack.enter_context, socket.socketpair())
-            process = subprocess.Popen(  # noqa: S603 - no word of it is the client's
-                [*self.command, mode],
-                stdin=stdin.fileno(),
-                stdout=stdout.fileno(),
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-            )
-            log.info("SYNC from %s: process %d writes an RDB file", connection.address, process.pid)
-            front.adopt(socket.socket(fileno=requests.detach()), "127.0.0.1:0", front.client_port)
-            return _Relay(connection, process, socket.socket(fileno=reply.detach()))
+            try:
+                requests, stdin = map(stack.enter_context, socket.socketpair())
+                reply, stdout = map(stack.enter_context, socket.socketpair())
+                process = subprocess.Popen(  # noqa: S603 - no word of it is the client's
+                    [*self.command, mode, str(number)],
+                    stdin=stdin.fileno(),
+                    stdout=stdout.fileno(),
+                    env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
+                )
+            except OSError as failure:
+                self.replicas.discard(connection)
+                connection.reply(error(f"ERR The export can't be started: {failure.strerror}"))
+                return
+            task = "serves a replica" if mode in _FOR_REPLICAS else "writes an RDB file"
+            log.info("SYNC from %s: process %d %s", connection.address, process.pid, task)
+            child = front.adopt(socket.socket(fileno=requests.detach()), "127.0.0.1:0", front.client_port)
+            if child is not None and mode in _FOR_REPLICAS:
+                self.messages[child] = WaitingMessages()
+            self._relays[number] = _Relay(connection, process, socket.socket(fileno=reply.detach()))
 
 
 class _Relay:
@@ -136,6 +199,8 @@ class _Relay:
         )
         if connection.closed or connection.hung_up or is_stalled:
             self.end()
+        else:
+            connection.discard_input()  # a replica reports its offset every second
         return connection.closed and self._process.poll() is not None
 
     def end(self) -> None:
@@ -153,26 +218,26 @@ def replconf(connection: Connection, args: list[bytes]) -> Value:
     for option, value in zip(map(bytes.lower, args[1::2]), args[2::2], strict=True):
         if option == b"rdb-only":
             connection.wants_rdb_only = bool(arguments.integer(value))
-        elif option == b"rdb-filter-only" and value.lower() == b"functions":
-            connection.wants_functions_only = True
-        elif option not in {b"capa", b"version"}:
-            raise CommandError(NO_REPLICAS)
+        elif option == b"rdb-filter-only" and value.lower() in {b"functions", b""}:
+            connection.wants_functions_only = True  # only with rdb-only
+        elif option not in _IGNORED_OPTIONS:
+            raise CommandError(b"ERR Unrecognized REPLCONF option: %b" % option)
     return OK
 
 
 def sync(connection: Connection, _args: list[bytes]) -> Reply:
-    """SYNC, after REPLCONF rdb-only 1: the connection ends with the file."""
-    if not connection.wants_rdb_only or not connection.front.rdb_sync.command:
-        raise CommandError(NO_REPLICAS)
-    if connection.port.cluster_enabled:
-        raise CommandError("ERR The RDB file has the keys of all slots: ask for it at the client port")
-    connection.front.rdb_sync.add(connection)
+    """SYNC; after REPLCONF rdb-only 1 the connection ends with the file."""
+    connection.front.rdb_sync.add(connection, "sync")
     return Reply.LATER
 
 
-def psync(_connection: Connection, _args: list[bytes]) -> NoReturn:
-    """PSYNC replicationid offset: after this error code a replica waits a second, after others not at all."""
-    raise CommandError(NO_REPLICAS.replace("ERR", "NOMASTERLINK", 1))
+def psync(connection: Connection, _args: list[bytes]) -> Reply:
+    """PSYNC replicationid offset: no stream is ever continued."""
+    try:
+        connection.front.rdb_sync.add(connection, "psync")
+    except CommandError as refused:  # after this code a replica waits a second, after others not at all
+        raise CommandError.of(refused.reply.replace(b"-ERR", b"-NOMASTERLINK", 1)) from None
+    return Reply.LATER
 
 
 HANDLERS: dict[bytes, Handler] = {b"psync": psync, b"replconf": replconf, b"sync": sync}

@@ -6,6 +6,7 @@ from redraft.archive.reader import Archive
 from redraft.archive.writer import ArchiveWriter
 from redraft.backup.download import take_backup
 from redraft.backup.point_in_time import Replay
+from redraft.backup.replication_stream import open_stream
 from redraft.backup.state import open_backup
 from redraft.base.address import Address
 from redraft.commands.rdb.payload import PayloadReader
@@ -36,6 +37,16 @@ class Site(ServedCluster):
             self.backup_dir,
             connect=lambda endpoint: _Client(endpoint, self),
             sleep=lambda seconds: self.run(int(seconds * 1000)),
+        )
+
+    def stream(self, at=1):
+        """Return a context with the replication stream of a node."""
+        self.backup_dir.mkdir()
+        return open_stream(
+            Endpoint(Address("127.0.0.1", 7000 + at), timeout_s=10),
+            self.backup_dir / "dump.rdb",
+            lambda endpoint: _Client(endpoint, self),
+            lambda seconds: self.run(int(seconds * 1000)),
         )
 
     def ship(self, *numbers):

@@ -92,13 +92,6 @@ def test_every_type_comes_in_and_goes_out(source: Client, node: Client, tmp_path
         assert back.call_all([("DBSIZE",), ("FCALL", "first", 0)]) == [0, 1]
 
 
-def test_a_replica_is_refused(node: Client) -> None:
-    """It would get a snapshot and never a write."""
-    for command in ("REPLCONF listening-port 6380", "PSYNC ? -1", "SYNC"):
-        with pytest.raises(TransferError, match="can't have Redis replicas"):
-            send(node, command)
-
-
 def test_a_file_is_resumed_and_overwrites_only_on_request(
     source: Client, node: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:

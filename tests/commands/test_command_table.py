@@ -24,6 +24,7 @@ LATER = {
     b"redraft|backup-end",
     b"redraft|backup-instant",
     b"redraft|backup-log",
+    b"redraft|backup-news",
     b"redraft|backup-read",
     b"redraft|backup-snapshot",
     b"redraft|cancel-move",

@@ -108,20 +108,20 @@ WRITES = [each.strip() for line in _WRITES.strip().splitlines() for each in line
 """`#` is one of a few numbers, `?` one of many."""
 
 
+def random_command(form: str, rng: random.Random) -> list[str]:
+    ends = {"#": 3, "?": 100}
+    return "".join(str(rng.randrange(ends[each])) if each in ends else each for each in form).split()
+
+
 def write_randomly(client: Client, rng: random.Random, rounds: int) -> None:
     """Send short pipelines, some as transactions; those that Redis refuses do no harm."""
-
-    def command(form: str) -> list[str]:
-        ends = {"#": 3, "?": 100}
-        return "".join(str(rng.randrange(ends[each])) if each in ends else each for each in form).split()
-
     for _ in range(rounds):
         client.select(rng.choice((0, 0, 1)))
-        commands: list[Command] = [command(form) for form in rng.choices(WRITES, k=8)]
+        commands: list[Command] = [random_command(form, rng) for form in rng.choices(WRITES, k=8)]
         if rng.random() < 0.03:
             commands.insert(4, ("FUNCTION", "LOAD", "REPLACE", library("changing", rng.randrange(99))))
         if rng.random() < 0.02:
-            commands.insert(2, command("UNLINK x:# list:# hash:# zset:#"))
+            commands.insert(2, random_command("UNLINK x:# list:# hash:# zset:#", rng))
         client.pipeline([("MULTI",), *commands, ("EXEC",)] if rng.random() < 0.3 else commands)
 
 
@@ -145,9 +145,9 @@ _READS: dict[bytes, tuple[Any, Any]] = {
 }
 
 
-def contents(client: Client) -> dict[object, object]:
+def contents(client: Client) -> dict[object, Any]:
     """Return all keys and functions, read by ordinary commands and not by DUMP."""
-    found: dict[object, object] = {
+    found: dict[object, Any] = {
         "functions": sorted(each[-1] for each in client.call_in(0, [("FUNCTION", "LIST", "WITHCODE")])[0])
     }
     for database in DATABASES:
@@ -161,9 +161,13 @@ def contents(client: Client) -> dict[object, object]:
     return found
 
 
-def assert_equal(one: Client, other: Client) -> int:
+def assert_equal(one: Client, other: Client, *, with_entries_read: bool = True) -> int:
     """Compare two servers key by key; return the number of keys."""
     ours, theirs = contents(one), contents(other)
+    if not with_entries_read:  # which Redis 7.0 does not replicate
+        for _, value in (each for key, each in (*ours.items(), *theirs.items()) if key != "functions"):
+            for group in value.get(b"groups", ()) if isinstance(value, dict) else ():
+                del group[b"entries-read"]
     differing = [key for key in ours.keys() | theirs.keys() if ours.get(key) != theirs.get(key)]
     shown = [f"{key}:\n{ours.get(key)!s:.3000}\n{theirs.get(key)!s:.3000}" for key in differing[:2]]
     assert not differing, "\n".join([f"{len(differing)} keys differ: {differing[:20]}", *shown])

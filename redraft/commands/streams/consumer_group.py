@@ -12,10 +12,11 @@ itself may have been deleted.
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
-from redraft.commands.streams.stream import UNKNOWN, Stream
+from redraft.commands.streams.stream import ENTRY, UNKNOWN, Stream
 from redraft.commands.streams.stream_id import ID_BYTES, MAX_ID, MIN_ID
 
 _GROUP: Final = b"g"
@@ -247,6 +248,39 @@ def groups_of(stream: Stream) -> list[ConsumerGroup]:
     """Return a stream's groups in the order of their names."""
     found = stream.collection.members.range(_GROUP, _prefix_end(_GROUP))
     return [ConsumerGroup(stream, name[1:], value) for name, value in found]
+
+
+@dataclass(slots=True)
+class GroupChange:
+    """What has happened to a group: its `last_id` and `entries_read` before, consumers, pending entries."""
+
+    group: ConsumerGroup
+    old_position: tuple[bytes, int]
+    joined: list[bytes] = field(default_factory=list)
+    left: list[bytes] = field(default_factory=list)
+    delivered: list[PendingEntry] = field(default_factory=list)
+    acknowledged: list[bytes] = field(default_factory=list)
+
+
+def changes_of_groups(stream: Stream, old_members: Mapping[bytes, bytes | None]) -> list[GroupChange] | None:
+    """Tell from the earlier values of the members that differ; None if a group was created or destroyed."""
+    old_members = {name: old for name, old in old_members.items() if not name.startswith(ENTRY)}
+    groups = groups_of(stream) if old_members else []
+    changes = {group.number: GroupChange(group, (group.last_id, group.entries_read)) for group in groups}
+    for name, old in old_members.items():
+        if name.startswith(_GROUP):
+            if old is None or (before := ConsumerGroup(stream, name[1:], old)).number not in changes:
+                return None
+            changes[before.number].old_position = before.last_id, before.entries_read
+        elif (change := changes.get(_NUMBER.unpack_from(name, 1)[0])) is not None:
+            rest, new = name[1 + _NUMBER.size :], stream.collection.members.get(name)
+            if name.startswith(_CONSUMER) and None in {old, new}:
+                (change.left if new is None else change.joined).append(rest)
+            elif name.startswith(_PENDING) and new is None:
+                change.acknowledged.append(rest)
+            elif name.startswith(_PENDING) and new is not None:
+                change.delivered.append(_pending_of(rest, new))
+    return list(changes.values())
 
 
 def _pending_of(entry_id: bytes, value: bytes) -> PendingEntry:

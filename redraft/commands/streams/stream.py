@@ -23,7 +23,7 @@ from redraft.base.resp import encode_request
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.streams.stream_id import MAX_ID, MIN_ID, unpack
-from redraft.engine.value_record import STREAM
+from redraft.engine.value_record import STREAM, body_of, collection_of
 
 ENTRY: Final = b"e"
 _ENTRIES_END: Final = b"f"
@@ -70,6 +70,12 @@ class Stream:
     def open_(cls, ctx: Context, key: bytes) -> Self:
         """Return a key's stream, an empty one without the key; raises CommandError for another type."""
         return cls(Collection.open_(ctx, key, STREAM))
+
+    @staticmethod
+    def counters_of(record: bytes) -> tuple[bytes, bytes, int]:
+        """Return `last_id`, `max_deleted_id` and `entries_added` of a stream's record."""
+        last_id, max_deleted_id, _, entries_added, _, _ = _EXTRA.unpack(collection_of(body_of(record))[1])
+        return last_id, max_deleted_id, entries_added
 
     def save(self) -> None:
         """Write the stream's record; groups are saved separately, before it."""

@@ -99,6 +99,8 @@ _REDRAFT = (
             summary="Returns committed entries of a group"),
     _server("redraft|backup-instant", 2, _ADMIN, since="7.0.0",
             summary="Returns the log index of every group as of one instant"),
+    _server("redraft|backup-news", 2, _ADMIN, since="7.0.0",
+            summary="Returns a log index of every group that is after all acknowledged writes"),
     _server("redraft|backup-end", 3, _ADMIN, since="7.0.0", usage="backup",
             summary="Releases the snapshots and logs that were kept for a backup"),
     _server("redraft|remove-node", 3, _ADMIN, since="7.0.0", summary="Removes a node from the cluster",

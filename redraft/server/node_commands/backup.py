@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.archive.frames import encode_entries
@@ -57,6 +58,34 @@ def _end(holds: BackupHolds, name: bytes) -> Value:
     return OK
 
 
+def _read_indexes(connection: Connection, groups: list[int], then: Callable[[dict[int, int]], None]) -> None:
+    def answered(replies: list[bytes]) -> None:
+        if failure := next((reply for reply in replies if not reply.startswith(b"$")), None):
+            connection.reply(failure if failure.startswith(b"-") else _CHANGED)
+        else:
+            then({group: decode_answer(each).index for group, each in zip(groups, replies, strict=True)})
+
+    connection.fan_out([(group, INDEX_REQUEST) for group in groups], write=False, then=answered)
+
+
+def _news(connection: Connection, _args: list[bytes]) -> Reply:
+    """Reply with an entry of each group that is after all writes which were acknowledged so far.
+
+    The process of a replication stream also gets the messages that were published until then.
+    """
+    node, messages = connection.front.node, connection.front.rdb_sync.messages_for(connection)
+    if node.semantics < semantics.SCRIPTS:
+        raise CommandError(not_upgraded(b"redraft backup-news"))
+    count = len(messages)
+
+    def complete(indexes: dict[int, int]) -> None:
+        pairs: list[Value] = [[group, index] for group, index in indexes.items()]
+        connection.reply(encode([pairs, messages.take(count)], connection.proto))
+
+    _read_indexes(connection, [TOPOLOGY_GROUP, *(group.group_id for group in node.groups)], complete)
+    return Reply.LATER
+
+
 def _instant(connection: Connection, _args: list[bytes]) -> Reply:
     """Reply with the time, the initial topology, and an entry of each group, as of one instant.
 
@@ -77,14 +106,7 @@ def _instant(connection: Connection, _args: list[bytes]) -> Reply:
             if group.slots
         }
 
-    def read(groups: list[int], then: Callable[[dict[int, int]], None]) -> None:
-        def answered(replies: list[bytes]) -> None:
-            if failure := next((reply for reply in replies if not reply.startswith(b"$")), None):
-                connection.reply(failure if failure.startswith(b"-") else _CHANGED)
-            else:
-                then({group: decode_answer(each).index for group, each in zip(groups, replies, strict=True)})
-
-        connection.fan_out([(group, INDEX_REQUEST) for group in groups], write=False, then=answered)
+    read = partial(_read_indexes, connection)
 
     def committed(result: Replies | bytes) -> None:
         if isinstance(result, bytes):
@@ -112,6 +134,7 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"backup-end": _with_holds(_end),
     b"backup-instant": _instant,
     b"backup-log": _with_holds(_log),
+    b"backup-news": _news,
     b"backup-read": _with_holds(BackupHolds.read_snapshot),
     b"backup-snapshot": _with_holds(_snapshot),
 }

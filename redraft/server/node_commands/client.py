@@ -50,6 +50,7 @@ def describe(connection: Connection) -> str:
         + ("e" if connection.no_evict else "")
     )
     flags += ("T" if connection.no_touch else "") + ("c" if connection.closing else "")
+    flags += "S" if _is_replica(connection) else ""
     flags += "U" if connection.address.startswith("/") else ""
     if (tracking := connection.tracking) is not None:
         flags += "t" + "R" * tracking.is_broken + "B" * (b"bcast" in tracking.modes)
@@ -157,10 +158,14 @@ def _type_filter(name: bytes) -> Filter:
     if name.lower() not in _TYPES:
         raise CommandError(b"ERR Unknown client type '%b'" % name)
     if name.lower() == b"normal":
-        return lambda connection: connection.subscriptions is None
+        return lambda connection: connection.subscriptions is None and not _is_replica(connection)
     if name.lower() == b"pubsub":
         return lambda connection: connection.subscriptions is not None
-    return lambda _connection: False
+    return (lambda _connection: False) if name.lower() == b"master" else _is_replica
+
+
+def _is_replica(connection: Connection) -> bool:
+    return connection in connection.front.rdb_sync.replicas
 
 
 def _kill(connection: Connection, args: list[bytes]) -> Value:

@@ -1,0 +1,278 @@
+"""What the entries of a group do, as the commands that a Redis master would send to its replicas.
+
+A command is passed on as it is only if its result depends on nothing but its words and the keys.  Some are
+rewritten.  Everything else, scripts too, is sent as the difference of the keys (`key_differences`).  A key
+that expires or is evicted is deleted by DEL, as a replica removes none itself.
+
+It observes a copy of a group outside of any node, and must not change it: later entries depend on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple
+
+import hiredis
+
+from redraft.backup.key_differences import KeyDifference, Words, commands_for
+from redraft.base.databases import database_of, name_of, split_database
+from redraft.commands.arguments import INT64_MAX
+from redraft.commands.context import Context
+from redraft.commands.group_votes import Phase, TransactionId
+from redraft.commands.keyspace import Journal, Keyspace
+from redraft.commands.migration.migration_commands import ACCEPTED
+from redraft.commands.reply import OK
+from redraft.commands.streams.stream import Stream
+from redraft.commands.strings.uploads import UploadedValue, is_upload
+from redraft.commands.table.command import Command
+from redraft.engine.value_record import collection_id, deadline_of
+from redraft.topology.slots import decode_slots
+
+_UNCHANGED: Final = frozenset(
+    b"append decr decrby incr incrby mset msetnx setbit setnx setrange bitfield bitop pfadd pfmerge "
+    b"copy del unlink persist rename renamenx hdel hincrby hmset hset hsetnx "
+    b"linsert lmove lpop lpush lpushx lrem lset ltrim rpop rpoplpush rpush rpushx "
+    b"sadd sdiffstore sinterstore smove srem sunionstore geoadd "
+    b"zadd zincrby zpopmax zpopmin zrem zremrangebylex zremrangebyrank zremrangebyscore "
+    b"xack xdel xsetid xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy "
+    b"xgroup|setid".split()
+)
+_ON_ALL_KEYS: Final = frozenset((b"flushall", b"flushdb", b"swapdb"))
+_XADD_OPTION_WORDS: Final = {b"nomkstream": 1, b"limit": 2, b"maxlen": 2, b"minid": 2}
+
+
+class Effect(NamedTuple):
+    """A command for a replica."""
+
+    database: int | None
+    """None: any."""
+    words: Words
+    slots: int = 0
+    """For FLUSHALL and the like: in how many slots this group has executed it."""
+
+
+class Committed(NamedTuple):
+    """The group has executed its part of a transaction over several groups."""
+
+    transaction: TransactionId
+    effects: list[Effect]
+
+
+class Handover(NamedTuple):
+    """The source of a migration has frozen the slots, or its target has begun to serve them."""
+
+    migration: int
+    attempt: int
+    is_target: bool
+
+
+Event = list[Effect] | Committed | Handover
+"""A list: what one request has done at once."""
+
+
+class Propagation:
+    """Intercepts the commands on a keyspace and observes its writes."""
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._reader = Context(keyspace)
+        self._effects: list[Effect] | None = None
+        """Those of the request that is being executed."""
+        self._written: Journal = []
+        self._events: list[Event] = []
+        self._failure: Exception | None = None
+        keyspace.interceptor, keyspace.tracker = self._execute, self
+
+    def take_events(self) -> list[Event]:
+        """Return what has happened since the last call; raises if something is missing."""
+        if self._failure is not None:
+            raise self._failure
+        events, self._events = self._events, []
+        return events
+
+    def _execute(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
+        if self._effects is not None:
+            return self._execute_part(ctx, command, words)
+        committed = None
+        if command.name == b"redraft|transaction" and words[2] == b"COMMIT":
+            vote = self._keyspace.transactions.votes.get(transaction := TransactionId.decode(words[3]))
+            committed = transaction if vote is not None and vote.phase is Phase.PREPARED else None
+        effects = self._effects = []
+        try:
+            if command.name == b"redraft|move":
+                return self._migrate(ctx, command, words)
+            return self._execute_part(ctx, command, words)
+        finally:
+            self._effects = None
+            self._written = []
+            if committed is not None:
+                self._events.append(Committed(committed, effects))
+            elif effects and command.name != b"redraft|move":
+                self._events.append(effects)
+
+    def _migrate(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
+        """Keys that come or go with their slots do not change."""
+        assert command.handler is not None
+        ownership = self._keyspace.ownership
+        incoming = set(ownership.incoming) if ownership is not None else set()
+        reply = command.handler(ctx, words)
+        if self._keyspace.journal:
+            self._keyspace.commit_command()
+        if words[2] == b"FREEZE" and reply.startswith(b":"):
+            self._events.append(Handover(int(words[3]), int(words[4]), is_target=False))
+        elif words[2] == b"ACCEPT" and reply == ACCEPTED and int(words[3]) in incoming:
+            self._events.append(Handover(int(words[3]), int(words[4]), is_target=True))
+        return reply
+
+    def _execute_part(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
+        """Execute a request, or one of the commands that it consists of."""
+        assert command.handler is not None
+        sent = words.copy()
+        reply = command.handler(ctx, words)
+        try:
+            self._record(ctx, command, sent, reply)
+        except Exception as failure:  # noqa: BLE001 - the caller would make it a reply, and go on with a gap
+            self._failure = failure
+        return reply
+
+    def _record(self, ctx: Context, command: Command, sent: list[bytes], reply: bytes) -> None:
+        assert self._effects is not None
+        keyspace = self._keyspace
+        if keyspace.journal:
+            keyspace.commit_command()
+        written, self._written = self._written, []
+        is_on_slots = command.name == b"redraft|slots"
+        if (sent[3].lower() if is_on_slots else command.name) in _ON_ALL_KEYS:
+            slots = len(decode_slots(sent[2]) if is_on_slots else keyspace.served)
+            database, sent = split_database(sent[3:] if is_on_slots else sent)
+            if reply == OK and slots:
+                self._effects.append(Effect(database if sent[0].lower() == b"flushdb" else None, sent, slots))
+        elif written and (changes := self._differences(written)):
+            with self._reading(ctx):
+                self._effects += self._translate(command, sent, reply, changes)
+
+    @contextmanager
+    def _reading(self, ctx: Context) -> Iterator[None]:
+        """Within it, `_reader` finds expired keys too, and takes nothing from the entry's limits."""
+        keyspace = self._keyspace
+        before = keyspace.now_ms, keyspace.writing, keyspace.visits_left
+        keyspace.now_ms, keyspace.writing, keyspace.visits_left = -1, False, INT64_MAX
+        self._reader.clock_offset_ms = ctx.clock_offset_ms
+        try:
+            yield
+        finally:
+            keyspace.now_ms, keyspace.writing, keyspace.visits_left = before
+
+    def _differences(self, journal: Journal) -> list[tuple[int, KeyDifference]]:
+        """Return the keys that were written, with their slots."""
+        records: dict[bytes, tuple[int, bytes | None]] = {}
+        members: dict[tuple[int, int], dict[bytes, bytes | None]] = {}
+        for target, name, old in reversed(journal):
+            if type(target) is int:
+                records[name] = target, None if self._has_expired(old) else old
+            elif type(name) is list:
+                olds = zip(name, old or [None] * len(name), strict=True)
+                members.setdefault((target.slot, target.id), {}).update(reversed(list(olds)))
+            else:
+                members.setdefault((target.slot, target.id), {})[name] = old
+        changes = []
+        for key, (slot, old) in reversed(records.items()):
+            new = self._keyspace.engine.get(slot, key)
+            if (old or new) and not is_upload(key):
+                own = members.get((slot, collection_id(new)), {}) if new is not None else {}
+                changes.append((slot, KeyDifference(key, name_of(key), old, new, own)))
+        return changes
+
+    def _has_expired(self, record: bytes | None) -> bool:
+        deadline_ms = deadline_of(record) if record is not None else None
+        return deadline_ms is not None and deadline_ms <= self._keyspace.now_ms
+
+    def _translate(
+        self, command: Command, words: Words, reply: bytes, changes: list[tuple[int, KeyDifference]]
+    ) -> list[Effect]:
+        if command.name in _UNCHANGED or command.name in _REWRITES:
+            positions = command.key_positions(words)
+            databases = {database_of(words[at]) for at in positions}
+            if len(databases) == 1 and UploadedValue not in map(type, words):
+                self._reader.slot, first = changes[0]
+                for at in positions:
+                    words[at] = name_of(words[at])
+                if rewrite := _REWRITES.get(command.name):
+                    words = rewrite(_Call(self._reader, first, words, _decode(reply)))
+                return [Effect(databases.pop(), words)]
+        effects = []
+        for self._reader.slot, change in changes:
+            effects += [Effect(database_of(change.key), each) for each in commands_for(self._reader, change)]
+        return effects
+
+    def on_write(self, journal: Journal) -> None:
+        """See `WriteObserver`."""
+        self._written += journal
+        first = {key: (slot, old) for slot, key, old in reversed(journal) if type(slot) is int}
+        for key, (slot, old) in first.items():
+            if self._has_expired(old):
+                self.on_key_deleted(slot, key)
+
+    def on_key_deleted(self, _slot: int, key: bytes, /) -> None:
+        """See `WriteObserver`."""
+        if is_upload(key):
+            return
+        effect = Effect(database_of(key), [b"DEL", name_of(key)])
+        if self._effects is None:
+            self._events.append([effect])
+        else:
+            self._effects.append(effect)
+
+    def on_collection_replaced(self, slot: int, number: int, size: int) -> None:
+        """The record of its key shows that."""
+
+    def on_collection_dropped(self, slot: int, number: int) -> None:
+        """The record of its key shows that."""
+
+    def on_slot_emptied(self, slot: int) -> None:
+        """The command shows that."""
+
+
+class _Call(NamedTuple):
+    """A command that has written, with the keys' names as clients know them."""
+
+    reader: Context
+    change: KeyDifference
+    words: Words
+    reply: Any
+
+
+def _decode(reply: bytes) -> Any:
+    reader = hiredis.Reader()
+    reader.feed(reply)
+    return reader.gets()
+
+
+def _pop_many(call: _Call) -> Words:
+    """The end is the last word, or the one before COUNT."""
+    verbs = {b"left": b"LPOP", b"right": b"RPOP", b"min": b"ZPOPMIN", b"max": b"ZPOPMAX"}
+    verb = verbs.get(call.words[-1].lower()) or verbs[call.words[-3].lower()]
+    return [verb, call.change.name, b"%d" % len(call.reply[1])]
+
+
+def _xadd(call: _Call) -> Words:
+    words, at = call.words, 2
+    while step := _XADD_OPTION_WORDS.get(words[at].lower()):
+        at += step + (step > 1 and words[at + 1] in {b"~", b"="})
+    stream = Stream.find(call.reader, call.change.key)
+    assert stream is not None
+    trim = (b"MAXLEN", b"=", b"%d" % stream.length) if at > 2 else ()
+    return [*words[:2], *trim, call.reply, *words[at + 1 :]]
+
+
+_REWRITES: Final[dict[bytes, Callable[[_Call], Words]]] = {
+    **dict.fromkeys(
+        (b"blpop", b"brpop", b"bzpopmin", b"bzpopmax"), lambda call: [call.words[0][1:], call.change.name]
+    ),
+    **dict.fromkeys((b"blmove", b"brpoplpush"), lambda call: [call.words[0][1:], *call.words[1:-1]]),
+    **dict.fromkeys((b"lmpop", b"blmpop", b"zmpop", b"bzmpop"), _pop_many),
+    b"hincrbyfloat": lambda call: [b"HSET", *call.words[1:3], call.reply],
+    b"spop": lambda call: [b"SREM", call.change.name, *(call.reply if call.words[2:] else [call.reply])],
+    b"xadd": _xadd,
+}

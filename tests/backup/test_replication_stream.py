@@ -1,0 +1,117 @@
+"""The order of the replication stream, and where it ends; tests/cluster/ has a real replica."""
+
+from __future__ import annotations
+
+import random
+
+import hiredis
+import pytest
+
+from redraft.backup import propagation
+from redraft.backup.merged_logs import StreamError
+from redraft.commands.rdb.payload import PayloadReader
+from redraft.transfer.rdb_file import RdbFile
+from tests import campaign
+from tests.backup.site import Site
+from tests.backup.test_point_in_time import Bank
+
+
+def units_of(stream):
+    """Return what two rounds bring: all that was acknowledged."""
+    units = []
+    for data in (*stream.round(), *stream.round()):
+        reader = hiredis.Reader(encoding="latin-1")
+        reader.feed(data)
+        units.append([" ".join(words) for words in iter(reader.gets, False)])
+    return units
+
+
+def strings_of(path):
+    records = RdbFile(path.read_bytes(), path.name, lambda _bytes: None).records()
+    return {each.key.decode(): PayloadReader(each.payload[1:]).string().decode() for each in records}
+
+
+def test_commands_are_sent_as_redis_would(site):
+    """Reads and writes without an effect are left out; a transaction over all groups is one."""
+    client = site.client()
+    with site.stream() as stream:
+        now_ms = site.unix_ms
+        for line in (
+            "MULTI|GET a|SET a 1|DEL none|EXEC|INCRBYFLOAT a 0.5|RPUSH l x y|BLPOP none l 0|SADD s m|SPOP s|"
+            f"XADD x 5-* f v|SELECT 1|SET e 1 PXAT {now_ms + 400}|MULTI|MSET a 1 b 1|FLUSHDB|INCR c|EXEC|"
+            f"SET e 2 PXAT {now_ms + 500}"
+        ).split("|"):
+            client.call(*line.split())
+        site.run(1000)
+        assert units_of(stream) == [
+            ["SELECT 0", "SET a 1"],
+            *(["SET a 1.5"], ["RPUSH l x y"], ["LPOP l"], ["SADD s m"], ["SREM s m"], ["XADD x 5-0 f v"]),
+            ["SELECT 1", f"SET e 1 PXAT {now_ms + 400}"],
+            ["MULTI", "MSET b 1", "MSET a 1", "FLUSHDB", "INCR c", "EXEC"],
+            [f"SET e 2 PXAT {now_ms + 500}"],
+            ["DEL e"],
+        ]
+
+
+def test_the_stream_ends_at_a_flush_of_some_slots(site):
+    """Redis has no command for it."""
+    with site.stream() as stream:
+        assert site.client(port="primary_port").call("FLUSHALL") == "OK"
+        with pytest.raises(StreamError, match="FLUSHALL was executed in some slots only"):
+            units_of(stream)
+
+
+def test_a_write_that_cannot_be_translated_ends_the_stream(site, monkeypatch):
+    """A replica would only log the exception, as it does those of handlers."""
+    monkeypatch.setattr(propagation, "commands_for", None)
+    with site.stream() as stream:
+        site.client().call("SET", "a", 1)
+        with pytest.raises(TypeError):
+            units_of(stream)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", campaign.seeds(1, 20))
+def test_every_write_comes_once_and_no_half_of_a_transaction(tmp_path, seed):
+    """While clocks differ, slots migrate and a leader stops."""
+    rng = random.Random(seed)
+    with Site(tmp_path, leader_wait_ms=1500, request_timeout_ms=1500) as site:
+        bank, admin = Bank(site, rng), site.client()
+        site.before_call = lambda _node, _words: rng.random() < 0.1 and bank.work()
+        with site.stream() as stream:
+            site.before_call = lambda _node, _words: None
+            strings = strings_of(site.backup_dir / "dump.rdb")
+            pushed = []
+
+            def follow():
+                for unit in units_of(stream):
+                    for verb, *words in map(str.split, unit):
+                        if verb in {"INCRBY", "DECRBY"}:
+                            amount = int(words[1]) * (1 if verb == "INCRBY" else -1)
+                            strings[words[0]] = str(int(strings.get(words[0], 0)) + amount)
+                        elif verb == "SET":
+                            assert words[0] not in strings
+                            strings[words[0]] = ""
+                        elif verb == "RPUSH":
+                            pushed.append(words)
+                    bank.check(dict(strings))
+
+            sent = []
+            for change in (("SPLIT-GROUP", 2), ("MOVE-SLOTS", "11000-16383", 1)):
+                for replica in (node.replicas[3] for node in site.cluster.nodes.values()):
+                    if replica.clock is not None:
+                        replica.clock.advance_to(site.unix_ms + 500)
+                assert admin.call("REDRAFT", *change) > 0
+                while bank.work() or site.cluster.nodes[1].api.migrations:
+                    sent += ([key, str(len(sent))] for key in rng.choices("abcdef", k=5))
+                    pushes = [("RPUSH", *each) for each in sent[-5:]]
+                    for words in (("MULTI",), *pushes[:2], ("EXEC",), *pushes[2:]):
+                        admin.call(*words)
+                    if rng.random() < 0.05:
+                        follow()
+            site.cluster.paused.add(3)
+            site.run(2000)
+            admin.call("SET", -1, "")
+            follow()
+        assert sorted(pushed, key=lambda each: each[0]) == sorted(sent, key=lambda each: each[0])
+        assert strings == {key: admin.call("GET", key) for key in admin.call("KEYS", "*[0-9]")}
