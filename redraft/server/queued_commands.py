@@ -43,7 +43,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.command import Command, CommandKind
 from redraft.server import multi, multi_group_writes
 from redraft.server.client_ports import RouteQuery
-from redraft.server.handler import run_at_once
+from redraft.server.handler import run, run_at_once
 from redraft.server.key_division import ClientCommand
 from redraft.server.logins import NO_LOGIN
 from redraft.server.multi import QueuedCommand
@@ -51,13 +51,15 @@ from redraft.server.multi_group_reads import MultiGroupRead
 from redraft.server.node_commands import HANDLERS, is_memory_stats
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import hello, login_name, parse_hello, select
+from redraft.server.node_commands.scripting import QueuedScripts, waiting_handler
 from redraft.server.scripts import client_calls as scripts
 from redraft.server.scripts.calls import Call
+from redraft.server.scripts.fiber import Fiber
 from redraft.server.selected_database import Databases
 from redraft.topology.users import DEFAULT_USER
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from redraft.server.client_ports import Port
     from redraft.server.connection import Connection
@@ -70,14 +72,17 @@ NOT_QUEUED = frozenset(COMMAND_IDS[name] for name in (b"multi", b"discard", b"wa
 """Commands that are executed at once inside a transaction too."""
 NOT_ALLOWED = frozenset((
     b"subscribe", b"unsubscribe", b"psubscribe", b"punsubscribe", b"ssubscribe", b"sunsubscribe",
-    b"acl|deluser", b"acl|load", b"acl|setuser", b"function", b"script", b"save", b"shutdown", b"sync",
+    b"acl|deluser", b"acl|load", b"acl|setuser", b"save", b"shutdown", b"sync", b"psync",
+    b"function|delete", b"function|flush", b"function|load", b"function|restore",
     b"migrate", b"client|reply", b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|migration",
     b"redraft|cancel-move", b"redraft|create-group", b"redraft|digest", b"redraft|drain-node",
     b"redraft|backup-instant", b"redraft|backup-news",
     b"redraft|drop-group", b"redraft|merge-groups", b"redraft|move-group", b"redraft|move-slots",
     b"redraft|remove-node", b"redraft|split-group", b"redraft|undrain-node",
 ))  # fmt: skip
-"""Commands without exactly one reply that is there at once: they push, or ask other groups."""
+"""Commands without exactly one reply that is there at once: they push, or ask other groups.  And changes of
+functions, which could not be atomic with those of keys."""
+_SCRIPT, _FUNCTION = HANDLERS[b"script"], HANDLERS[b"function"]
 
 QUEUED = b"+QUEUED\r\n"
 EMPTY_ARRAY = b"*0\r\n"
@@ -147,10 +152,10 @@ def execute_alone(connection: Connection) -> None:
         connection.fan_out(
             [(execution.group, execution.request)],
             write=execution.write,
-            then=lambda replies: connection.reply(_with_local_replies(connection, execution, replies[0])),
+            then=lambda replies: _reply_with_segments(connection, execution, replies[0]),
         )
     else:
-        connection.reply(_with_local_replies(connection, execution, b""))
+        _reply_with_segments(connection, execution, b"")
 
 
 # ---- queueing ----
@@ -325,9 +330,12 @@ def _execute_in_several_groups(connection: Connection, execution: _Execution) ->
     """Execute a transaction whose keys are in several groups."""
     group_commands: list[ClientCommand] = []
     proto, commands, node = connection.proto, execution.commands, connection.front.node
+    queued_scripts = QueuedScripts()
     for request, handler, *_ in commands:
         if handler is None:
-            group_commands.append(ClientCommand(request, proto))
+            group_commands.append(ClientCommand(queued_scripts.resolved(request), proto))
+        elif handler is _SCRIPT:
+            queued_scripts.note(split_request(request))
         elif handler is hello:
             proto = _proto_after_hello(connection, proto, split_request(request))
 
@@ -339,9 +347,11 @@ def _execute_in_several_groups(connection: Connection, execution: _Execution) ->
                 replies = error(exec_aborted(OVER_MEMORY))
             connection.reply(replies)
             return
-        group_replies, local_replies = iter(replies), _run_local(connection, commands)
-        connection.reply(
-            array([next(group_replies if command.handler is None else local_replies) for command in commands])
+        of_groups = iter(replies)
+        _reply_with_local(
+            connection,
+            commands,
+            lambda local: array([next(of_groups if each.handler is None else local) for each in commands]),
         )
 
     connection.busy = True
@@ -357,7 +367,19 @@ def _execute_in_several_groups(connection: Connection, execution: _Execution) ->
         ).begin()
 
 
-def _run_local(connection: Connection, commands: list[QueuedCommand]) -> Iterator[bytes]:
+def _reply_with_local(
+    connection: Connection, commands: list[QueuedCommand], join: Callable[[Iterator[bytes]], bytes]
+) -> None:
+    """Execute the local commands, and send what `join` makes of their replies."""
+    if not any(command.handler in {_SCRIPT, _FUNCTION} for command in commands):
+        connection.reply(join(_run_local(connection, commands, None)))
+        return
+    connection.busy = True
+    fiber = Fiber(connection.front.node)
+    fiber.start(lambda: connection.reply(join(_run_local(connection, commands, fiber))))
+
+
+def _run_local(connection: Connection, commands: list[QueuedCommand], fiber: Fiber | None) -> Iterator[bytes]:
     """Execute the local commands, each when its reply is taken; beyond the limit they get an error."""
     size = 0
     for request, handler, *_ in commands:
@@ -369,7 +391,11 @@ def _run_local(connection: Connection, commands: list[QueuedCommand]) -> Iterato
         if connection.user is None:  # deleted while the groups executed their commands
             yield error(NO_LOGIN)
             continue
-        reply = run_at_once(connection, handler, split_request(request))
+        args = split_request(request)
+        if fiber is not None and (waiting := waiting_handler(fiber, args)) is not None:
+            reply = run(connection, waiting, args) or b""
+        else:
+            reply = run_at_once(connection, handler, args)
         size += len(reply)
         yield reply
 
@@ -388,15 +414,17 @@ def _proto_after_hello(connection: Connection, proto: int, args: list[bytes]) ->
         return proto
 
 
-def _with_local_replies(connection: Connection, execution: _Execution, reply: bytes) -> bytes:
+def _reply_with_segments(connection: Connection, execution: _Execution, reply: bytes) -> None:
     """Execute the local commands, and insert their replies between those of the group."""
-    segments: list[bytes] = []
-    if execution.group:
-        if reply in NULL_ARRAY or not reply.startswith(b"*"):
-            return reply  # a watched key has changed, or the group has not executed it
-        segments = split_request(reply)  # an array of bulk strings reads like a request
-    group_replies = iter(segments)
-    pieces = [b"*%d\r\n" % len(execution.commands), next(group_replies, b"")]
-    for local_reply in _run_local(connection, execution.commands):
-        pieces += (local_reply, next(group_replies, b""))
-    return b"".join(pieces)
+    if execution.group and (reply in NULL_ARRAY or not reply.startswith(b"*")):
+        connection.reply(reply)  # a watched key has changed, or the group has not executed it
+        return
+    segments = iter(split_request(reply) if execution.group else ())  # bulk strings read like a request
+
+    def join(local_replies: Iterator[bytes]) -> bytes:
+        pieces = [b"*%d\r\n" % len(execution.commands), next(segments, b"")]
+        for local_reply in local_replies:
+            pieces += (local_reply, next(segments, b""))
+        return b"".join(pieces)
+
+    _reply_with_local(connection, execution.commands, join)

@@ -31,7 +31,7 @@ UNITS = {
 }
 SKIPPED = (
     "/Tracking only occurs for scripts", "/eviction keys should be before", "/#11715",
-    "/propagation of SCRIPT", "/with REPLICAOF", "/state change", "/key already expired",
+    "/with REPLICAOF", "/state change", "/key already expired",
     "/Script delete the expired", "/expires are skipped", "/containing long chain",
 )  # fmt: skip
 """These fail, and would take later tests with them."""

@@ -13,10 +13,13 @@ from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.errors import error, several_groups
 from redraft.commands.semantics import OLDEST
+from redraft.scripting.programs import sha1hex
 from redraft.server import multi
 from tests.commands.oracle import Oracle, read_reply
 from tests.server.harness import Client, Site, request
 
+SCRIPT = "return(redis.call('incr','a'))"
+SHA = sha1hex(SCRIPT.encode()).decode()
 SCRIPTS: dict[str, str] = {
     "plain": "MULTI|SET a 1|INCR a|GET a|GET none|EXEC|GET a|EXEC|MULTI|EXEC|MULTI|GET a|EXEC",
     "states": """
@@ -66,6 +69,11 @@ SCRIPTS: dict[str, str] = {
     "whole": """
         MULTI|SET a 1|DBSIZE|KEYS *|RANDOMKEY|FLUSHALL|DBSIZE|SET b 1|FLUSHDB SYNC|FLUSHALL FOO|KEYS *
         RANDOMKEY|SET c 1|SCAN 0|SCAN x|EXEC|KEYS *|MULTI|DBSIZE|EXEC""",
+    "scripts": f"""
+        SCRIPT FLUSH|MULTI|SCRIPT LOAD {SCRIPT}|INCR a|SCRIPT EXISTS {SHA} x|PING|FUNCTION LIST|EXEC
+        MULTI|EVALSHA {SHA} 0|SCRIPT FLUSH|EVALSHA {SHA} 0|SCRIPT FLUSH x|EXEC|SCRIPT EXISTS {SHA}|MULTI
+        EVALSHA {SHA} 0|SCRIPT LOAD {SCRIPT}|EVALSHA {SHA} 0|EXEC|MULTI|SCRIPT FOO|EXEC|WATCH a|INCR a|MULTI
+        SCRIPT FLUSH|EXEC|MULTI|SCRIPT EXISTS {SHA}|EXEC""",
     "quit": "MULTI|SET a 1|QUIT",
 }
 SCRIPTS["many"] = "|".join(
@@ -240,7 +248,14 @@ def test_transaction_with_whole_keyspace_needs_one_group_at_first(site: Site) ->
 
 @pytest.mark.parametrize(
     "words",
-    ["CLIENT REPLY OFF", "CLUSTER COUNTKEYSINSLOT 1", "REDRAFT REMOVE-NODE 2", "CLUSTER GETKEYSINSLOT 1 1"],
+    [
+        "CLIENT REPLY OFF",
+        "CLUSTER COUNTKEYSINSLOT 1",
+        "REDRAFT REMOVE-NODE 2",
+        "CLUSTER GETKEYSINSLOT 1 1",
+        "FUNCTION FLUSH",
+        "PSYNC ? -1",
+    ],
 )
 def test_transaction_refuses_commands_without_a_single_reply(site: Site, words: str) -> None:
     """With Redis's error for such commands."""

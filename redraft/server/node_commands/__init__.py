@@ -42,8 +42,8 @@ HANDLERS: dict[bytes, Handler] = {
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),
     b"config": container(b"config", config.SUBCOMMANDS),
     b"debug": debug.debug,
-    b"function": container(b"function", scripting.FUNCTION_SUBCOMMANDS),
-    b"script": container(b"script", scripting.SCRIPT_SUBCOMMANDS),
+    b"function": container(b"function", scripting.subcommands_of(b"function")),
+    b"script": container(b"script", scripting.subcommands_of(b"script")),
     b"info": info.info,
     b"latency": container(b"latency", latency.SUBCOMMANDS),
     b"memory": info_memory.memory_stats,  # groups execute the other subcommands

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from redraft.accel.glob import compile_pattern
+from redraft.accel.words import split_request
+from redraft.base.resp import encode_request
 from redraft.commands.errors import OVER_MEMORY, CommandError, subcommand_syntax
-from redraft.scripting.programs import dump_libraries, dumped_libraries
+from redraft.scripting.programs import dump_libraries, dumped_libraries, sha1hex
 from redraft.server.handler import Handler, Reply, run
 from redraft.server.resp_encoder import OK, Members, Status, Value
 from redraft.server.scripts.fiber import Fiber
@@ -18,7 +20,11 @@ if TYPE_CHECKING:
     from redraft.topology.scripts import LibraryRecord
 
 
-def _in_fiber(handler: Callable[[Fiber, Connection, list[bytes]], Value]) -> Handler:
+_Steps = Callable[[Fiber, "Connection", list[bytes]], Value]
+_NO_SHA: Final = b"0" * 40
+
+
+def _in_fiber(handler: _Steps) -> Handler:
     def begin(connection: Connection, args: list[bytes]) -> Reply:
         connection.busy = True
         fiber = Fiber(connection.front.node)
@@ -168,20 +174,54 @@ def _stats(fiber: Fiber, connection: Connection, _args: list[bytes]) -> Value:
     return stats
 
 
-SCRIPT_SUBCOMMANDS: dict[bytes, Handler] = {
-    b"exists": _in_fiber(_script_exists),
-    b"flush": _in_fiber(_script_flush),
-    b"kill": _kill,
-    b"load": _in_fiber(_script_load),
+_WAITING: Final[dict[bytes, dict[bytes, _Steps]]] = {
+    b"script": {b"exists": _script_exists, b"flush": _script_flush, b"load": _script_load},
+    b"function": {
+        b"delete": _delete,
+        b"dump": _dump,
+        b"flush": _flush,
+        b"list": _list,
+        b"load": _load,
+        b"restore": _restore,
+        b"stats": _stats,
+    },
 }
 
-FUNCTION_SUBCOMMANDS: dict[bytes, Handler] = {
-    b"delete": _in_fiber(_delete),
-    b"dump": _in_fiber(_dump),
-    b"flush": _in_fiber(_flush),
-    b"kill": _kill,
-    b"list": _in_fiber(_list),
-    b"load": _in_fiber(_load),
-    b"restore": _in_fiber(_restore),
-    b"stats": _in_fiber(_stats),
-}
+
+def subcommands_of(name: bytes) -> dict[bytes, Handler]:
+    """Return the handlers of SCRIPT or FUNCTION."""
+    return {b"kill": _kill} | {subcommand: _in_fiber(steps) for subcommand, steps in _WAITING[name].items()}
+
+
+def waiting_handler(fiber: Fiber, args: list[bytes]) -> Handler | None:
+    """Return a handler that waits in this fiber and returns the reply; None for commands that never wait."""
+    steps = _WAITING.get(args[0].lower(), {}).get(args[1].lower()) if len(args) > 1 else None
+    return partial(steps, fiber) if steps is not None else None
+
+
+class QueuedScripts:
+    """Lets the calls in a transaction see its SCRIPT LOAD and SCRIPT FLUSH, which are executed after them."""
+
+    def __init__(self) -> None:
+        self._sources: dict[bytes, bytes] = {}
+        self._is_flushed = False
+
+    def note(self, args: list[bytes]) -> None:
+        """Take the next SCRIPT."""
+        if args[1].lower() == b"load":
+            self._sources[sha1hex(args[2])] = args[2]
+        elif args[1].lower() == b"flush" and _is_flush_mode(args[2:]):
+            self._sources, self._is_flushed = {}, True
+
+    def resolved(self, request: bytes) -> bytes:
+        """Return what to execute for the next command that is for groups."""
+        if not (self._sources or self._is_flushed):
+            return request
+        name, *args = split_request(request)
+        if name.lower() in {b"eval", b"eval_ro"}:
+            self._sources[sha1hex(args[0])] = args[0]
+        if name.lower() not in {b"evalsha", b"evalsha_ro"}:
+            return request
+        if (source := self._sources.get(args[0].lower())) is not None:
+            return encode_request([name.lower().replace(b"sha", b""), source, *args[1:]])
+        return encode_request([name, _NO_SHA, *args[1:]]) if self._is_flushed else request
