@@ -471,8 +471,8 @@ class Settings(KeyspaceSettings):
         5,
         MILLISECONDS,
         CONSENSUS,
-        """How long a busy leader collects messages for replicas that its quorum does not need, which saves
-        them work. Requests wait this long when a follower of the quorum stalls. 0 sends to all at once.""",
+        """A busy leader asks only the followers that its quorum needs, which saves the others work. If they
+        have not answered within this time, it asks the others too. 0 sends to all at once.""",
         low=0,
         high=TICK_MS,
         live=True,

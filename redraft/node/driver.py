@@ -102,7 +102,7 @@ class Driver:
             self._reactor.wake()
         elif due is NextFlush.SOON:
             self._reactor.nap()
-        elif (until_ms := self._node.links.deferred_until_ms) < math.inf:
+        elif (until_ms := self._node.work.timers.due_ms) < math.inf:
             self._reactor.wake_within((until_ms - self._node.context.now_ms()) / 1000)
 
     def _tick(self) -> None:

@@ -11,15 +11,18 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import IntEnum
+from math import inf
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
 from redraft.raft.log_view import LogView
+from redraft.raft.state import Role
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
+    from redraft.node.batch_delay import BatchDelay
     from redraft.node.blocked_keys import BlockedKeys
     from redraft.node.group_gateway import GroupGateway
     from redraft.node.heartbeat import Heartbeat
@@ -30,6 +33,7 @@ if TYPE_CHECKING:
     from redraft.node.snapshot_scheduler import SnapshotScheduler
     from redraft.node.topology_follower import TopologyFollower
     from redraft.node.transaction_driver import Transactions
+    from redraft.raft.liveness import Liveness
     from redraft.raft.state import Output
     from redraft.replica.replica import Replica
 
@@ -49,7 +53,7 @@ class NextFlush(IntEnum):
     """When the next flush is due."""
 
     ON_INPUT = 0
-    """When something comes in, or at `Links.deferred_until_ms`."""
+    """When something comes in, or at `Timers.due_ms`."""
     SOON = 1
     """Within a fraction of a millisecond, also if nothing comes: requests are being gathered."""
     NOW = 2
@@ -60,8 +64,9 @@ class FlushCycle:
     """One node's; `run` it after every turn, `release_durable` when the log's writer reports progress."""
 
     __slots__ = (
-        "_blocked_keys", "_gated", "_gateways", "_heartbeat", "_links", "_log", "_long_reads", "_read_rounds",
-        "_replicas", "_snapshots", "_topology", "_transactions", "_work",
+        "_blocked_keys", "_delays", "_gated", "_gateways", "_heartbeat", "_links", "_liveness", "_log",
+        "_long_reads", "_now_ms", "_read_rounds", "_replicas", "_snapshots", "_topology", "_transactions",
+        "_work",
     )  # fmt: skip
 
     def __init__(
@@ -70,9 +75,12 @@ class FlushCycle:
         gateways: Mapping[int, GroupGateway],
         replicas: Mapping[int, Replica],
         *,
+        now_ms: Callable[[], float],
         node_log: NodeLog,
         links: Links,
+        liveness: Liveness,
         heartbeat: Heartbeat,
+        delays: Iterable[BatchDelay],
         read_rounds: ReadRounds,
         long_reads: LongReads,
         snapshots: SnapshotScheduler,
@@ -83,8 +91,11 @@ class FlushCycle:
         self._work = work
         self._gateways = gateways
         self._replicas = replicas
+        self._now_ms = now_ms
         self._log = node_log
+        self._delays = tuple(delays)
         self._links = links
+        self._liveness = liveness
         self._heartbeat = heartbeat
         self._read_rounds = read_rounds
         self._long_reads = long_reads
@@ -98,14 +109,18 @@ class FlushCycle:
     def run(self) -> NextFlush:
         """Do all that follows from the inputs since the last call; says when to be called again."""
         work = self._work
+        if work.timers.due_ms < inf:
+            work.timers.run(self._now_ms())
         if work.to_pump_soon:
-            for gateway in work.to_pump_soon:
-                work.touch(gateway)
-            work.to_pump_soon.clear()
+            self._pump()
         self._send()
-        more = self._apply()
+        if work.to_apply:
+            self._apply_entries()
+        self._blocked_keys.wake()
+        self._read_rounds.confirm()
+        more = self._long_reads.run()
         self._send()
-        if more or work.to_pump:
+        if more or work.to_apply or work.to_pump:
             return NextFlush.NOW
         return NextFlush.SOON if work.to_pump_soon else NextFlush.ON_INPUT
 
@@ -114,14 +129,21 @@ class FlushCycle:
         work = self._work
         if work.to_pump:
             self._pump()
-        self._heartbeat.flush()
+        if self._liveness.due:
+            self._heartbeat.flush()
         if work.to_collect:
             self._collect()
-        self._links.flush()
+        if self._links.due:
+            self._links.flush()
 
     def _pump(self) -> None:
+        work = self._work
         self._read_rounds.close()
-        gateways, self._work.to_pump = self._work.to_pump, set()
+        for delay in self._delays:
+            delay.reconsider()
+        while work.to_pump_soon:
+            work.touch(work.to_pump_soon.pop())
+        gateways, work.to_pump = work.to_pump, set()
         for gateway in gateways:
             gateway.pump()
 
@@ -147,7 +169,7 @@ class FlushCycle:
                 outputs.append((replica, output))
                 wrote = wrote or output.wrote
             if replica.applier.applied_index < replica.raft.commit_index:
-                work.to_apply.add(self._gateways[group])
+                work.committed(self._gateways[group], replica)
         if outputs:
             links.flush()  # first, as the log's thread may take this core when it wakes up
             position = self._log.flush()
@@ -170,7 +192,8 @@ class FlushCycle:
             if output.wrote:
                 replica.synced = output.stable[:2]
                 replica.raft.durable(*output.stable)
-                self._work.stepped(replica)
+                if replica.raft.role is not Role.FOLLOWER:  # only leaders and candidates count themselves
+                    self._work.stepped(replica)
 
     def _announce_slow_entries(self, gateways: Iterable[GroupGateway]) -> None:
         """Tell followers that a slow entry is committed: they should apply it together with the leader."""
@@ -191,13 +214,6 @@ class FlushCycle:
             replica.raft.send_commit_index(peer)
             self._links.expedite(peer)  # a deferred message may have it already
         self._work.to_collect.add(replica)
-
-    def _apply(self) -> bool:
-        if self._work.to_apply:
-            self._apply_entries()
-        self._blocked_keys.wake()
-        self._read_rounds.confirm()
-        return self._long_reads.run() or bool(self._work.to_apply)
 
     def _apply_entries(self) -> None:
         work, blocked_keys = self._work, self._blocked_keys

@@ -15,6 +15,7 @@ from redraft.node.write_path import WritePath
 from redraft.replica.request import Request, refuse_all
 
 if TYPE_CHECKING:
+    from redraft.node.batch_delay import BatchDelay
     from redraft.node.change_feed import ChangeFeed
     from redraft.node.context import NodeContext
     from redraft.node.eviction import Eviction
@@ -46,6 +47,8 @@ class GatewayServices:
     heartbeat: Heartbeat
     health: Health
     work: PendingWork
+    write_delay: BatchDelay
+    read_delay: BatchDelay
     read_rounds: ReadRounds
     long_reads: LongReads
     leader_balance: LeaderBalance
@@ -84,10 +87,13 @@ class GroupGateway:
 
     def submit(self, request: Request) -> None:
         """Take a request; it is completed later, or within the next flush."""
-        request.submitted_ms = self._services.context.request_clock.now_ms()
+        services = self._services
+        request.submitted_ms = services.context.request_clock.now_ms()
         if request.write:
+            services.write_delay.arrived(request.connections)
             self.writes.proposals.submit(request)
         else:
+            services.read_delay.arrived(request.connections)
             self.reads.queue.pending.append(request)
         self._work.unanswered.add(self)
         self._work.touch(self)
@@ -246,5 +252,7 @@ class GroupGateway:
     def close(self) -> None:
         """The group is gone: what was not executed goes where its slots are now, the rest is not known."""
         self.replica_removed()
+        self._services.write_delay.discard(self)
+        self._services.read_delay.discard(self)
         refused = self._services.context.refused
         refuse_all((*self.reads.take_all(), *self.writes.proposals.close()), refused)

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from redraft.raft.core import NEVER_MS, Role
-from redraft.raft.messages import OVER_MEMORY, Busy, LeaderClaims, Ping
+from redraft.raft.messages import OVER_MEMORY, Busy, LeaderClaims
 from redraft.transport.node_messages import NO_GROUP
 
 if TYPE_CHECKING:
@@ -54,11 +54,11 @@ class Heartbeat:
         "_answered_ms",
         "_context",
         "_excused_ms",
+        "_flags",
         "_health",
         "_leaders",
         "_links",
         "_liveness",
-        "_read_round",
         "_resumed_ms",
         "_work",
         "on_claims",
@@ -74,8 +74,9 @@ class Heartbeat:
         self._liveness = leaders.liveness
         self._health = health
         self._work = work
+        self._flags = health.flags
+        """As of the last tick or heartbeat; read rounds are too many to measure for each."""
         self._answered_ms: dict[int, float] = {}  # outlives a link, unlike what `liveness` knows
-        self._read_round = 0
         self._resumed_ms = NEVER_MS
         self._excused_ms: dict[int, tuple[float, float]] = {}
         """By group: the last contact before a pause of this node, and when that pause ended."""
@@ -91,13 +92,21 @@ class Heartbeat:
 
     def open_round(self) -> int:
         """Open a liveness round, whose messages leave with the next `flush`; returns its number."""
-        context = self._context
-        return self._liveness.open_round(context.now_ms(), context.clock.wall_ms(), self._health.flags)
+        context, self._flags = self._context, self._health.flags
+        return self._liveness.open_round(context.now_ms(), context.clock.wall_ms(), self._flags)
 
     def open_read_round(self) -> int:
-        """Open a round whose messages are deferred: its readers expedite those that they need."""
-        self._read_round = self.open_round()
-        return self._read_round
+        """Open a round that goes to no peer yet: its readers `ping` those that they need."""
+        context = self._context
+        return self._liveness.open_round(context.now_ms(), context.clock.wall_ms(), self._flags, ())
+
+    def ping(self, peers: Iterable[int]) -> None:
+        """Send the last round to these peers with the next `flush`."""
+        self._liveness.ping(peers)
+
+    def tick(self) -> None:
+        """Take note of what the peers are to hear of this node."""
+        self._flags = self._health.flags
 
     def on_busy(self, peer: int, message: Busy) -> None:
         """A peer is alive, although it does not answer."""
@@ -106,14 +115,11 @@ class Heartbeat:
     def step(self, peer: int, message: Any) -> None:
         """Take a peer's liveness message."""
         context = self._context
-        self._liveness.step(peer, message, context.now_ms(), context.clock.wall_ms(), self._health.flags)
+        self._liveness.step(peer, message, context.now_ms(), context.clock.wall_ms(), self._flags)
 
     def flush(self) -> None:
         """Send what is due to peers."""
         for peer, message in self._liveness.take_messages():
-            if type(message) is Ping and message.round == self._read_round:
-                self._links.defer(peer, NO_GROUP, message, self._context.config.thrifty_delay_ms)
-                continue
             self._links.send(peer, NO_GROUP, message)
             if isinstance(message, LeaderClaims):
                 self.on_claims(message.version)
@@ -198,10 +204,10 @@ class Heartbeat:
 
     def is_any_over_memory(self, nodes: Iterable[int]) -> bool:
         """Whether this node or one of those is over its memory limit."""
-        peers = self._links.by_peer
-        return self._health.over_memory or any(
-            self._liveness.peer(node).flags & OVER_MEMORY for node in nodes if node in peers
-        )
+        for node in nodes:  # for every entry: cheaper than a generator
+            if node in self._links.by_peer and self._liveness.peer(node).flags & OVER_MEMORY:
+                return True
+        return self._health.over_memory
 
     def in_touch(self, peer: int) -> bool:
         """Whether a peer answers: a link may look up long after the network has failed."""

@@ -12,7 +12,6 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel import usage
-from redraft.base.limits import TICK_MS
 from redraft.commands import semantics
 from redraft.topology.slots import SLOTS
 from redraft.transport.keyspace_messages import KeysUsed
@@ -64,7 +63,7 @@ class KeyUsage:
             self.on_used(0, NO_GROUP, message)
             for peer, link in self._links.by_peer.items():
                 if self._context.semantics >= semantics.CACHING and link.queued_bytes < QUEUED_BYTES_MAX:
-                    self._links.defer(peer, NO_GROUP, message, TICK_MS)
+                    self._links.defer(peer, NO_GROUP, message)
 
     def on_used(self, _peer: int, _group: int, message: KeysUsed) -> None:
         """Record uses."""

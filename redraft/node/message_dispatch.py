@@ -129,9 +129,11 @@ class RaftMessages:
     def on_message(self, peer: int, group: int, message: Any) -> None:
         """Take a message of another replica's core."""
         replica = self._replicas.get(group)
-        if replica is None and isinstance(message, AppendEntries):
-            replica = self._add_missing(group)
-        if isinstance(message, TimeoutNow) and self._context.request_clock.is_late():
+        if type(message) is AppendEntries:
+            replica = replica or self._add_missing(group)
+            if replica is not None:
+                replica.received(message.entries)
+        elif type(message) is TimeoutNow and self._context.request_clock.is_late():
             return  # it waited here for long: the leader has given the transfer up
         if replica is not None:
             replica.raft.step(peer, message, self._context.now_ms())

@@ -13,6 +13,7 @@ import random
 
 from redraft.base.config import Config
 from redraft.base.limits import TICK_MS
+from redraft.node.batch_delay import BatchDelay
 from redraft.node.blocked_keys import BlockedKeys
 from redraft.node.change_feed import ChangeFeed
 from redraft.node.clock import Clock
@@ -156,6 +157,8 @@ class Node:
             heartbeat=heartbeat,
             health=health,
             work=work,
+            write_delay=BatchDelay(work, context.now_ms),
+            read_delay=BatchDelay(work, context.now_ms),
             read_rounds=self.read_rounds,
             long_reads=long_reads,
             leader_balance=self.leader_balance,
@@ -234,9 +237,12 @@ class Node:
             work,
             gateways,
             replicas,
+            now_ms=context.now_ms,
             node_log=node_log,
             links=links,
+            liveness=self.liveness,
             heartbeat=heartbeat,
+            delays=(services.write_delay, services.read_delay),
             read_rounds=self.read_rounds,
             long_reads=long_reads,
             snapshots=self.snapshots,
@@ -310,6 +316,8 @@ class Node:
         request_clock = self.context.request_clock
         if request_clock.tick(now_ms, peer_is_busy=self.liveness.has_busy_peer(now_ms)):
             self.heartbeat.resume(self.replicas.values(), now_ms)
+        self.links.tick()
+        work.tick()
         self._tick_replicas(now_ms)
         self._log.maintain(now_ms)
         self.requests.tick(request_clock.now_ms())
@@ -325,6 +333,7 @@ class Node:
             for group in self.leaders.led:
                 self.gateways[group].expire_keys()
                 self.gateways[group].follow_wall_clocks()
+        self.heartbeat.tick()
         self.reloads.tick()
         self.snapshots.tick(now_ms)
         if now_ms - self._balanced_ms >= BALANCE_MS:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -32,12 +31,10 @@ class Links:
         self.by_peer: dict[int, PeerLink] = {}
         self._now_ms = now_ms
         self._since_ms: dict[int, float] = {}
-        self._due: set[int] = set()
+        self.due: set[int] = set()
         """Peers whose messages leave with the next flush."""
-        self._deferred: dict[int, float] = {}
-        """Peers whose messages may wait, and until when."""
-        self.deferred_until_ms = math.inf
-        """When a flush is needed for the first of these."""
+        self._deferred: set[int] = set()
+        """Peers whose messages may wait for the next tick."""
 
     def add(self, peer: int, link: PeerLink) -> None:
         """A link to `peer` is established."""
@@ -53,22 +50,26 @@ class Links:
         link = self.by_peer.get(peer)
         if link is not None:
             link.send(group, message)
-            self._due.add(peer)
+            self.due.add(peer)
 
-    def defer(self, peer: int, group: int, message: Any, delay_ms: float) -> None:
-        """Queue a message that leaves with the next one that is sent to the peer, or after the delay."""
+    def defer(self, peer: int, group: int, message: Any) -> None:
+        """Queue a message that leaves with the next one that is sent to the peer, or after the next tick."""
         link = self.by_peer.get(peer)
         if link is not None:
             link.send(group, message)
             if link.queued_bytes > DEFERRED_BYTES_MAX:
-                self._due.add(peer)
-            elif peer not in self._deferred:
-                until_ms = self._deferred[peer] = self._now_ms() + delay_ms
-                self.deferred_until_ms = min(self.deferred_until_ms, until_ms)
+                self.due.add(peer)
+            else:
+                self._deferred.add(peer)
+
+    def tick(self) -> None:
+        """Let all deferred messages leave with the next flush."""
+        self.due |= self._deferred
+        self._deferred.clear()
 
     def expedite(self, peer: int) -> None:
         """Let deferred messages to a peer leave with the next flush."""
-        self._due.add(peer)
+        self.due.add(peer)
 
     def link_id(self, peer: int) -> int:
         """Return the id of the link to a peer, 0 when there is none; a new link has another."""
@@ -91,14 +92,8 @@ class Links:
 
     def flush(self) -> None:
         """Hand what is queued to the network, except for peers that have only deferred messages."""
-        due, deferred = self._due, self._deferred
-        if deferred and (now_ms := self._now_ms()) >= self.deferred_until_ms:
-            due.update(peer for peer, until_ms in deferred.items() if until_ms <= now_ms)
+        due = self.due
         while due:
-            peer = due.pop()
-            if peer in deferred:
-                del deferred[peer]
-                self.deferred_until_ms = min(deferred.values(), default=math.inf)
-            link = self.by_peer.get(peer)
+            link = self.by_peer.get(due.pop())
             if link is not None:
                 link.flush()

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from redraft.node.timers import Timers
+
 if TYPE_CHECKING:
     from redraft.node.group_gateway import GroupGateway
     from redraft.node.group_leaders import GroupLeaders
@@ -21,7 +23,9 @@ class PendingWork:
     __slots__ = (
         "_gateways",
         "_leaders",
+        "timers",
         "to_apply",
+        "to_apply_later",
         "to_collect",
         "to_free",
         "to_pump",
@@ -32,6 +36,7 @@ class PendingWork:
     def __init__(self, gateways: Mapping[int, GroupGateway], leaders: GroupLeaders) -> None:
         self._gateways = gateways
         self._leaders = leaders
+        self.timers = Timers()
         self.to_pump: set[GroupGateway] = set()
         """Gateways that may be able to send requests on."""
         self.to_pump_soon: set[GroupGateway] = set()
@@ -40,6 +45,8 @@ class PendingWork:
         """Replicas whose core may have output."""
         self.to_apply: set[GroupGateway] = set()
         """Gateways whose replica has committed entries that are not applied."""
+        self.to_apply_later: set[GroupGateway] = set()
+        """Those of busy followers, which apply several small entries together, after the next tick."""
         self.to_free: set[GroupGateway] = set()
         """Gateways whose replica has memory to free, a bit in each tick."""
         self.unanswered: set[GroupGateway] = set()
@@ -59,9 +66,21 @@ class PendingWork:
             self._leaders.changed(replica)
             self.to_pump.add(gateway)
         if replica.applier.applied_index < replica.raft.commit_index:
-            self.to_apply.add(gateway)
+            self.committed(gateway, replica)
             if replica.batches or gateway.writes.proposals.pending:
                 self.to_pump.add(gateway)  # there may be room for another entry
+
+    def committed(self, gateway: GroupGateway, replica: Replica) -> None:
+        """A replica has entries to apply."""
+        if replica.may_apply_later() and not gateway.reads.waits_for_apply:
+            self.to_apply_later.add(gateway)
+        else:
+            self.to_apply.add(gateway)
+
+    def tick(self) -> None:
+        """Let the next flush apply what was left for later."""
+        self.to_apply |= self.to_apply_later
+        self.to_apply_later.clear()
 
     def has_garbage(self, replica: Replica) -> None:
         """A replica has memory to free, although it has applied nothing."""
@@ -71,8 +90,10 @@ class PendingWork:
         """A replica is dropped."""
         self.to_collect.discard(replica)
         self.to_apply.discard(gateway)
+        self.to_apply_later.discard(gateway)
 
     def discard(self, gateway: GroupGateway) -> None:
         """A group is gone, and its gateway with it."""
+        self.to_apply_later.discard(gateway)
         for gateways in (self.to_pump, self.to_pump_soon, self.to_apply, self.to_free, self.unanswered):
             gateways.discard(gateway)

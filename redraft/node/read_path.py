@@ -33,7 +33,6 @@ from redraft.commands.keyspace import ExpiredKeyError
 from redraft.commands.reply import POSTPONED
 from redraft.node.thrifty import Thrifty
 from redraft.node.write_path import REPLY_TOO_LARGE, sendable
-from redraft.replica.batch_delay import BatchDelay
 from redraft.replica.read_index import FollowerRead, ReadBatch, ReadIndexQueue
 from redraft.replica.request import (
     Request,
@@ -106,9 +105,9 @@ class ReadPath:
         self._request_id = context.incarnation << INCARNATION_SHIFT
         self._was_refused = False
         """Whether the node that was asked for its read index does not lead the group, or not yet."""
-        self._delay = BatchDelay()
+        self._delay = services.read_delay
         self._liveness = services.liveness
-        self._thrifty = Thrifty(context)
+        self._thrifty = Thrifty(context, services.work.timers, self._ask_spare_replicas)
         self._confirmed_round = 0
         self._sorting_turns = 0
 
@@ -130,18 +129,23 @@ class ReadPath:
         """Whether reads wait for apply or for a turn, but for no leader."""
         return bool(self.queue.ready or self.queue.postponed or self.queue.large)
 
+    @property
+    def waits_for_apply(self) -> bool:
+        """Whether reads need the committed entries applied, or are about to."""
+        queue = self.queue
+        return bool(queue.unconfirmed or queue.ready or queue.expired)
+
     # ---- at the leader ----
 
     def confirm(self, replica: Replica) -> None:
         """Have this node's leadership confirmed for the reads that wait."""
         queue = self.queue
-        if queue.can_begin and replica.raft.committed_in_term:
-            if queue.followers or self._delay.is_over(
-                count_connections(queue.pending), self._context.now_ms()
-            ):
-                self._open(replica)
-            else:
-                self._work.to_pump_soon.add(self._gateway)
+        if queue.can_begin and replica.raft.committed_in_term and (queue.followers or self._is_gathered()):
+            self._open(replica)
+
+    def _is_gathered(self) -> bool:
+        """Whether the reads that wait should go now; otherwise the gateway is pumped again in time."""
+        return self._delay.is_over(self._gateway, count_connections(self.queue.pending))
 
     def _open(self, replica: Replica) -> None:
         context, queue = self._context, self.queue
@@ -152,12 +156,13 @@ class ReadPath:
             self._answer_followers(replica, queue.confirm(0))
             self.execute(replica)
         else:
-            queue.begin(self._rounds.join(self._gateway), index, clock_ms, context.request_clock.now_ms())
             raft, group = replica.raft, self._gateway.group_id
             spare = self._thrifty.spare_for_round(raft, self._liveness, group, self._confirmed_round)
-            for peer in raft.progress if spare else self._links.by_peer:
-                if peer not in spare:
-                    self._links.expedite(peer)
+            number = self._rounds.join(self._gateway, raft.progress.keys() - spare)
+            queue.begin(number, index, clock_ms, context.request_clock.now_ms())
+
+    def _ask_spare_replicas(self) -> None:
+        self._heartbeat.open_round()  # its answers confirm the rounds before it
 
     def on_round_answered(self) -> bool:
         """A peer answered a round: execute the reads that a quorum has confirmed; True while others wait."""
@@ -165,6 +170,8 @@ class ReadPath:
         if queue.unconfirmed and replica is not None and replica.leads:
             self._confirmed_round = self._heartbeat.confirmed_round(replica)
             confirmed = queue.confirm(self._confirmed_round)
+            if not queue.unconfirmed:
+                self._thrifty.quorum_answered()
             if confirmed:
                 self._answer_followers(replica, confirmed)
             self.execute(replica)
@@ -247,8 +254,11 @@ class ReadPath:
             return
         self._request_id += 1
         if gateway.replica is not None and gateway.replica.is_voter and self._health.has_room(0):
-            queue.begin(self._request_id, 0, 0, now_ms())
-            self._links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
+            if self._is_gathered():
+                queue.begin(self._request_id, 0, 0, now_ms())
+                self._links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
+                if gateway.replica.applier.applied_index < gateway.replica.raft.commit_index:
+                    self._work.to_apply.add(gateway)  # while the request is under way
         elif queue.pending and self._context.clients.over_memory:
             _restart_wait(queue.pending, now_ms())  # it is not for a leader
         elif queue.pending:  # there is no replica, or it can't keep up with the log
@@ -271,7 +281,8 @@ class ReadPath:
         if message.ok:
             self.queue.set_read_index(message.request_id, message.read_index, message.clock_ms)
             self.execute(replica)
-            self._work.touch(self._gateway)
+            if self.queue.pending or self.queue.ready:
+                self._work.touch(self._gateway)
         else:
             self._was_refused = True
 
@@ -296,9 +307,7 @@ class ReadPath:
                 queue.postpone(batch, batch.requests)
             else:
                 self._execute_batch(replica, batch)
-            self._delay.answered(
-                count_connections(batch.requests), count_connections(queue.pending), self._context.now_ms()
-            )
+            self._delay.answered(self._gateway.group_id, count_connections(batch.requests))
         if queue.postponed or queue.large:
             self._execute_postponed(replica)
         if len(queue.expired) > expired:
@@ -376,7 +385,8 @@ class ReadPath:
             if (long_read := _long_read_in(replies)) is not None:
                 return self._take_long_read(applier, batch, requests, replies, long_read)
         made = limit - applier.reply_bytes_left
-        queue.postpone(batch, deliver(requests, replies, self._context.refused))
+        if untouched := deliver(requests, replies, self._context.refused):
+            queue.postpone(batch, untouched)
         return made
 
     def _take_long_read(

@@ -9,6 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from redraft.node.group_gateway import GroupGateway
     from redraft.node.heartbeat import Heartbeat
 
@@ -24,11 +26,12 @@ class ReadRounds:
         self._waiting: set[GroupGateway] = set()
         self._answered: set[GroupGateway] = set()
 
-    def join(self, gateway: GroupGateway) -> int:
-        """Let a gateway's reads wait for the round that is about to be sent; returns its number."""
+    def join(self, gateway: GroupGateway, peers: Iterable[int]) -> int:
+        """Let a gateway's reads wait for the next round, and ask these peers; returns its number."""
         self._waiting.add(gateway)
         if not self._round:
             self._round = self._heartbeat.open_read_round()
+        self._heartbeat.ping(peers)
         return self._round
 
     def close(self) -> None:

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX, KIB
+from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX
 from redraft.commands.errors import REPLIES_TOO_LARGE, error
 from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.node.thrifty import Thrifty
 from redraft.raft.messages import AppendEntries, RaftMessage
-from redraft.replica.batch_delay import BatchDelay
 from redraft.replica.proposals import MISCONF, InflightBatch, Proposals
+from redraft.replica.replica import SMALL_ENTRY_BYTES
 from redraft.replica.request import count_connections
 from redraft.replica.request_batch import batch_identity
 from redraft.transport.node_messages import BatchReply, ForwardBatch, ForwardStatus
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
 REPLY_TOO_LARGE = error(REPLIES_TOO_LARGE)
 _NOT_EXECUTED: Final = (REFUSED, POSTPONED)
-SMALL_ENTRY_BYTES: Final = 16 * KIB
-"""Below this size, the fixed cost of an entry is more than that of its commands."""
 EAGER_SHARE: Final = 4
 """Requests do not wait for the answer to those before them once they fill one part in so many of an entry."""
 
@@ -65,8 +63,8 @@ class WritePath:
             commands_max=context.config.entry_commands_max,
             refuse=context.refused,
         )
-        self._delay = BatchDelay()
-        self._thrifty = Thrifty(context)
+        self._delay = services.write_delay
+        self._thrifty = Thrifty(context, services.work.timers, self._send_to_spare_replicas)
         self.was_refused = False
         """Whether the node that batches were sent to does not lead the group, or not yet."""
 
@@ -76,7 +74,7 @@ class WritePath:
         """At the leader: make entries of what waits; False when the group is being handed to another node."""
         proposals, config = self.proposals, self._context.config
         while (proposals.pending or replica.batches) and self._may_propose(replica):
-            if not self._is_gathered():
+            if not self._is_gathered(in_step=not replica.batches):
                 break
             while proposals.pending and replica.batches_bytes < config.entry_bytes_max:
                 batch = proposals.next_batch(self._context.request_clock.now_ms())
@@ -119,9 +117,14 @@ class WritePath:
         group, spare = self._gateway.group_id, self._thrifty.spare_for_entry(replica.raft)
         for peer, message in messages:
             if peer in spare and type(message) is AppendEntries and message.entries:
-                self._links.defer(peer, group, message, self._context.config.thrifty_delay_ms)
+                self._links.defer(peer, group, message)
             else:
                 self._links.send(peer, group, message)
+
+    def _send_to_spare_replicas(self) -> None:
+        if self._gateway.replica is not None:
+            for peer in self._gateway.replica.raft.progress:
+                self._links.expedite(peer)
 
     def forward(self, route: Route) -> None:
         """Away from the leader: send it what waits."""
@@ -154,12 +157,11 @@ class WritePath:
         else:
             self._links.send(route[0], self._gateway.group_id, ForwardBatch(batch.data))
 
-    def _is_gathered(self) -> bool:
-        """Whether what waits should go now; otherwise the gateway is pumped again very soon."""
-        if self._delay.is_over(count_connections(self.proposals.pending), self._context.now_ms()):
-            return True
-        self._work.to_pump_soon.add(self._gateway)
-        return False
+    def _is_gathered(self, *, in_step: bool = True) -> bool:
+        """Whether what waits should go now; otherwise the gateway is pumped again in time."""
+        proposals = self.proposals
+        in_step = in_step and proposals.pending_bytes < SMALL_ENTRY_BYTES
+        return self._delay.is_over(self._gateway, count_connections(proposals.pending), in_step=in_step)
 
     def tick(self, now_ms: float) -> None:
         """Answer what waited too long, and let the group forget replies that nobody asks for any more."""
@@ -173,19 +175,21 @@ class WritePath:
 
     def applied(self, results: list[BatchResult], *, leads: bool) -> None:
         """Batches were applied here: answer this node's clients, and at the leader the other nodes."""
-        context = self._context
-        for origin, incarnation, sequence, replies in results:
-            if origin == context.node_id:
-                if incarnation == context.incarnation:
-                    self._complete(sequence, replies)
+        context, replica = self._context, self._gateway.replica
+        if leads and replica is not None and not replica.inflight_entries:
+            self._thrifty.quorum_answered()
+        for each in results:
+            if each.origin == context.node_id:
+                if each.incarnation == context.incarnation:
+                    self._complete(each.sequence, each.replies)
             elif leads:
-                self._reply(origin, incarnation, sequence, ForwardStatus.DONE, replies)
+                self._reply(each.origin, each.incarnation, each.sequence, ForwardStatus.DONE, each.replies)
 
     def _complete(self, sequence: int, replies: list[bytes]) -> None:
         answered = self.proposals.complete(sequence, replies)
         self._retry_postponed()
         if answered:
-            self._delay.answered(answered, count_connections(self.proposals.pending), self._context.now_ms())
+            self._delay.answered(self._gateway.group_id, answered)
 
     def _retry_postponed(self) -> None:
         if self.proposals.postponed and not self._context.clients.over_memory:

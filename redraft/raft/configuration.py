@@ -54,13 +54,13 @@ class Configuration(NamedTuple):
 
     def is_quorum(self, nodes: set[int]) -> bool:
         """Whether these nodes are a majority of the voters; if joint, of both lists."""
-        return self.quorum_value(lambda voter: int(voter in nodes)) == 1
+        return bool(self.quorum_value(nodes.__contains__))
 
     def quorum_value(self, value_of: Callable[[int], Number]) -> Number:
         """The highest value that a majority of the voters has reached; if joint, of both lists."""
-        value = quorum_value([value_of(voter) for voter in self.voters])
+        value = quorum_value(map(value_of, self.voters))
         if self.outgoing:
-            value = min(value, quorum_value([value_of(voter) for voter in self.outgoing]))
+            value = min(value, quorum_value(map(value_of, self.outgoing)))
         return value
 
     def count_votes(self, votes: Mapping[int, bool]) -> VoteResult:

@@ -17,7 +17,7 @@ before any message of the cores.  Several rounds may share one Ping: a Pong answ
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import Busy, LeaderClaims, LivenessMessage, Ping, Pong, Support, WithdrawSupport
@@ -49,14 +49,15 @@ class Liveness:
 
     __slots__ = (
         "_claimants",
-        "_due",
         "_led",
         "_opened",
         "_peers",
+        "_ping",
         "_round",
         "_supports",
         "change_count",
         "claims_version",
+        "due",
         "node_id",
     )
 
@@ -72,9 +73,12 @@ class Liveness:
         self._led: dict[int, int] = {}
         self.claims_version = 0
         self._round = incarnation << INCARNATION_SHIFT
+        self._ping = (self._round, 0, 0)
+        """The last round, with the wall clock and the flags at its start."""
         # Ring buffer of (round, start time, wall clock at start), indexed by round modulo its length.
         self._opened: list[tuple[int, float, int]] = [(-1, NEVER_MS, 0)] * ROUNDS_KEPT
-        self._due: set[int] = set()
+        self.due: set[int] = set()
+        """Peers for which there are messages to take."""
         self.change_count = 0
         """Counts the changes of claims and support.  While it stays the same, earlier results remain
         valid."""
@@ -94,7 +98,7 @@ class Liveness:
         self._reset(peer, state)
         state.linked = False
         self.change_count += 1
-        self._due.discard(peer)
+        self.due.discard(peer)
 
     def _reset(self, peer: int, state: PeerLiveness) -> None:
         for group in state.claims:
@@ -112,7 +116,7 @@ class Liveness:
     def _send_all_claims(self, peer: int, state: PeerLiveness) -> None:
         state.claims_full = True
         state.claims_due = dict(self._led)
-        self._due.add(peer)
+        self.due.add(peer)
 
     # ---- groups led by this node ----
 
@@ -134,18 +138,26 @@ class Liveness:
             state.supporters.pop(group, None)
             if state.linked:
                 state.claims_due[group] = term
-                self._due.add(peer)
+                self.due.add(peer)
 
-    def open_round(self, now_ms: float, wall_ms: float, flags: int) -> int:
-        """Start a round: ping every linked peer.  Returns its number, which is higher than all before."""
+    def open_round(
+        self, now_ms: float, wall_ms: float, flags: int, peers: Iterable[int] | None = None
+    ) -> int:
+        """Start a round: ping these peers, or all.  Returns its number, which is higher than all before."""
         self._round = number = self._round + 1
         wall = int(wall_ms)
         self._opened[number % ROUNDS_KEPT] = (number, now_ms, wall)
-        for peer, state in self._peers.items():
-            if state.linked:
-                state.ping_due = (number, wall, flags)
-                self._due.add(peer)
+        self._ping = (number, wall, flags)
+        self.ping(self._peers if peers is None else peers)
         return number
+
+    def ping(self, peers: Iterable[int]) -> None:
+        """Send the last round to those of these peers that are linked."""
+        for peer in peers:
+            state = self._peers.get(peer)
+            if state is not None and state.linked:
+                state.ping_due = self._ping
+                self.due.add(peer)
 
     def confirmed_round(self, group: int, configuration: Configuration) -> int:
         """The latest round to which a quorum replied that supports this node's term; 0 if none."""
@@ -199,17 +211,17 @@ class Liveness:
         for peer, state in self._peers.items():
             if group in state.supporting:
                 state.withdraw(group)
-                self._due.add(peer)
+                self.due.add(peer)
 
     def _update_peer_support(self, peer: int, state: PeerLiveness, group: int, term: int) -> None:
         followed = self._supports(peer, group, term)
         supported = state.supporting.get(group, 0)
         if supported and (supported != term or not followed):
             state.withdraw(group)
-            self._due.add(peer)
+            self.due.add(peer)
         if followed and supported != term:
             state.support(group, term)
-            self._due.add(peer)
+            self.due.add(peer)
 
     def on_busy(self, peer: int, message: Busy, now_ms: float) -> None:
         """A peer is busy with one long operation, and alive."""
@@ -304,7 +316,7 @@ class Liveness:
             # Otherwise claims of the peer were lost.  The version in the reply tells it.
             state.heard_ms = now_ms
         state.pong_due = answer
-        self._due.add(peer)
+        self.due.add(peer)
 
     def _on_pong(self, peer: int, state: PeerLiveness, message: Pong, now_ms: float) -> None:
         number = message.round
@@ -340,13 +352,14 @@ class Liveness:
                 if message.full:
                     state.supporting.pop(group, None)  # the peer lost our support: send it again
                 self._update_peer_support(peer, state, group, term)
-        self._due.add(peer)
+        self.due.add(peer)
 
     def take_messages(self) -> list[tuple[int, LivenessMessage]]:
         """Return (peer, message) pairs to send, in this order per link."""
-        if not self._due:
+        if not self.due:
             return []
-        due, self._due = sorted(self._due), set()
+        due = sorted(self.due)
+        self.due.clear()
         return [
             (peer, message)
             for peer in due

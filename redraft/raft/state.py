@@ -15,7 +15,8 @@ from bisect import bisect_right
 from collections.abc import Callable
 from enum import IntEnum
 from operator import itemgetter
-from typing import NamedTuple
+
+import msgspec
 
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, HardState
@@ -36,7 +37,7 @@ class Role(IntEnum):
     LEADER = 3
 
 
-class Output(NamedTuple):
+class Output(msgspec.Struct, frozen=True, gc=False):
     """What the driver has to do, in this order; see `Raft.take_output`."""
 
     messages: list[tuple[int, RaftMessage]]

@@ -11,7 +11,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from itertools import accumulate
-from typing import NamedTuple
+
+import msgspec
 
 from redraft.accel.scan import scan_args
 from redraft.base.limits import ENTRY_REPLIES_BYTES_MAX, EXPIRE_KEYS_MAX, REPLIES_BYTES_MAX
@@ -39,7 +40,7 @@ from redraft.replica.sessions import ENDED, Sessions
 log = logging.getLogger("redraft.replica")
 
 
-class BatchResult(NamedTuple):
+class BatchResult(msgspec.Struct, frozen=True, gc=False):
     """The replies to one request batch; some may be a `LongReply`."""
 
     origin: int

@@ -91,10 +91,8 @@ class ReadIndexQueue:
         unconfirmed = self.unconfirmed
         while unconfirmed and unconfirmed[0].batch_id <= round_id:
             batch = unconfirmed.popleft()
-            answers.extend(
-                FollowerRead(peer, request_id, batch.read_index, batch.clock_ms)
-                for peer, request_id in batch.followers
-            )
+            for peer, request_id in batch.followers:
+                answers.append(FollowerRead(peer, request_id, batch.read_index, batch.clock_ms))
             if batch.requests:
                 self.ready.append(batch)
         return answers

@@ -16,7 +16,7 @@ from redraft.base.entry_settings import EntrySettings
 from redraft.commands import semantics
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.raft.core import Raft, Role
-from redraft.raft.entry import EntryKind
+from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult
 from redraft.replica.group_clock import STEP_MS, GroupClock
 from redraft.replica.request_batch import (
@@ -26,7 +26,14 @@ from redraft.replica.request_batch import (
     encode_payload,
 )
 from redraft.topology.cluster_map import Group
+from redraft.topology.state import TOPOLOGY_GROUP
 
+SMALL_ENTRY_BYTES: Final = 16 * 1024
+"""Below this size, the fixed cost of an entry is more than that of its commands."""
+LATER_ENTRIES_MAX: Final = 16
+"""A busy follower applies up to so many small entries together."""
+_INTERNAL: Final = b"\nREDRAFT\r"
+"""In the steps of transactions and migrations, which commands may wait for on any node."""
 SLOW_BYTES_MIN: Final = 1024 * 1024
 """An entry of this size takes a while to apply."""
 SEARCHED_BYTES_MAX: Final = 4096
@@ -45,9 +52,23 @@ class Replica:
     """`raft` decides, `applier` has the state, `batches` wait for the next entry."""
 
     __slots__ = (
-        "_known_leadership", "_known_time", "_random_seed", "_semantics", "_started_index", "applier",
-        "batches", "batches_bytes", "clock", "group", "holds_writes", "proposed", "quorum_checked", "raft",
-        "synced", "wake_ms",
+        "_known_leadership",
+        "_known_time",
+        "_random_seed",
+        "_semantics",
+        "_started_index",
+        "_urgent_index",
+        "applier",
+        "batches",
+        "batches_bytes",
+        "clock",
+        "group",
+        "holds_writes",
+        "proposed",
+        "quorum_checked",
+        "raft",
+        "synced",
+        "wake_ms",
     )  # fmt: skip
 
     def __init__(
@@ -82,6 +103,8 @@ class Replica:
         self._known_time: tuple[int, float] | None = None
         """A time of the group, and this node's monotonic time then."""
         self._started_index = 0
+        self._urgent_index = 0
+        """The last received entry that is applied as soon as it is committed."""
 
     def __hash__(self) -> int:
         """By group, not by address: a run from a seed takes replicas in the same order every time."""
@@ -105,7 +128,7 @@ class Replica:
     @property
     def inflight_entries(self) -> int:
         """Entries proposed and not yet committed."""
-        return self.raft.last_index - self.raft.commit_index
+        return self.raft.log.last_index - self.raft.commit_index
 
     @property
     def synced_index(self) -> int:
@@ -204,6 +227,27 @@ class Replica:
         if first > commit_index or not self.raft.progress:
             return False
         return any(_is_slow(entry.data) for entry in self.raft.log.slice(first, commit_index + 1, bytes_max))
+
+    def received(self, entries: Sequence[Entry]) -> None:
+        """A leader has sent entries."""
+        for entry in entries:
+            if (
+                entry.kind != EntryKind.BATCHES
+                or len(entry.data) >= SMALL_ENTRY_BYTES
+                or _INTERNAL in entry.data
+            ):
+                self._urgent_index = entry.index
+
+    def may_apply_later(self) -> bool:
+        """Whether this follower has a few small entries of plain commands to apply, and more to come."""
+        raft, applied_index = self.raft, self.applier.applied_index
+        return (
+            raft.role is Role.FOLLOWER
+            and raft.commit_index < raft.log.last_index
+            and raft.commit_index - applied_index < LATER_ENTRIES_MAX
+            and self._urgent_index <= applied_index
+            and self.group.group_id != TOPOLOGY_GROUP
+        )
 
     def apply(self, bytes_max: int) -> list[BatchResult]:
         """Apply one slice of what is committed."""

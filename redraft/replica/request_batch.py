@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -48,7 +48,7 @@ CLOCK_OFFSET: Final = struct.Struct("<q")
 _decode_settings: Final = msgspec.msgpack.Decoder(EntrySettings).decode
 
 
-class RequestBatch(NamedTuple):
+class RequestBatch(msgspec.Struct, frozen=True, gc=False):
     """One decoded batch; `marks` are (commands, protocol) of each connection in turn."""
 
     origin: int
@@ -61,7 +61,7 @@ class RequestBatch(NamedTuple):
     has_authors: bool = False
 
 
-class PayloadHeader(NamedTuple):
+class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
     """The header of an entry's payload."""
 
     version: int

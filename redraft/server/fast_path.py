@@ -134,7 +134,7 @@ class FastPath:
     def _gather(self) -> Events:
         """Go on receiving while the expected clients keep coming and nothing else happens; return what did.
 
-        Their batch would wait for them anyway (`redraft.replica.batch_delay`), with a cycle for every few.
+        Their batch would wait for them anyway (`redraft.node.batch_delay`), with a cycle for every few.
         """
         front = self._front
         for _ in range(GATHER_NAPS_MAX):
@@ -143,9 +143,9 @@ class FastPath:
                 break
             left = self._multiplexer.receive(events, front.now_ms)
             self._expected = max(0, self._expected - (len(events) - len(left)))
-            if left or self._expected < GATHER_CLIENTS_MIN:
+            if left or not self._expected:
                 return left
-        self._expected = 0
+        self._expected //= 2  # they are late, or gone
         return []
 
     def reply(self, bundle: Bundle, replies: list[bytes]) -> None:

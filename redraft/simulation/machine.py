@@ -211,7 +211,7 @@ class Process:
         "_slow_turns",
         "_tick_delayed",
         "_tick_waits",
-        "_timer_set",
+        "_timer_ms",
         "alive",
         "clients",
         "effects_until_crash",
@@ -259,7 +259,7 @@ class Process:
             busy_max_s=cluster.busy_max_s,
         )
         self._scheduled = False
-        self._timer_set = False
+        self._timer_ms = math.inf
         self._disk_scheduled = False
         self._slow_turns = 0
         """The number of turns in which it handles only a few of the inputs that arrived during a pause."""
@@ -481,13 +481,13 @@ class Process:
             self._schedule(self.machine.turn_duration_us)
         elif following is NextFlush.SOON:
             self._schedule(BATCH_DELAY_US)
-        elif (until_ms := self.node.links.deferred_until_ms) < math.inf and not self._timer_set:
-            self._timer_set = True
+        elif (until_ms := self.node.work.timers.due_ms) < self._timer_ms:
+            self._timer_ms = until_ms
             self._events.after(max(1, math.ceil(until_ms - self.node.context.now_ms())) * MS, self._on_timer)
 
     def _on_timer(self) -> None:
-        """Take a turn for deferred messages."""
-        self._timer_set = False
+        """Take a turn for a timer of the node."""
+        self._timer_ms = math.inf
         if not self._scheduled:
             self._schedule(0)
 

@@ -76,7 +76,7 @@ def apply_today(log: RecordedLog, engine: str, directory: Path) -> Iterator[Appl
         applier = Applier(Keyspace(kept, range(SLOTS), (0, 0, 0)), view)
     for index, recorded in enumerate(log.entries, start=1):
         view.append([Entry(1, index, recorded.kind, recorded.data)])
-        answers = applier.apply_slice(index, 1)
+        answers = list(map(msgspec.structs.astuple, applier.apply_slice(index, 1)))
         applier.keyspace.digest_requested = False
         state = state_of(applier) if recorded.state else b""
         yield Applied(recorded.kind, recorded.data, answers, state)

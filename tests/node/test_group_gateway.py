@@ -12,9 +12,9 @@ from redraft.commands import execute
 from redraft.commands.context import Context
 from redraft.commands.reply import REFUSED
 from redraft.commands.table.all_commands import COMMAND_IDS
+from redraft.node.batch_delay import DELAY_MS_MAX
 from redraft.node.flush_cycle import NextFlush
 from redraft.raft.messages import Pong
-from redraft.replica.batch_delay import DELAY_MS_MAX
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.transport.node_messages import ForwardBatch, ForwardRead, Published, ReadIndexReply
 from tests.node.cluster_in_memory import Cluster

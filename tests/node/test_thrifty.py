@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from redraft.node.thrifty import RACE_EVERY_DELAYS
+from redraft.base.limits import TICK_MS
+from redraft.node.thrifty import RACE_EVERY_MS
 from tests.node import cluster_in_memory
 from tests.node.cluster_in_memory import Cluster, Link, RecordedRequest
 
@@ -44,16 +45,22 @@ def ask(cluster: Cluster, write: bool) -> RecordedRequest:
 
 
 def spare(cluster: Cluster) -> list[int]:
-    return [to for (_, to), link in cluster.links.items() if link.unflushed]
+    """Return the followers that have not answered the last entry, or the last round."""
+    node = cluster.nodes[cluster.leader()]
+    raft = node.replicas[1].raft
+    answered = {
+        peer: (progress.match_index, node.liveness.peer(peer).acked_round)
+        for peer, progress in raft.progress.items()
+    }
+    return [peer for peer, last in answered.items() if last < max(answered.values())]
 
 
-def after_one_request(write: bool, delay_ms: int = DELAY_MS, phase_ms: int = DELAY_MS) -> Cluster:
-    """Return a cluster `phase_ms` after the start of a race."""
+def after_one_request(write: bool, delay_ms: int = DELAY_MS, phase_ms: int = -50) -> Cluster:
+    """Return a cluster `phase_ms` from the next race."""
     cluster = Cluster(settings={"thrifty_delay_ms": delay_ms})
     cluster.elect()
     cluster.run(100)
-    period_ms = DELAY_MS * RACE_EVERY_DELAYS
-    cluster.now += period_ms - cluster.nodes[cluster.leader()].context.now_ms() % period_ms + phase_ms
+    cluster.now += (phase_ms - cluster.now) % RACE_EVERY_MS
     assert ask(cluster, write).replies is not None
     assert not spare(cluster), "a leader that was idle sends to all"
     return cluster
@@ -61,17 +68,19 @@ def after_one_request(write: bool, delay_ms: int = DELAY_MS, phase_ms: int = DEL
 
 @READS_AND_WRITES
 def test_thrifty_leader_serves_with_one_follower(write: bool) -> None:
-    """The other one gets all its messages after the delay."""
+    """The other one gets no rounds, and the entries after the next tick."""
     cluster = after_one_request(write)
     node = cluster.nodes[cluster.leader()]
     assert all(ask(cluster, write).replies for _ in range(3))
     (late,) = spare(cluster)
-    assert len(cluster.links[cluster.leader(), late].unflushed) == 3
-    assert node.links.deferred_until_ms == node.context.now_ms() + DELAY_MS
+    link = cluster.links[cluster.leader(), late]
+    assert node.work.timers.due_ms == math.inf, "the quorum has answered"
     cluster.now += DELAY_MS
     cluster.settle()
-    assert not spare(cluster)
-    assert node.links.deferred_until_ms == math.inf
+    assert len(link.unflushed) == (3 if write else 0)
+    cluster.run(TICK_MS)
+    assert not link.unflushed
+    assert cluster.nodes[late].replicas[1].raft.last_index == node.replicas[1].raft.last_index
 
 
 @READS_AND_WRITES
@@ -102,9 +111,10 @@ def test_thrifty_leader_needs_both_followers_while_its_disk_hangs(monkeypatch: p
 
 
 @READS_AND_WRITES
-@pytest.mark.parametrize(("delay_ms", "phase_ms"), [(0, DELAY_MS), (DELAY_MS, 0)], ids=["off", "race"])
+@pytest.mark.parametrize(("delay_ms", "phase_ms"), [(0, -50), (DELAY_MS, -1)], ids=["off", "race"])
 def test_thrifty_leader_sends_to_all(write: bool, delay_ms: int, phase_ms: int) -> None:
     """If the setting says so, and from time to time to find the fastest follower."""
     cluster = after_one_request(write, delay_ms, phase_ms)
+    cluster.now += 1
     assert ask(cluster, write).replies is not None
     assert not spare(cluster)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
 from redraft.replica.request_batch import (
     batch_identity,
@@ -74,7 +75,7 @@ def test_payload_returns_what_was_put_in(batches: list, deny: bool) -> None:
     ):
         origin, incarnation, sequence, registers, requests = expected
         assert batch_identity(data) == (origin, incarnation, sequence)
-        assert batch[:4] == (origin, incarnation, sequence, 1)
+        assert astuple(batch)[:4] == (origin, incarnation, sequence, 1)
         assert batch.registers is registers
         assert batch.marks == [(count, proto) for count, proto, _ in requests]
         assert batch.commands == b"".join(data for _, _, data in requests)

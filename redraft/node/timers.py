@@ -1,0 +1,40 @@
+"""Timers that are shorter than a tick, and nearly always cancelled; the flush cycle runs them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+Action = Callable[[], None]
+
+
+class Timers:
+    """One node's; an action has one timer at most."""
+
+    __slots__ = ("_at_ms", "due_ms")
+
+    def __init__(self) -> None:
+        self._at_ms: dict[Action, float] = {}
+        self.due_ms = math.inf
+        """No timer is due before this time."""
+
+    def start(self, action: Action, at_ms: float) -> None:
+        """Run an action at a time, unless its timer is running already."""
+        self.due_ms = min(self.due_ms, self._at_ms.setdefault(action, at_ms))
+
+    def cancel(self, action: Action) -> None:
+        """Stop the timer of an action, if it has one."""
+        self._at_ms.pop(action, None)
+        if not self._at_ms:
+            self.due_ms = math.inf
+
+    def run(self, now_ms: float) -> None:
+        """Run the actions that are due."""
+        if now_ms < self.due_ms:
+            return
+        due = [action for action, at_ms in self._at_ms.items() if at_ms <= now_ms]
+        for action in due:
+            del self._at_ms[action]
+        self.due_ms = min(self._at_ms.values(), default=math.inf)
+        for action in due:
+            action()
