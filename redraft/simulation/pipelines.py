@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, cast
 from redraft.base.resp import encode_request
 from redraft.commands.reply import NIL, OK, bulk
 from redraft.server.client_ports import ClientPort
+from redraft.server.diagnostics.command_stats import CommandStats
 from redraft.server.dispatch import CommandDispatcher
 from redraft.server.known_leaders import KnownLeaders
 from redraft.simulation.invariants import require
@@ -19,6 +20,7 @@ from redraft.simulation.machine import Process
 
 if TYPE_CHECKING:
     from redraft.server.connection import Connection
+    from redraft.server.frontend import FrontEnd
 
 BULK_BYTES_MAX = 1024
 
@@ -27,9 +29,10 @@ class PipelineConnection:
     """What a dispatcher needs of a connection; it sends one pipeline on two new keys."""
 
     proto = 2
-    transaction = None
+    author = database = 0
+    transaction = tracking = None
     writes_several_groups = True
-    busy = closed = is_restricted = subscriber_mode = readonly = tls = False
+    busy = closed = is_restricted = no_touch = subscriber_mode = readonly = tls = False
 
     def __init__(self, process: Process, one: bytes, other: bytes, done: Callable[[], None]) -> None:
         self._process = process
@@ -44,7 +47,8 @@ class PipelineConnection:
 
     def begin(self) -> None:
         """Scan the commands, and execute the first ones."""
-        self.front = SimpleNamespace(node=self._process.node.api)
+        self.front = SimpleNamespace(node=self._process.node.api, monitors={})
+        self.front.stats = CommandStats(cast("FrontEnd", self.front))
         self.port = ClientPort(KnownLeaders(self.front.node), BULK_BYTES_MAX)
         data = b"".join(encode_request(words) for words, _reply in self._steps)
         self.port.scanner.scan(data)
