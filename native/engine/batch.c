@@ -1,4 +1,5 @@
 /* The loop over a batch: parses requests, prefetches their keys, and calls a command in C or its handler. */
+#include "collection.h"
 #include "commands.h"
 
 /* Requests that are parsed ahead, so that the processor waits for the memory of all their keys at once. */
@@ -63,12 +64,21 @@ static bool take_word(slice *rest, slice *word) {
     return true;
 }
 
-static const command *find_command(window *w, slice name) {
-    if (is_word(name, w->last_command->name)) return w->last_command;
+static const command *command_named(slice name) {
     for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
-        if (is_word(name, commands[i].name)) return w->last_command = &commands[i];
+        if (is_word(name, commands[i].name)) return &commands[i];
     }
     return NULL;
+}
+
+static const command *find_command(window *w, slice name) {
+    const command *c = is_word(name, w->last_command->name) ? w->last_command : command_named(name);
+    if (c) w->last_command = c;
+    return c;
+}
+
+static bool accepts(const command *c, int64_t word_count) {
+    return c && word_count - 2 >= c->count_min && word_count - 2 <= c->count_max;
 }
 
 /* `words` has room for WORDS_MAX. */
@@ -85,7 +95,7 @@ static bool take_request(window *w, request *r, slice *words) {
     r->bulks.size -= w->rest.size;
     if (r->word_count > WORDS_MAX || r->bulks.size > REQUEST_BYTES_MAX) return true;
     const command *c = find_command(w, words[0]);
-    if (c && r->word_count - 2 >= c->count_min && r->word_count - 2 <= c->count_max) {
+    if (accepts(c, r->word_count)) {
         r->command = c;
         r->key = hash_key(words[1]);
     }
@@ -191,10 +201,21 @@ static bool execute_runs(batch *b, slice data, PyObject *runs, PyObject *handler
     return !next_request(b->table, &w) || runs_do_not_match();
 }
 
+bool set_limits(batch *b, slice limits) {
+    if (limits.size != sizeof b->limits) return PyErr_Format(PyExc_ValueError, "these are no limits");
+    memcpy(&b->limits, limits.data, limits.size);
+    return true;
+}
+
+void free_buffers(batch *b) {
+    PyMem_Free(b->record.data);
+    PyMem_Free(b->name.data);
+    PyMem_Free(b->reply.data);
+}
+
 PyObject *execute_batch(table *t, PyObject *context, slice data, PyObject *runs, slice limits, PyObject *handler) {
     batch b = {.table = t, .context = context};
-    if (limits.size != sizeof b.limits) return PyErr_Format(PyExc_ValueError, "these are no limits");
-    memcpy(&b.limits, limits.data, limits.size);
+    if (!set_limits(&b, limits)) return NULL;
     int64_t left;
     if (!get_integer(context, reply_bytes_left, &left) || !(runs = PySequence_Tuple(runs))) return NULL;
     PyObject *replies = allocated(PyList_New(0));
@@ -202,8 +223,21 @@ PyObject *execute_batch(table *t, PyObject *context, slice data, PyObject *runs,
     if (!(save_context(&b) && ok && set_integer(context, reply_bytes_left, left))) Py_CLEAR(replies);
     if (b.may_write) free_garbage(&t->garbage, data.size / WORD_BYTES_MIN);
     Py_DECREF(runs);
-    PyMem_Free(b.record.data);
-    PyMem_Free(b.name.data);
-    PyMem_Free(b.reply.data);
+    free_buffers(&b);
     return replies;
+}
+
+/* ---- a command on a single record, for scripts ---- */
+
+static bool has_more_keys(const command *c, int word_count) {
+    return !*c->types && c->count_max == MANY && word_count > 2;
+}
+
+PyObject *execute_on_record(batch *b, const slice *words, int count) {
+    const command *c = command_named(words[0]);
+    value v;
+    if (!accepts(c, count) || has_more_keys(c, count)) return DECLINED;
+    if (!read_value(b, (hashed_key){.name = words[1]}, b->only_item, &v)) return DECLINED;
+    if (has_members(v.type) || (*c->types && !strchr(c->types, v.type))) return DECLINED;
+    return c->function(b, &v, words + 2, count - 2);
 }

@@ -19,7 +19,8 @@ typedef struct {
 } limits;
 
 typedef struct {
-    table *table;
+    table *table;    /* NULL: the command is executed on a single record, */
+    item *only_item; /* which is this one; NULL if the key does not exist */
     limits limits;
     int proto;
 
@@ -61,7 +62,12 @@ enum { WORDS_MAX = 128, REQUEST_BYTES_MAX = 64 * 1024 };
 
 /* batch.c */
 void init_batches(void);
+/* Returns false after an exception. */
+bool set_limits(batch *b, slice limits);
+void free_buffers(batch *b);
 PyObject *execute_batch(table *t, PyObject *context, slice data, PyObject *runs, slice limits, PyObject *handler);
+/* `b` has no table and no context.  Returns DECLINED without an exception. */
+PyObject *execute_on_record(batch *b, const slice *words, int count);
 
 /* context.c: the first five return false after an exception */
 bool get_integer(PyObject *object, PyObject *attribute, int64_t *number);
@@ -78,6 +84,8 @@ bool visit(batch *b, uint64_t members);
 /* keyspace.c */
 /* Returns false if the key has expired, or after an exception. */
 bool find_value(const batch *b, hashed_key key, value *v);
+/* The same for a key whose item is known. */
+bool read_value(const batch *b, hashed_key key, const item *it, value *v);
 /* Whether the table has the members of the key's collection, if that has any: a cache may not. */
 bool has_whole_value(const batch *b, const value *v);
 /* Begin a record in `b->record`; the caller appends the body. */

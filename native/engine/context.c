@@ -99,6 +99,7 @@ void count_in_database(const batch *b, hashed_key key, int keys, int expiring) {
 
 bool load_random(batch *b) {
     if (b->random) return true;
+    if (!b->context) return false;
     b->random = PyObject_GetAttr(b->context, names.random);
     return b->random && get_integer(b->random, names.state, (int64_t *)&b->random_state);
 }

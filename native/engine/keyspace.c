@@ -5,8 +5,11 @@
 static slice body_of(slice record) { return has_deadline(record) ? skip(record, BODY_AT) : record; }
 
 bool find_value(const batch *b, hashed_key key, value *v) {
-    if (!load_key(b->table, key)) return false;
-    *v = (value){.key = key, .item = table_get(b->table, key)};
+    return load_key(b->table, key) && read_value(b, key, table_get(b->table, key), v);
+}
+
+bool read_value(const batch *b, hashed_key key, const item *it, value *v) {
+    *v = (value){.key = key, .item = it};
     if (!v->item) return true;
     slice record = value_of(v->item);
     v->body = body_of(record);
@@ -57,7 +60,15 @@ static void record_change(const batch *b, slice key, const item *old, const item
     append_object(b->changed_keys, name);
 }
 
+static bool replace_only_item(batch *b, item *it) {
+    bool is_change = b->only_item || it;
+    item_release(b->only_item);
+    b->only_item = it;
+    return is_change;
+}
+
 static bool write_key(batch *b, hashed_key key, item *it) {
+    if (!b->table) return replace_only_item(b, it);
     item *old = table_write(b->table, key, it);
     if (!old && !it) return false;
     uint64_t id = count_key(b, it, 1), old_id = count_key(b, old, -1);

@@ -391,7 +391,44 @@ static PyType_Spec table_spec = {
     .slots = (PyType_Slot[]){{Py_tp_new, table_new}, {Py_tp_dealloc, table_dealloc}, {Py_tp_methods, methods}, {0}},
 };
 
-static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "redraft.accel._engine", .m_size = -1};
+/* ---- without a table ---- */
+
+static PyObject *on_record(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *list, *record, *packed_limits;
+    long long now_ms;
+    slice limits;
+    batch b = {.visits_left = INT64_MAX};
+    if (!PyArg_ParseTuple(args, "O!OiLO", &PyList_Type, &list, &record, &b.proto, &now_ms, &packed_limits) ||
+        !as_slice(packed_limits, &limits) || !set_limits(&b, limits))
+        return NULL;
+    b.now_ms = now_ms;
+
+    slice words[WORDS_MAX], bytes = {0};
+    size_t size = 0;
+    Py_ssize_t count = Py_SIZE(list);
+    if (count < 2 || count > WORDS_MAX) Py_RETURN_NONE;
+    for (Py_ssize_t i = 0; i < count; size += words[i++].size) {
+        if (!as_slice(PyList_GetItem(list, i), &words[i])) return NULL;
+    }
+    if (size > REQUEST_BYTES_MAX) Py_RETURN_NONE;
+    if (record != Py_None && !as_slice(record, &bytes)) return NULL;
+
+    item *before = record == Py_None ? NULL : item_new(words[1], bytes, record);
+    b.only_item = before ? item_retain(before) : NULL;
+    PyObject *reply = execute_on_record(&b, words, (int)count), *result;
+    if (reply == DECLINED) result = Py_NewRef(Py_None);
+    else result = Py_BuildValue("NN", reply, b.only_item == before ? Py_NewRef(record) : value_object(b.only_item));
+    item_release(before);
+    item_release(b.only_item);
+    free_buffers(&b);
+    return result;
+}
+
+static PyMethodDef functions[] = {{"execute_on_record", on_record, METH_VARARGS, NULL}, {0}};
+
+static PyModuleDef definition = {
+    PyModuleDef_HEAD_INIT, .m_name = "redraft.accel._engine", .m_size = -1, .m_methods = functions,
+};
 
 PyMODINIT_FUNC PyInit__engine(void) {
     init_hashes();

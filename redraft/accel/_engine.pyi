@@ -91,3 +91,12 @@ class Table:
         /,
     ) -> list[bytes]:
         """Execute requests; `handler` gets (position, protocol, words) of those that C declines."""
+
+def execute_on_record(
+    words: list[bytes], record: bytes | None, proto: int, now_ms: int, limits: bytes, /
+) -> tuple[bytes, bytes | None] | None:
+    """Execute a command on the record of its only key; return the reply and the record afterwards.
+
+    That is the same object if the command has not written it.  None: C declines, as it does for a collection
+    with members, and for a deadline that is not between `now_ms` and the largest time.
+    """

@@ -7,8 +7,12 @@ from typing import TYPE_CHECKING
 from redraft.accel.native import NATIVE
 
 if TYPE_CHECKING or NATIVE is not None:
-    from redraft.accel._engine import Table
+    from redraft.accel._engine import Table, execute_on_record
 else:
     Table = object  # subclasses can be defined; nobody makes an instance
 
-__all__ = ["Table"]
+    def execute_on_record(*_arguments):
+        """Decline: the handlers are the twin."""
+
+
+__all__ = ["Table", "execute_on_record"]

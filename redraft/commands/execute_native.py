@@ -66,6 +66,13 @@ def _limits_of(settings: EntrySettings) -> bytes:
     ).pack()
 
 
+def native_limits(version: int, settings: EntrySettings) -> bytes:
+    """Return the limits for C, given a semantics version."""
+    if version < semantics.PACKED_COLLECTIONS:
+        return UNPACKED_LIMITS
+    return LIMITS if settings is DEFAULT_SETTINGS else _limits_of(settings)
+
+
 def execute_native(
     ctx: Context,
     table: Table,
@@ -86,7 +93,4 @@ def execute_native(
         ctx.proto, ctx.slot = proto, commands[3 * position + 1]
         return execute(ctx, commands[3 * position], words)
 
-    limits = LIMITS if ctx.semantics >= semantics.PACKED_COLLECTIONS else UNPACKED_LIMITS
-    if ctx.keyspace.settings is not DEFAULT_SETTINGS:
-        limits = _limits_of(ctx.keyspace.settings)
-    return table.execute(ctx, data, runs, limits, declined)
+    return table.execute(ctx, data, runs, native_limits(ctx.semantics, ctx.keyspace.settings), declined)

@@ -33,6 +33,15 @@ def test_commands_in_c_do_what_their_handlers_do():
         twins.compare_commands(Random(seed), 25)
 
 
+def test_commands_on_a_single_record_do_what_their_handlers_do():
+    """Replies and records are equal, and so is whether the key counts as written."""
+    taken = 0
+    for seed in seeds(60, 1000):
+        print("seed", seed)
+        taken += twins.compare_on_records(Random(seed), 60)
+    assert taken > 500
+
+
 @pytest.mark.parametrize(
     "script",
     [
@@ -138,6 +147,7 @@ def test_engine_in_c_leaks_no_memory():
     def traced_after_a_run():
         for seed in range(5):
             twins.compare_commands(Random(seed), 8)
+            twins.compare_on_records(Random(seed), 30)
         twins.compare_members(Random(1), 4)
         gc.collect()
         return tracemalloc.get_traced_memory()[0]

@@ -8,12 +8,16 @@ from __future__ import annotations
 from random import Random
 
 from redraft.accel.scan import key_slot
+from redraft.accel.table import execute_on_record
+from redraft.accel.words import split_request
 from redraft.base.entry_settings import EntrySettings
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
+from redraft.commands.arguments import INT64_MAX
 from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context
 from redraft.commands.execute import execute_batch
+from redraft.commands.execute_native import LIMITS
 from redraft.commands.keyspace import ExpiredKeyError, Keyspace
 from redraft.engine.hash_engine import HashEngine
 from redraft.engine.python_hash_engine import PythonHashEngine
@@ -185,6 +189,27 @@ def compare_commands(rng: Random, batches: int) -> None:
             engine.lazy_free()
     assert read_to_end(engine, view) == viewed
     assert read_to_end(engine, engine.open_read_view()) == contents(twin.keyspace.engine)
+
+
+def compare_on_records(rng: Random, count: int) -> int:
+    """Execute commands with their handlers, and in C on their key's record; return how many C has taken."""
+    ctx, commands, taken = Context(Keyspace(PythonHashEngine(), SLOTS)), Commands(rng), 0
+    keyspace = ctx.keyspace
+    for index in range(1, count):
+        data, proto = commands.request(write=True), rng.choice((2, 3))
+        words = split_request(data)
+        key = words[1] if len(words) > 1 else b""
+        before = keyspace.engine.get(key_slot(key), key)
+        now_ms = rng.choice((index, index, INT64_MAX))  # what C takes then is the same at any time
+        got = execute_on_record(words, before, proto, now_ms, LIMITS)
+        keyspace.index = index
+        ctx.begin(now_ms=index, write=True)
+        (reply,) = execute_batch(ctx, data, [(1, proto)])
+        if got is not None:
+            taken += 1
+            assert got == (reply, keyspace.engine.get(key_slot(key), key)), data
+            assert (got[1] is not before) == keyspace.has_changed(key_slot(key), key, index - 1), data
+    return taken
 
 
 def compare_lines(lines: list[str]) -> None:
