@@ -10,6 +10,7 @@ import csv
 import io
 import json
 import subprocess
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -98,6 +99,15 @@ def redis_load(port: int, case: Case, requests: int) -> Rate:
                 float(row["rps"]), float(row["p50_latency_ms"]), float(row["p99_latency_ms"]), requests
             )
     raise LoadError(f"redis-benchmark said nothing of {case}: {said}")
+
+
+def command_load(port: int, words: Sequence[str], connections: int, requests: int, keys: int) -> Rate:
+    """Run redis-benchmark once with any command; it replaces __rand_int__ by one of so many numbers."""
+    command = ["redis-benchmark", "-h", HOST, "-p", port, "-c", connections, "-n", requests, "-r", keys]
+    said = _run([*map(str, command), "--csv", *words], GRACE_S)
+    for row in csv.DictReader(io.StringIO(said)):
+        return Rate(float(row["rps"]), float(row["p50_latency_ms"]), float(row["p99_latency_ms"]), requests)
+    raise LoadError(f"redis-benchmark said nothing: {said}")
 
 
 def cluster_load(
