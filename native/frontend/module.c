@@ -65,6 +65,7 @@ static bool allocate(Multiplexer *self, size_t command_ids) {
     size_t commands = (size_t)self->pipeline_commands_max;
     return (self->table = redraft_commands_new()) &&
            (self->reported = PyMem_Calloc(command_ids, sizeof *self->reported)) &&
+           (self->unrouted = PyMem_Calloc(command_ids, sizeof *self->unrouted)) &&
            (self->newest = PyMem_Calloc(BUNDLE_KINDS, sizeof *self->newest)) &&
            (self->input = PyMem_Malloc((size_t)self->read_bytes)) &&
            (self->prefixed = PyMem_Malloc((size_t)self->read_bytes * PREFIX_GROWTH_MAX)) &&
@@ -75,7 +76,16 @@ static bool allocate(Multiplexer *self, size_t command_ids) {
            (self->order = PyMem_Calloc(commands, sizeof *self->order));
 }
 
-static bool add_command(Multiplexer *self, PyObject *row, PyObject *reported) {
+/* Set `marks[id]` to whether a set has the id; false after an exception. */
+static bool mark_member(bool *marks, PyObject *ids, int id) {
+    PyObject *key = PyLong_FromLong(id);
+    int found = key == NULL ? -1 : PySet_Contains(ids, key);
+    Py_XDECREF(key);
+    marks[id] = found > 0;
+    return found >= 0;
+}
+
+static bool add_command(Multiplexer *self, PyObject *row, PyObject *reported, PyObject *unrouted) {
     const char *name;
     Py_ssize_t size;
     int kind, arity, first_key, last_key, step;
@@ -85,16 +95,12 @@ static bool add_command(Multiplexer *self, PyObject *row, PyObject *reported) {
         PyErr_SetString(PyExc_ValueError, "a command does not fit the scanner's table");
         return false;
     }
-    PyObject *key = PyLong_FromLong(id);
-    int found = key == NULL ? -1 : PySet_Contains(reported, key);
-    Py_XDECREF(key);
-    self->reported[id] = found > 0;
-    return found >= 0;
+    return mark_member(self->reported, reported, id) && mark_member(self->unrouted, unrouted, id);
 }
 
 static bool initialize(Multiplexer *self, PyObject *args) {
-    PyObject *commands, *reported;
-    if (!PyArg_ParseTuple(args, "O!Onnnnn", &PyList_Type, &commands, &reported, &self->read_bytes,
+    PyObject *commands, *reported, *unrouted;
+    if (!PyArg_ParseTuple(args, "O!OOnnnnn", &PyList_Type, &commands, &reported, &unrouted, &self->read_bytes,
                           &self->pipeline_commands_max, &self->reply_bytes_max, &self->bundle_bytes,
                           &self->bundle_commands))
         return false;
@@ -104,7 +110,7 @@ static bool initialize(Multiplexer *self, PyObject *args) {
         return false;
     }
     for (Py_ssize_t i = 0; i < count; i++)
-        if (!add_command(self, PyList_GetItem(commands, i), reported)) return false;
+        if (!add_command(self, PyList_GetItem(commands, i), reported, unrouted)) return false;
     return true;
 }
 
@@ -119,8 +125,8 @@ static void multiplexer_dealloc(Multiplexer *self) {
         if (self->clients[fd] != NULL) free_client(self->clients[fd]);
     multiplexer_free_bundles(self);
     redraft_commands_free(self->table);
-    void *owned[] = {self->clients, self->reported, self->newest, self->input, self->partitioned,
-                     self->output,  self->commands, self->parts,  self->order, self->prefixed};
+    void *owned[] = {self->clients, self->reported, self->unrouted, self->newest, self->input, self->partitioned,
+                     self->output,  self->commands, self->parts,    self->order,  self->prefixed};
     for (size_t i = 0; i < sizeof owned / sizeof *owned; i++) PyMem_Free(owned[i]);
     PyObject *type = (PyObject *)Py_TYPE((PyObject *)self);
     PyObject_Free(self);

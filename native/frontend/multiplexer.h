@@ -46,12 +46,13 @@ typedef struct Bundle {
     Buffer data, members;
 } Bundle;
 
+enum { UNROUTED = 0 }; /* in place of a group */
 enum { BUNDLE_KINDS = (UINT16_MAX + 1) * 2 * 2 }; /* groups, protocols, read or write */
 
 typedef struct {
     PyObject_HEAD
     redraft_commands *table;
-    bool *reported; /* by command id */
+    bool *reported, *unrouted; /* by command id */
     Py_ssize_t read_bytes, pipeline_commands_max, reply_bytes_max, bundle_bytes, bundle_commands;
     Client **clients; /* by descriptor */
     int64_t clients_end;

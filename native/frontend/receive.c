@@ -30,8 +30,8 @@ static Bundle **newest_bundle(Multiplexer *self, int group, int proto, int write
     return &self->newest[group << 2 | (proto == 3) << 1 | write];
 }
 
-/* Add a client's commands for one group, a part of `redraft_partition`, to a bundle that has room. */
-static int add_part(Multiplexer *self, int fd, const Client *client, const int64_t *part) {
+/* Add a client's commands for one group, a part as of `redraft_partition`, to a bundle that has room. */
+static int add_part(Multiplexer *self, int fd, const Client *client, const char *data, const int64_t *part) {
     int group = (int)part[PART_GROUP], write = (int)part[PART_WRITES];
     Bundle **newest = newest_bundle(self, group, client->proto, write);
     Bundle *bundle = *newest;
@@ -44,7 +44,7 @@ static int add_part(Multiplexer *self, int fd, const Client *client, const int64
     }
     Member member = {client->number, fd, part[PART_COUNT], part[PART_BYTES]};
     bundle->count += member.count;
-    if (buffer_append(&bundle->data, self->partitioned + part[PART_OFFSET], (size_t)member.size) < 0) return -1;
+    if (buffer_append(&bundle->data, data + part[PART_OFFSET], (size_t)member.size) < 0) return -1;
     return buffer_append(&bundle->members, &member, sizeof member);
 }
 
@@ -60,8 +60,18 @@ static int begin_pipeline(Multiplexer *self, int fd, Client *client, int64_t cou
     for (int64_t i = 0; i < count; i++)
         client->inflight[i].group = self->parts[self->order[i] * PART_STRIDE + PART_GROUP];
     for (int64_t i = 0; i < parts; i++)
-        if (add_part(self, fd, client, self->parts + i * PART_STRIDE) < 0) return -1;
+        if (add_part(self, fd, client, self->partitioned, self->parts + i * PART_STRIDE) < 0) return -1;
     return HANDLED;
+}
+
+/* Put the only command of the last scan in flight, as it was sent. */
+static int begin_unrouted(Multiplexer *self, int fd, Client *client, int64_t size) {
+    client->inflight = PyMem_Malloc(sizeof *client->inflight);
+    if (client->inflight == NULL) return no_memory();
+    *client->inflight = (InflightCommand){.group = UNROUTED};
+    client->count = client->unanswered = 1;
+    int64_t part[PART_STRIDE] = {[PART_GROUP] = UNROUTED, [PART_BYTES] = size, [PART_COUNT] = 1};
+    return add_part(self, fd, client, self->input, part) < 0 ? -1 : HANDLED;
 }
 
 static int handle_event(Multiplexer *self, int fd, unsigned mask, double now_ms) {
@@ -78,14 +88,17 @@ static int handle_event(Multiplexer *self, int fd, unsigned mask, double now_ms)
                  size, head, self->commands, self->pipeline_commands_max);
     /* After a full buffer the socket may have more, for which there will be no event. */
     bool is_whole = head[HEAD_COUNT] > 0 && head[HEAD_CONSUMED] == size && size < self->read_bytes;
-    if (!is_whole || head[HEAD_GROUP] < 0 || (head[HEAD_WRITES] && client->reads_only) ||
-        self->reported[head[HEAD_LAST_ID]]) {
+    int64_t last = head[HEAD_LAST_ID];
+    bool is_plain = is_whole && head[HEAD_GROUP] >= 0 && !(head[HEAD_WRITES] && client->reads_only) &&
+                    !self->reported[last];
+    bool is_unrouted = is_whole && head[HEAD_COUNT] == 1 && last >= 0 && self->unrouted[last];
+    if (!is_plain && !is_unrouted) {
         client->unread = PyBytes_FromStringAndSize(self->input, size);
         return client->unread == NULL ? -1 : LEFT_TO_PYTHON;
     }
-    client->last_command = (int)head[HEAD_LAST_ID];
+    client->last_command = (int)last;
     client->active_ms = now_ms;
-    return begin_pipeline(self, fd, client, head[HEAD_COUNT]);
+    return is_unrouted ? begin_unrouted(self, fd, client, size) : begin_pipeline(self, fd, client, head[HEAD_COUNT]);
 }
 
 PyObject *multiplexer_receive(Multiplexer *self, PyObject *args) {

@@ -23,6 +23,9 @@ from redraft.accel.pyscan import CommandSpec, GroupCommands, Scanner, add_prefix
 MEMBER: Final = struct.Struct("=4q")
 """One client's share of a bundle: its number, its descriptor, how many commands, and their bytes."""
 
+UNROUTED: Final = 0
+"""In place of a group: the bundle has commands that the caller routes, one of each client."""
+
 Events = list[tuple[int, int]]
 """(descriptor, mask), as epoll reports them."""
 Bundled = tuple[int, bytes, int, int, bool, bytes]
@@ -63,6 +66,7 @@ class Multiplexer:
         self,
         _commands: list[CommandSpec],
         reported: frozenset[int],
+        unrouted: frozenset[int],
         read_bytes: int,
         pipeline_commands_max: int,
         reply_bytes_max: int,
@@ -73,9 +77,11 @@ class Multiplexer:
         """`_commands` is the table that the scanner is configured with; C needs a copy.
 
         A pipeline is taken if it has less than `read_bytes`, and its last command is not one of `reported`.
+        One of `unrouted` is taken if it comes alone, whatever its arguments, and gets no prefix.
         A bundle takes no more clients once it has `bundle_bytes` or `bundle_commands`.
         """
         self._reported = reported
+        self._unrouted = unrouted
         self._read_bytes = read_bytes
         self._reply_bytes_max = reply_bytes_max
         self._bundle_bytes = bundle_bytes
@@ -129,13 +135,16 @@ class Multiplexer:
         scanner.groups, scanner.one_slot = client.groups, client.one_slot
         consumed, _, _, count, group, writes, last, _, _ = scanner.scan(data)
         is_whole = count and consumed == len(data) < self._read_bytes
-        if not is_whole or group < 0 or (writes and client.reads_only) or last in self._reported:
+        if is_whole and count == 1 and last in self._unrouted:
+            parts, order = [(UNROUTED, data, 1, False)], [0]
+        elif not is_whole or group < 0 or (writes and client.reads_only) or last in self._reported:
             client.unread = data
             return False
-        if client.prefix:
-            data = add_prefix(data, client.prefix)
-            scanner.scan(data)
-        parts, order = scanner.partition(data, 0)
+        else:
+            if client.prefix:
+                data = add_prefix(data, client.prefix)
+                scanner.scan(data)
+            parts, order = scanner.partition(data, 0)
         for part in parts:
             self._add(fd, client, part)
         client.inflight = [(parts[index][0], None) for index in order]

@@ -47,6 +47,14 @@ def check_key(keyspace: Keyspace, slot: int, key: bytes, index: int) -> None:
         raise ConflictError
 
 
+def check_keys(keyspace: Keyspace, slots: Sequence[int], keys: Sequence[bytes], index: int) -> None:
+    """Do what `check_key` does for many keys, of whose slots most have not changed at all."""
+    modified, guarded = keyspace.modified, keyspace.guarded or ()
+    for slot, key in zip(slots, keys, strict=True):
+        if slot in guarded or (modified and modified[slot] > index):
+            check_key(keyspace, slot, key, index)
+
+
 class Query(msgspec.Struct, array_like=True, tag=True):
     """A question to a group; the names of the subclasses are part of the format."""
 

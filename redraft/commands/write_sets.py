@@ -10,6 +10,7 @@ vote has checked them.  No replica runs Lua, so replicas can't differ by their i
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Final, cast
 
 import msgspec
@@ -20,8 +21,8 @@ from redraft.commands.context import Context
 from redraft.commands.group_transactions import CHANGED
 from redraft.commands.keyspace import Keyspace
 from redraft.commands.reply import OK
-from redraft.commands.stored_reads import ConflictError, check_key
-from redraft.engine.value_record import collection_id, collection_size, deadline_of, with_id
+from redraft.commands.stored_reads import ConflictError, check_keys
+from redraft.engine.value_record import SELF_CONTAINED, collection_id, collection_size, deadline_of, with_id
 
 NAME: Final = b"WRITESET"
 
@@ -57,20 +58,27 @@ def write_set(ctx: Context, words: list[bytes]) -> bytes:
     keyspace, index = ctx.keyspace, int(words[2])
     keys, writes = _decode_keys(words[3]), _decode_writes(words[4])
     try:
-        for slot, key in zip(ctx.slots_of(keys), keys, strict=True):
-            check_key(keyspace, slot, key, index)
+        check_keys(keyspace, ctx.slots_of(keys), keys, index)
     except ConflictError:
         return CHANGED
-    for slot, write in zip(ctx.slots_of([write.key for write in writes]), writes, strict=True):
-        if write.record is None:
-            keyspace.remove(slot, write.key)
-        elif write.names or write.is_new:
-            _write_collection(keyspace, slot, write, write.record)
-        else:
-            keyspace.put(slot, write.key, write.record)
+    written, records = [write.key for write in writes], [write.record or b"" for write in writes]
+    if all(records) and SELF_CONTAINED.issuperset(map(itemgetter(0), records)):  # no members and no deadlines
+        keyspace.put_all(ctx.slots_of(written), written, records)
+    else:
+        for slot, write in zip(ctx.slots_of(written), writes, strict=True):
+            _write_key(keyspace, slot, write)
     for event, key in msgspec.msgpack.decode(words[5]) if len(words) > 5 else ():
         keyspace.notify(event, key)
     return OK
+
+
+def _write_key(keyspace: Keyspace, slot: int, write: KeyWrite) -> None:
+    if write.record is None:
+        keyspace.remove(slot, write.key)
+    elif write.names or write.is_new:
+        _write_collection(keyspace, slot, write, write.record)
+    else:
+        keyspace.put(slot, write.key, write.record)
 
 
 def _write_collection(keyspace: Keyspace, slot: int, write: KeyWrite, record: bytes) -> None:

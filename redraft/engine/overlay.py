@@ -85,12 +85,16 @@ class OverlayEngine:
 
     def put(self, slot: int, key: bytes, record: bytes | None) -> bytes | None:
         old = self.get(slot, key)
-        self.written_bytes += len(record or b"")
-        self.written_bytes += -len(old or b"") if key in self.written else len(key) + WRITE_BYTES
-        self.written[key] = record
+        self.overwrite(key, old, record)
         return old
 
     replace = put
+
+    def overwrite(self, key: bytes, old: bytes | None, record: bytes | None) -> None:
+        """Do what `put` does, given what `get` has returned."""
+        counted = len(old or b"") if key in self.written else -len(key) - WRITE_BYTES
+        self.written_bytes += len(record or b"") - counted
+        self.written[key] = record
 
     def delete(self, slot: int, key: bytes) -> bytes | None:
         return None if self.get(slot, key) is None else self.put(slot, key, None)
@@ -134,7 +138,7 @@ class OverlayMembers:
     # ---- by name ----
 
     def get(self, name: bytes) -> bytes | None:
-        return self.get_many([name])[0]
+        return self.changes[name] if name in self.changes else self._stored_values([name])[0]
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
         changes = self.changes
@@ -155,10 +159,10 @@ class OverlayMembers:
             engine.written_bytes += len(name) + WRITE_BYTES
         engine.written_bytes += len(value or b"") - len(old or b"")
         self.changes[name] = value
-        if value is None:
-            self._present.discard(name)
-        elif old is None:
+        if old is None and value is not None:
             self._present.add(name)
+        elif old is not None and value is None:
+            self._present.remove(name)
 
     def put(self, name: bytes, value: bytes) -> bytes | None:
         old = self.get(name)

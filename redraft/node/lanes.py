@@ -59,12 +59,23 @@ class Lanes:
         busy_ms_max: float = BUSY_MS_MAX,
     ) -> None:
         """Add a command of `size` bytes to a lane's next batch; `execute` is the same for all of a lane."""
+        self.add_all(name, [command], size, execute, busy_ms_max)
+
+    def add_all(
+        self,
+        name: Hashable,
+        commands: list[_Command],
+        size: int,
+        execute: Callable[[list[_Command], Done], None],
+        busy_ms_max: float,
+    ) -> None:
+        """Add at least one command, of `size` bytes together."""
         lane = self._lanes.get(name)
         if lane is None:
             lane = self._lanes[name] = _Lane(execute, busy_ms_max)
         if not lane.commands:
             self.waiting[name] = lane
-        lane.commands.append(command)
+        lane.commands += commands
         lane.size += size
         if len(lane.commands) >= BATCH_COMMANDS_MAX or lane.size >= BATCH_BYTES_MAX:
             self._start(name)

@@ -20,14 +20,15 @@ from typing import Any, Final, Protocol
 
 from redraft.accel.words import split_request
 from redraft.base.limits import IDLE_INTERPRETER_BYTES_MAX, TRANSACTION_BYTES_MAX
+from redraft.base.resp import encode_request
 from redraft.commands.errors import CommandError, error
 from redraft.scripting.programs import FLAGS, Program, sha1hex, without_shebang
 from redraft.topology.scripts import FunctionRecord
 
 OUT_OF_MEMORY: Final = "ERR The script needs more memory than script-memory-limit. Not executed"
 _LOG_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
-SPLIT_BYTES_MAX: Final = 4096
-"""A request of this size is passed to Lua as words: that is faster, but its stack is small."""
+WORDS_MAX: Final = 1000
+"""So many words are passed to and from Lua one by one, more as a request: its stack is small."""
 LOG_LINE_BYTES_MAX: Final = 1024
 
 log = logging.getLogger("redraft.scripts")
@@ -77,8 +78,9 @@ class Interpreter:
         self._scripts: set[bytes] = set()
         self._libraries: set[bytes] = set()
         callbacks: dict[bytes, Callable[..., Any]] = {
-            b"call": lambda proto, request, *words: self._host.call(proto, _words(request, words)),
-            b"is_allowed": lambda _proto, request, *words: self._host.is_allowed(_words(request, words)),
+            b"is_allowed": lambda _proto, request, *words: self._host.is_allowed(
+                split_request(request) if request else list(words)
+            ),
             b"seed": lambda: self._host.seed(),  # noqa: PLW0108 - each program has its own
             b"checkpoint": lambda: self._checkpoint(),  # noqa: PLW0108 - likewise
             b"abort": self._abort,
@@ -88,10 +90,11 @@ class Interpreter:
             b"pack_float": _pack_float,
             b"unpack_float": lambda layout, data: struct.unpack(layout, data)[0],
         }
-        host = lua.table_from({name: self._guarded(callback) for name, callback in callbacks.items()})
+        guarded = {name: self._guarded(callback) for name, callback in callbacks.items()}
+        host = lua.table_from({**guarded, b"call": self._call})
         main = lua.globals()[b"loadstring"](_source(b"main"), b"=sandbox")
         self._compile, self._load, self._run = main(
-            host, redis_version.encode(), lua.table_from(FLAGS), TRANSACTION_BYTES_MAX
+            host, redis_version.encode(), lua.table_from(FLAGS), TRANSACTION_BYTES_MAX, WORDS_MAX
         )
 
     @property
@@ -110,14 +113,15 @@ class Interpreter:
 
     def compile(self, script: Program, checkpoint: Callable[[], None]) -> None:
         """Compile a script; raises CommandError, AbortError."""
-        if complaint := self._enter(checkpoint, self._compile, without_shebang(script.source), script.sha):
+        code = without_shebang(script.source)
+        if complaint := self._enter(checkpoint, len(code), self._compile, code, script.sha):
             raise CommandError(complaint)
         self._scripts.add(script.sha)
 
     def load_library(self, code: bytes, checkpoint: Callable[[], None]) -> tuple[FunctionRecord, ...]:
         """Run the code of a library, and return what it registers; raises CommandError, AbortError."""
         sha = sha1hex(code)
-        registered = self._enter(checkpoint, self._load, without_shebang(code), sha)
+        registered = self._enter(checkpoint, len(code), self._load, without_shebang(code), sha)
         if isinstance(registered, bytes):
             raise CommandError(registered)
         self._libraries.add(sha)
@@ -128,11 +132,18 @@ class Interpreter:
         return tuple(sorted(functions, key=lambda each: each.name))
 
     def run(
-        self, program: Program, request: bytes, proto: int, host: Host, checkpoint: Callable[[], None]
+        self,
+        program: Program,
+        words: list[bytes],
+        key_count: int,
+        proto: int,
+        host: Host,
+        checkpoint: Callable[[], None],
     ) -> bytes:
-        """Return the reply to a valid EVAL or the like; raises CommandError, AbortError.
+        """Return a program's reply; raises CommandError, AbortError.
 
-        `checkpoint` is called about every millisecond while Lua computes.
+        `words` are its keys and then its other arguments.  `checkpoint` is called about every millisecond
+        while Lua computes.
         """
         if program.function is None:
             if program.sha not in self._scripts:
@@ -140,20 +151,22 @@ class Interpreter:
         elif program.sha not in self._libraries:
             self.load_library(program.source, checkpoint)
         self._host = host
-        request, words = (b"", split_request(request)) if len(request) <= SPLIT_BYTES_MAX else (request, [])
+        size = sum(map(len, words))
+        passed = (False, *words) if len(words) <= WORDS_MAX else (encode_request(words),)
         try:
             reply: bytes = self._enter(
-                checkpoint, self._run, request, program.sha, program.function, proto, *words
+                checkpoint, size, self._run, program.sha, program.function, proto, key_count, *passed
             )
         finally:
             del self._host
         return reply
 
-    def _enter(self, checkpoint: Callable[[], None], function: Any, data: bytes, *arguments: object) -> Any:
-        self._reserve(len(data))
+    def _enter(self, checkpoint: Callable[[], None], size: int, function: Any, *arguments: object) -> Any:
+        """Call a function in Lua, whose arguments have `size` bytes."""
+        self._reserve(size)
         self._checkpoint = checkpoint
         try:
-            result = function(data, *arguments)
+            result = function(*arguments)
         except self._lua_error:  # the sandbox catches all but a lack of memory in its own code
             self._is_spoilt = True
             raise self._failure or AbortError(error(OUT_OF_MEMORY)) from None
@@ -163,6 +176,18 @@ class Interpreter:
         if failure is not None:
             raise failure
         return result
+
+    def _call(self, proto: int, request: bytes, *words: bytes) -> bytes | None:
+        """The callback for redis.call, guarded like the others; it is too frequent for their detours."""
+        if self._failure is not None:
+            return None
+        try:
+            reply = self._host.call(proto, split_request(request) if request else list(words))
+            self._reserve(len(reply))
+        except BaseException as failure:  # noqa: BLE001 - raised again by `_enter`
+            self._failure = failure
+            return None
+        return reply
 
     def _guarded(self, callback: Callable[..., Any]) -> Callable[..., Any]:
         def guarded(*arguments: object) -> Any:
@@ -186,10 +211,6 @@ class Interpreter:
         """The script has met a limit; None: that on memory."""
         self._is_spoilt = True
         raise AbortError(error(b"ERR %b. Not executed" % reason if reason else OUT_OF_MEMORY))
-
-
-def _words(request: bytes, words: tuple[bytes, ...]) -> list[bytes]:
-    return split_request(request) if request else list(words)
 
 
 def _no_attributes(_target: object, _name: object, _is_setting: bool) -> None:

@@ -6,8 +6,8 @@ that there is more to read.
 
 The way of a command: `on_event` reads, `_start` scans what was read.  When the scan knows the group of
 every command, they are submitted at once (`pipeline`); else a `CommandDispatcher` takes them one by one.
-The replies come to `send_replies`.  After plain commands the connection moves to the `fast_path`, and comes
-back for anything else.
+The replies come to `send_replies`.  After plain commands or a single script the connection moves to the
+`fast_path`, and comes back for anything else.
 
 Always true: at most one pipeline is in flight, and while it is, the socket is not read; commands are
 executed in the order received; a command that changes how later ones are read is executed alone.  No command
@@ -426,6 +426,7 @@ class Connection(ClientState):
             and front.node.semantics >= SCRIPTS
             and scripts.is_call(last, scanner.commands()[4])
         ):
+            self._plain = not offset and len(data) < CLIENT_READ_BYTES
             scripts.execute_call(self, data[offset:consumed])
         else:
             self.busy = False

@@ -6,18 +6,21 @@ a `Bundle`.  Anything else detaches the connection: another kind of command, a p
 replies, a redirect, large replies, a socket that is full or broken.  It then goes on in `connection`, in the
 state that it would have there by now.  `Connection.may_use_fast_path` decides who is attached.
 
+A script that comes alone stays on the fast path, too.  Its bundle goes to the node's `ScriptRunner`, and the
+scripts that end together are answered together.
+
 Always true: an attached connection buffers no input and no output, so no limit on clients concerns it.  Its
 `busy`, `active_ms` and `last_command` are out of date: detach it before using them, or sending it anything.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import accumulate, islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
-from redraft.accel.multiplexer import MEMBER, Bundled, Events, Multiplexer
+from redraft.accel.multiplexer import MEMBER, UNROUTED, Bundled, Events, Multiplexer
 from redraft.base.databases import prefix_of
 from redraft.base.limits import (
     BUNDLE_BYTES,
@@ -25,11 +28,15 @@ from redraft.base.limits import (
     FAST_PATH_REPLY_BYTES_MAX,
     PIPELINE_COMMANDS_MAX,
 )
+from redraft.commands.errors import error, not_upgraded
+from redraft.commands.semantics import SCRIPTS
 from redraft.commands.table.all_commands import CONTAINERS, scan_table
 from redraft.replica.request import Request
 from redraft.server.diagnostics import monitor
 from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.pipeline import continue_pipeline
+from redraft.server.scripts.calls import Call, Job, Result
+from redraft.server.scripts.client_calls import CALLS, make_call
 
 if TYPE_CHECKING:
     from redraft.accel.scan import Scanner
@@ -52,6 +59,7 @@ class FastPath:
         self._multiplexer = Multiplexer(
             scan_table(),
             CONTAINERS,  # CLIENT LIST shows their subcommands
+            CALLS,
             CLIENT_READ_BYTES,
             PIPELINE_COMMANDS_MAX,
             FAST_PATH_REPLY_BYTES_MAX,
@@ -112,11 +120,42 @@ class FastPath:
             for number, data in bundle.shares():
                 if (connection := front.connections.get(number)) is not None:
                     monitor.show(front, data, connection.database, connection.address, connection)
-        if served.rounds and served.concerning(bundle.data):
+        if bundle.group == UNROUTED:
+            self._submit_scripts(bundle)
+        elif served.rounds and served.concerning(bundle.data):
             for request in bundle.split():
                 served.after(served.concerning(request.data), partial(front.node.submit, request))
         else:
             front.node.submit(bundle)
+
+    def _submit_scripts(self, bundle: Bundle) -> None:
+        front, served = self._front, self._front.node.served_keys
+        members: dict[Job, bytes] = {}
+        begin = 0
+        for number, fd, count, size in MEMBER.iter_unpack(bundle.members):
+            if (connection := front.connections.get(number)) is None:
+                self.request_of(number, UNROUTED)  # it was closed since it was read
+            else:
+                call = make_call(connection, bundle.data[begin : begin + size])
+                members[call] = MEMBER.pack(number, fd, count, size)
+            begin += size
+
+        def answer(jobs: Sequence[Job], replies: Sequence[Result]) -> None:
+            data = b"".join([call.request for call in cast("list[Call]", jobs)])
+            ended = Bundle(
+                self, (UNROUTED, data, len(jobs), bundle.proto, False, b"".join(map(members.pop, jobs)))
+            )
+            ended.calls, ended.began_ms = None, bundle.began_ms
+            ended.complete(cast("list[bytes]", replies))
+
+        calls = cast("list[Call]", list(members))
+        if front.node.semantics < SCRIPTS:
+            answer(calls, [error(not_upgraded(call.name)) for call in calls])
+        elif served.rounds and served.concerning(bundle.data):
+            for call in calls:
+                served.after(served.concerning(call.request), partial(front.scripts.submit, [call], answer))
+        else:
+            front.scripts.submit_each(calls, answer)
 
     def count(self, bundle: Bundle, replies: list[bytes]) -> None:
         """A bundle is answered, or split."""

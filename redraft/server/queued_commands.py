@@ -53,7 +53,6 @@ from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import hello, login_name, parse_hello, select
 from redraft.server.node_commands.scripting import QueuedScripts, waiting_handler
 from redraft.server.scripts import client_calls as scripts
-from redraft.server.scripts.calls import Call
 from redraft.server.scripts.fiber import Fiber
 from redraft.server.selected_database import Databases
 from redraft.topology.users import DEFAULT_USER
@@ -222,7 +221,7 @@ def _destination(connection: Connection, scanned: ScannedCommand) -> int | Handl
     if command.name in NOT_ALLOWED:
         return error(NOT_IN_TRANSACTION)
     if scanned.number in scripts.CALLS:  # nobody knows all its keys yet
-        return scripts.redirect(connection, Call(scanned.request, connection.proto)) or SEVERAL
+        return scripts.redirect(connection, scanned.request) or SEVERAL
     if command.kind is CommandKind.LOCAL or is_memory_stats(scanned.number, scanned.request):
         return HANDLERS[command.name]
     port, write = connection.port, command.kind is CommandKind.WRITE

@@ -14,8 +14,7 @@ from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.scripting.programs import sha1hex
 from redraft.server.divided_writes import Then, WatchedKey
-from redraft.server.scripts.batch import Job
-from redraft.server.scripts.calls import Call
+from redraft.server.scripts.calls import Call, Job, Result, Transaction
 from redraft.server.scripts.runner import ScriptRunner
 from redraft.server.selected_database import Databases
 from redraft.simulation.machine import Process
@@ -41,7 +40,7 @@ return replies
 class _Client:
     """Implements `redraft.server.scripts.calls.Caller`."""
 
-    is_on_cluster_port = is_on_replica_port = may_debug = is_observed = False
+    is_checked = is_on_cluster_port = is_on_replica_port = may_debug = is_observed = False
     author = 0
     databases = Databases(16)
 
@@ -73,7 +72,8 @@ class Scripts:
         arguments = [word for words in commands for word in (b"%d" % len(words), *words)]
         script = [b"EVALSHA", sha1hex(SCRIPT)] if self._is_stored else [b"EVAL", SCRIPT]
 
-        def ended(result: list[bytes] | bytes) -> None:
+        def ended(_jobs: Sequence[Job], results: Sequence[Result]) -> None:
+            (result,) = results
             reply = result if isinstance(result, bytes) else result[0]
             if reply.startswith(b"*"):
                 self._is_stored = True
@@ -82,5 +82,5 @@ class Scripts:
             else:
                 then(reply)
 
-        call = Call(encode_request([*script, b"%d" % len(keys), *keys, *arguments]), 2)
-        self._runners[process].submit([Job(_Client(), [call], ended, watched)])
+        call = Call(_Client(), encode_request([*script, b"%d" % len(keys), *keys, *arguments]), 2)
+        self._runners[process].submit([Transaction(call.caller, [call], watched) if watched else call], ended)

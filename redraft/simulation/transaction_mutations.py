@@ -22,6 +22,7 @@ from redraft.replica.wait_queue import Ticket, WaitQueue
 from redraft.server import multi_group_writes
 from redraft.server.key_division import GroupRequests
 from redraft.server.keyspace_reads import KeyspaceRead
+from redraft.server.scripts.read_set import ReadSet
 from redraft.simulation.mutation_registry import mutation, replaced
 from redraft.snapshot.format import Item, ModifiedIndexes, TransactionsState
 
@@ -345,4 +346,12 @@ def pipeline_overtakes_transaction() -> Iterator[None]:
         connection.busy = False
 
     with replaced(multi_group_writes, execute_together=execute_and_go_on):
+        yield
+
+
+@mutation("what a script has read speculatively is confirmed by its group")
+def speculative_reads_unconfirmed() -> Iterator[None]:
+    validate = ReadSet.validate
+
+    with replaced(ReadSet, validate=lambda reads: None if reads.is_speculative else validate(reads)):
         yield

@@ -113,7 +113,7 @@ class Transactions:
         if deletes_all:
             self._writes += [self._count_all, self._delete_all]
         if with_scripts:
-            self._writes.append(self._read_in_transaction)
+            self._writes += [self._read_in_transaction] + [self._use_one_list] * 3
         self._strings: dict[bytes, str] = {}
         """The keys that MSET was sent for, and their values."""
         self._schedule()
@@ -198,6 +198,10 @@ class Transactions:
         """Read lists in the way of writes: a script does not say beforehand that it only reads."""
         commands = [[b"LRANGE", name, b"0", b"-1"] for name in names]
         self._execute(process, names, commands, (), self._now(), partial(self._reads, names))
+
+    def _use_one_list(self, process: Process, names: Sequence[bytes]) -> None:
+        """Read a list or append to it: a script does that speculatively, on a replica that may be stale."""
+        self._rng.choice((self._read_in_transaction, self._write))(process, names[:1])
 
     def _write_combined(self, process: Process, names: Sequence[bytes]) -> None:
         """The same with a command that combines keys of several groups: all is executed on copies."""

@@ -30,7 +30,8 @@ class InPieces(bytes):
 
 def with_small_limits(kind: type[Multiplexer]) -> Multiplexer:
     configure(scan_table())
-    return kind(scan_table(), frozenset([COMMAND_IDS[b"strlen"]]), 160, 5, 20_000, 100, 4)
+    reported, unrouted = (frozenset([COMMAND_IDS[name]]) for name in (b"strlen", b"eval"))
+    return kind(scan_table(), reported, unrouted, 160, 5, 20_000, 100, 4)
 
 
 def random_pipeline(rng: random.Random) -> bytes:
@@ -43,6 +44,8 @@ def random_pipeline(rng: random.Random) -> bytes:
                 [
                     *usual * 12,
                     [b"PING"],
+                    [b"EVAL", b"return", b"1", key],
+                    [b"EVAL"],
                     [b"STRLEN", key],
                     [b"DEL", key, b"b"],
                     [b"MSET", b"", key, b"", key],

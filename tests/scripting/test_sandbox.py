@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from redraft.base.limits import MIB
-from redraft.base.resp import encode_request
 from redraft.scripting.interpreter import AbortError, Interpreter
 from redraft.scripting.programs import parse_script
 
@@ -25,9 +24,8 @@ def run(interpreter: Interpreter, source: str, checkpoints: int = 20) -> bytes:
         if next(left, None) is None:
             raise AbortError(b"-killed")
 
-    request = encode_request([b"EVAL", b"", b"0"])
     try:
-        return interpreter.run(parse_script(source.encode()), request, 2, FailingHost(), checkpoint)
+        return interpreter.run(parse_script(source.encode()), [], 0, 2, FailingHost(), checkpoint)
     except AbortError as aborted:
         return aborted.reply
 

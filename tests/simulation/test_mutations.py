@@ -115,6 +115,12 @@ def test_simulator_detects_mutation_of_transactions(name: str) -> None:
     _check(name, DETECTED_WITH_TRANSACTIONS[name], RunOptions(transactions=True))
 
 
+@pytest.mark.slow
+def test_simulator_detects_mutation_of_scripts() -> None:
+    """A stale replica shows in a reply."""
+    _check("speculative-reads-unconfirmed", 34, RunOptions(transactions=True, scripts=True))
+
+
 def test_simulator_detects_mutation_of_caches() -> None:
     """After a gap in a group's changes."""
     _check("lost-changes-unreported", 2, RunOptions(caches=True))

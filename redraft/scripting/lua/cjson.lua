@@ -187,7 +187,7 @@ local function read_setting(name, position, value)
   sandbox.bad_argument(1, name, "expected integer between " .. least .. " and " .. most)
 end
 
--- `owner.json_settings` is nil until one is changed.
+-- `owner.json_settings` is not set until one is changed.
 local function library(owner)
   local cjson = { null = null, new = function() return library({}) end }
 

@@ -9,7 +9,7 @@ local CHECKPOINT_SECONDS = 0.001
 local SEARCHED_FRAMES_MAX = 50
 
 local control = {}
-local program
+local program, body
 
 local clock, due = shared.clock, 0
 
@@ -108,17 +108,17 @@ local function describe(failure)
   return { cause = failure, text = type(text) == "string" and text or "ERR unknown error", place = place() }
 end
 
-local function hooked(body)
+local function hooked()
   sethook(hook, "", HOOK_INSTRUCTIONS)
   local result = body()
   sethook()
   return result
 end
 
--- Calls `body`, which runs a program.  Returns true and its result, or false and { text, place }.
-function control.run(running, body)
-  program, shared.is_aborted = running, false
-  local ok, result = xpcall(function() return hooked(body) end, describe)
+-- Calls `runner`, which runs a program.  Returns true and its result, or false and { text, place }.
+function control.run(running, runner)
+  program, body, shared.is_aborted = running, runner, false
+  local ok, result = xpcall(hooked, describe)
   if ok then return true, result end
   sethook()
   if type(result) ~= "table" then result = describe(result) end -- no handler is called without memory

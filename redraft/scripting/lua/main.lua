@@ -2,12 +2,14 @@
 --
 -- The files of this folder run with Lua's real globals.  Scripts get the environment that is built here.
 
-local callbacks, redis_version, flag_names, copied_bytes_max = ...
+local callbacks, redis_version, flag_names, copied_bytes_max, words_max = ...
 local clock = os.clock
 python, io, os, package, require = nil
 
 -- What the files share.  `resp`, `is_seeded` and `json_settings` belong to the running script.
-local shared = { host = {}, clock = clock, redis_version = redis_version, flag_names = flag_names }
+local shared = {
+  host = {}, clock = clock, redis_version = redis_version, flag_names = flag_names, words_max = words_max,
+}
 
 for name, callback in pairs(callbacks) do
   shared.host[name] = function(...)
@@ -70,27 +72,36 @@ local function load(code, sha)
   return functions
 end
 
--- A short request comes as its words instead.
-local function run(request, sha, name, proto, ...)
-  local words, keys, arguments = ... and { ... } or resp.decode(request, 1), {}, {}
-  local last_key = 3 + words[3]
-  for at = 4, last_key do keys[at - 3] = words[at] end
-  for at = last_key + 1, #words do arguments[at - last_key] = words[at] end
-  shared.resp, shared.is_seeded, shared.json_settings = 2, nil, nil
-  local ok, result
-  if name then
-    local registered = libraries[sha][name]
-    if not registered then return "-ERR Function not found\r\n" end
-    local callback = registered.callback
-    ok, result = control.run(callback, function() return resp.encode(callback(keys, arguments), proto) end)
+-- The running program, as upvalues: a closure for each run would cost as much as a short script.
+local program, proto, keys, arguments
+local encode, select, unpack = resp.encode, select, unpack
+
+local function run_script() return encode(program(), proto) end
+
+local function run_function() return encode(program(keys, arguments), proto) end
+
+local function split(key_count, words)
+  local first, rest = {}, {}
+  for at = 1, key_count do first[at] = words[at] end
+  for at = key_count + 1, #words do rest[at - key_count] = words[at] end
+  return first, rest
+end
+
+-- The keys and the other arguments come one by one; very many come as a request instead.
+local function run(sha, name, reply_proto, key_count, request, ...)
+  if name and not libraries[sha][name] then return "-ERR Function not found\r\n" end
+  program, proto = name and libraries[sha][name].callback or scripts[sha], reply_proto
+  if request then
+    keys, arguments = split(key_count, (resp.decode(request, 1)))
   else
-    local script = scripts[sha]
-    globals.KEYS, globals.ARGV = keys, arguments
-    ok, result = control.run(script, function() return resp.encode(script(), proto) end)
-    globals.KEYS, globals.ARGV = nil, nil
+    keys, arguments = { unpack({ ... }, 1, key_count) }, { select(key_count + 1, ...) }
   end
+  shared.resp, shared.is_seeded, shared.json_settings = 2, false, false
+  if not name then globals.KEYS, globals.ARGV = keys, arguments end
+  local ok, result = control.run(program, name and run_function or run_script)
+  globals.KEYS, globals.ARGV, keys, arguments = nil, nil, nil, nil
   if ok then return result end
-  return resp.encode({ err = result.text .. " script: " .. (name or sha) .. ", on @" .. result.place .. "." })
+  return encode({ err = result.text .. " script: " .. (name or sha) .. ", on @" .. result.place .. "." })
 end
 
 return compile, load, run

@@ -4,8 +4,6 @@ local shared = ...
 local host, decode = shared.host, shared.import("resp").decode
 local format, select, type, unpack = string.format, select, type, unpack
 
-local WORDS_MAX = 1000 -- more are passed to the host as one request: a function in C takes 8000 at most
-
 local major, minor, patch = string.match(shared.redis_version, "(%d+)%.(%d+)%.(%d+)")
 
 local redis = {
@@ -16,6 +14,11 @@ local redis = {
 
 local function failure(text) return { err = "ERR " .. text } end
 
+-- For a positive integer both formats give the same, and the first is several times as fast.
+local function decimal(number)
+  return format(number > 0 and number < 2 ^ 53 and number % 1 == 0 and "%d" or "%.17g", number)
+end
+
 -- Returns the host's reply to a command.
 local function ask(callback, ...)
   local count, words, size = select("#", ...), { ... }, 0
@@ -23,14 +26,14 @@ local function ask(callback, ...)
   for at = 1, count do
     local kind = type(words[at])
     if kind == "number" then
-      words[at] = format("%.17g", words[at])
+      words[at] = decimal(words[at])
     elseif kind ~= "string" then
       return failure("Lua redis lib command arguments must be strings or integers")
     end
     size = size + #words[at]
   end
   shared.check_copied(size)
-  if count > WORDS_MAX then return (decode(callback(shared.resp, shared.import("resp").encode(words)), 1)) end
+  if count > shared.words_max then return (decode(callback(shared.resp, shared.import("resp").encode(words)), 1)) end
   return (decode(callback(shared.resp, false, unpack(words)), 1))
 end
 

@@ -1,7 +1,7 @@
 """One attempt to commit a workspace: optimistic, or with keys locked beforehand.
 
     only reads, one group       nothing to do: they were of one index
-    only reads, several groups  each confirms that its keys have not changed
+    only reads, several groups  each confirms that its keys have not changed; so does one after speculation
     writes, one group           one entry, which checks the keys (`redraft.commands.write_sets`)
     anything else               a transaction (`node.transaction_driver`) that watches the unlocked keys
 
@@ -76,7 +76,7 @@ class Attempt:
         if self._write is not None:
             _check(self._continue(_parts(workspace, writes)))
         elif not writes:
-            if len(views) > 1:
+            if len(views) > 1 or workspace.reads.is_speculative:
                 workspace.reads.validate()
         elif len(views) == 1:
             ((group, view),) = views.items()

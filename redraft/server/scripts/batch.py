@@ -4,6 +4,9 @@ They are committed together, so scripts of one node do not conflict with each ot
 After a conflict with anybody else all are run again, now with their keys locked.  A script that is aborted
 gets its error, and the others are run again without it.
 
+A batch for one group may first be run speculatively, without a read round (`read_set`).  If that does not
+end in a commit, nothing has happened, and the first ordinary attempt follows.
+
 Always true: no reply and no message of a script leaves before the commit, not even its error: it may have
 read what was never so at one instant.
 """
@@ -12,7 +15,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from contextlib import closing
+from itertools import groupby
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
 
 from redraft.accel.words import split_request
 from redraft.acl.categories import find_row
@@ -23,48 +29,25 @@ from redraft.base.limits import (
     SCRIPT_TRIES_MIN,
     TRANSACTION_REPLIES_BYTES_MAX,
 )
-from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_CHANGING, OVER_MEMORY, CommandError, error
+from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_CHANGING, OVER_MEMORY, error
 from redraft.commands.group_transactions import CHANGED
 from redraft.commands.stored_reads import ConflictError
 from redraft.commands.table.command import Command
 from redraft.scripting.interpreter import AbortError
-from redraft.server.key_division import ClientCommand, words_of
+from redraft.server.key_division import ClientCommand
 from redraft.server.scripts.attempt import Attempt
-from redraft.server.scripts.calls import Call, Caller, ScriptHost
-from redraft.server.scripts.fiber import Fiber
-from redraft.server.scripts.read_set import ReadSet
-from redraft.server.scripts.running import RunningScript
+from redraft.server.scripts.calls import Call, Job, Result, Transaction
+from redraft.server.scripts.host import ScriptHost
+from redraft.server.scripts.read_set import ReadRoundNeededError, ReadSet, Speculation
 from redraft.server.scripts.workspace import TOO_LARGE, AllKeysNeededError, Workspace
 
 if TYPE_CHECKING:
-    from redraft.server.divided_writes import Then, WatchedKey
     from redraft.server.scripts.runner import ScriptRunner
 
 log = logging.getLogger("redraft.scripts")
 
-Result = list[bytes] | bytes
-
-
-class Job:
-    """What is atomic for a client: one script, or a transaction with scripts."""
-
-    __slots__ = ("caller", "commands", "keys", "then", "watched")
-
-    def __init__(
-        self,
-        caller: Caller,
-        commands: Sequence[Call | ClientCommand],
-        then: Then,
-        watched: Sequence[WatchedKey] = (),
-    ) -> None:
-        self.caller = caller
-        self.commands = commands
-        self.then = then
-        self.watched = watched
-        self.keys = [each.key for each in watched]
-        """Those that are known beforehand."""
-        for command in commands:
-            self.keys += command.keys if isinstance(command, Call) else words_of(command.request)[2]
+_THEN: Final = attrgetter("then")
+_RUN_AGAIN: Final = (AllKeysNeededError, ConflictError, ReadRoundNeededError)
 
 
 class Batch:
@@ -72,13 +55,17 @@ class Batch:
 
     _workspace: Workspace
 
-    def __init__(self, runner: ScriptRunner, jobs: list[Job], done: Callable[[], None]) -> None:
+    def __init__(
+        self, runner: ScriptRunner, jobs: list[Job], speculation: Speculation | None, done: Callable[[], None]
+    ) -> None:
+        self._speculation = speculation
+        """For the first attempt."""
         self._runner = runner
         self._node = runner.node
         self._jobs = jobs
         """Those that are not answered."""
         self._done = done
-        self._fiber = Fiber(runner.node)
+        self._fiber = runner.take_fiber()
         self._failures: dict[int, bytes] = {}
         self._is_over_memory = runner.node.is_over_memory
         self._jobs_max = len(jobs)
@@ -97,12 +84,16 @@ class Batch:
         self._fiber.start(self._run)
 
     def _run(self) -> None:
-        calls = [command for job in self._jobs for command in job.commands if isinstance(command, Call)]
+        calls: list[Call] = []
+        for job in self._jobs:
+            calls += job.calls if isinstance(job, Transaction) else (job,)
         self._runner.catalog.resolve(self._fiber, calls)
         while self._jobs:
             attempt = Attempt(self._node, self._fiber)
+            speculation, self._speculation = self._speculation, None
             try:
-                self._try(attempt)
+                if speculation is None or not self._speculate(attempt, speculation):
+                    self._try(attempt, self._read(attempt))
             except AllKeysNeededError:
                 self._to_lock = None
             except ConflictError:
@@ -111,30 +102,48 @@ class Batch:
                 self._answer(0, [failure.reply] * len(self._jobs))
             attempt.release()
         del self._workspace
+        self._runner.give_back(self._fiber)
 
-    def _try(self, attempt: Attempt) -> None:
-        """Run the first jobs, or all, and commit them."""
+    def _speculate(self, attempt: Attempt, speculation: Speculation) -> bool:
+        """Try without a read round, if that is promising; return whether it has come to a result."""
+        reads = ReadSet(self._node, self._fiber, attempt.slot_map, {}, self._failures)
+        if not (speculation.is_due() and reads.speculate(speculation.group)):
+            return False
+        self._workspace = self._new_workspace(reads)
+        try:
+            self._try(attempt, reads)
+        except _RUN_AGAIN:
+            speculation.failed()
+            return False
+        speculation.succeeded()
+        return True
+
+    def _read(self, attempt: Attempt) -> ReadSet:
+        """Lock the keys if there was a conflict, and ask the groups of those that are known."""
         reads = ReadSet(self._node, self._fiber, attempt.slot_map, self._to_lock, self._failures)
-        self._workspace = workspace = Workspace(
-            reads, self._node.semantics, self._seed, self._node.config.entry_settings
-        )
+        self._workspace = self._new_workspace(reads)
         if self._to_lock is None or self._to_lock:
             attempt.lock(self._to_lock)
             reads.slot_map = attempt.slot_map
-        jobs = self._jobs[: self._jobs_max]
-        reads.prefetch([key for job in jobs for key in job.keys])
+        reads.prefetch([key for job in self._jobs[: self._jobs_max] for key in job.keys])
+        return reads
+
+    def _new_workspace(self, reads: ReadSet) -> Workspace:
+        return Workspace(reads, self._node.semantics, self._seed, self._node.config.entry_settings)
+
+    def _try(self, attempt: Attempt, reads: ReadSet) -> None:
+        """Run the first jobs, or all, and commit them."""
+        host = ScriptHost(self._runner, self._fiber, self._workspace, self._is_over_memory)
         results: list[Result] = []
-        end_ms = self._node.now_ms() + SCRIPT_BATCH_MS
-        self._reply_bytes = 0
-        for job in jobs:
-            try:
-                results.append(self._run_job(job))
-            except AbortError as failure:
-                self._answer(len(results), [failure.reply])
-                return
-            if workspace.size + self._reply_bytes > SCRIPT_BATCH_BYTES or self._node.now_ms() > end_ms:
-                break
-        self._commit(attempt, results)
+        try:
+            with closing(host):
+                self._run_jobs(host, results)
+        except AbortError as failure:
+            if reads.is_speculative:  # stale values may be the cause
+                raise ReadRoundNeededError from failure
+            self._answer(len(results), [failure.reply])
+        else:
+            self._commit(attempt, results)
 
     def _commit(self, attempt: Attempt, results: list[Result]) -> None:
         workspace = self._workspace
@@ -169,54 +178,61 @@ class Batch:
         del self._jobs[first : first + len(results)]
         if not self._jobs:
             self._done()
-        for job, result in zip(jobs, results, strict=True):
-            job.then(result)
+        end = 0
+        for then, together in groupby(jobs, _THEN):
+            own = list(together)
+            end += len(own)
+            then(own, results[end - len(own) : end])
 
-    # ---- one job ----
+    # ---- the jobs ----
 
-    def _run_job(self, job: Job) -> Result:
-        for command in job.commands:
-            if isinstance(command, Call) and command.is_unavailable:  # no transaction goes on without it
-                return command.failure
-        if self._is_over_memory and any(map(_may_grow, job.commands)):
-            return error(OVER_MEMORY)
-        if job.watched and self._workspace.has_changed(job.watched):
-            return CHANGED
+    def _run_jobs(self, host: ScriptHost, results: list[Result]) -> None:
+        """Add the result of each job, until the batch is large or has taken long."""
+        fiber, workspace, now_ms = self._fiber, self._workspace, self._node.now_ms
+        end_ms = now_ms() + SCRIPT_BATCH_MS
+        self._reply_bytes = 0
         try:
-            return [self._run_command(job.caller, command) for command in job.commands]
-        except (AbortError, ConflictError, AllKeysNeededError, MemoryError, CorruptionError, OSError):
+            for job in self._jobs[: self._jobs_max]:
+                if isinstance(job, Transaction):
+                    results.append(self._run_transaction(host, job))
+                else:
+                    results.append(self._counted(job.failure or host.run(job)))
+                time_ms = now_ms()
+                if time_ms > end_ms or workspace.size + self._reply_bytes > SCRIPT_BATCH_BYTES:
+                    break
+                if time_ms > fiber.slice_end_ms:
+                    fiber.pause()
+        except (AbortError, *_RUN_AGAIN, MemoryError, CorruptionError, OSError):
             raise
         except Exception as bug:  # as in `redraft.commands.execute`: it must not stop the node
             log.exception("a script had an internal error:")
             raise AbortError(error(INTERNAL_ERROR)) from bug
 
-    def _run_command(self, caller: Caller, command: Call | ClientCommand) -> bytes:
-        if isinstance(command, Call):
-            reply = command.failure or self._run_script(caller, command)
-        else:
-            words = split_request(command.request)
-            reply = self._workspace.execute(_row_of(words), words, command.proto, in_script=False)
+    def _run_transaction(self, host: ScriptHost, transaction: Transaction) -> Result:
+        for call in transaction.calls:
+            if call.is_unavailable:  # no transaction goes on without it
+                return call.failure
+        if self._is_over_memory and any(map(_may_grow, transaction.commands)):
+            return error(OVER_MEMORY)
+        if self._workspace.has_changed(transaction.watched):
+            return CHANGED
+        replies = []
+        for command in transaction.commands:
+            if isinstance(command, Call):
+                reply = command.failure or host.run(command)
+            else:
+                words = split_request(command.request)
+                reply = self._workspace.execute(_row_of(words), words, command.proto, in_script=False)
+            replies.append(self._counted(reply))
+            if self._fiber.should_pause:
+                self._fiber.pause()
+        return replies
+
+    def _counted(self, reply: bytes) -> bytes:
         self._reply_bytes += len(reply)
         if self._reply_bytes > TRANSACTION_REPLIES_BYTES_MAX:
             raise AbortError(TOO_LARGE)
-        if self._fiber.should_pause:
-            self._fiber.pause()
         return reply
-
-    def _run_script(self, caller: Caller, call: Call) -> bytes:
-        assert call.program is not None
-        runner, workspace = self._runner, self._workspace
-        interpreter = runner.interpreters.take(self._fiber)
-        script = RunningScript(runner.long_scripts, self._fiber, call, workspace.reads)
-        try:
-            host = ScriptHost(self._node, workspace, caller, call, script.checkpoint, self._is_over_memory)
-            return interpreter.run(call.program, call.request, call.proto, host, script.computes)
-        except CommandError as refused:
-            return refused.reply
-        finally:
-            script.end()
-            runner.interpreters.give_back(interpreter)
-            script.check_killed()  # also after its last wait, and in place of a conflict
 
 
 def _may_grow(command: Call | ClientCommand) -> bool:

@@ -1,51 +1,52 @@
-"""A call of a script or function, and the rules for the commands that it executes."""
+"""Jobs: calls of scripts and functions, transactions with such calls, and the clients that send them."""
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.accel.words import split_request
-from redraft.acl.categories import ROWS, find_row
-from redraft.base.databases import MARK, prefix_of
-from redraft.base.limits import SCRIPT_BATCH_BYTES
+from redraft.base.databases import prefix_of
 from redraft.commands.arguments import parse_integer
-from redraft.commands.blocking.wait_conditions import block_timeout_ms
-from redraft.commands.errors import OVER_MEMORY, READ_ONLY, CommandError, error, not_upgraded
-from redraft.commands.reply import OK, ONE, ZERO, bulk_array
-from redraft.commands.table.all_commands import Command, CommandKind
-from redraft.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES, Program
-from redraft.server.selected_database import NAMES_DATABASES, Databases, stored_words
+from redraft.commands.errors import NOT_INTEGER, error, wrong_arity
+from redraft.server.key_division import ClientCommand, words_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from redraft.scripting.programs import Program
+    from redraft.server.divided_writes import WatchedKey
+    from redraft.server.selected_database import Databases
 
-    from redraft.server.node_interface import Groups
-    from redraft.server.scripts.workspace import Workspace
+FIRST_KEY: Final = 3
+"""After the command, the script or its name, and the number of keys."""
 
-_PUBLISHING: Final = frozenset((b"publish", b"spublish"))
-_LOCAL: Final = _PUBLISHING | {b"cluster|keyslot", b"echo", b"info", b"lolwut", b"ping", b"select", b"time"}
-_ALLOWED: Final = frozenset(
-    name
-    for name, row in ROWS.items()
-    if "noscript" not in row.flags
-    and (row.kind is not CommandKind.LOCAL or name in _LOCAL or name.startswith((b"pubsub", b"command")))
-)
-"""Of the node's own commands only those that change nothing, as a script may be run again."""
-REJECTED: Final = None
-_STREAM_READS: Final = frozenset((b"xread", b"xreadgroup"))
+Result = list[bytes] | bytes
+"""The reply to a call; the replies to a transaction, or why it was not executed."""
+Answer = Callable[[Sequence["Job"], Sequence[Result]], None]
+"""Takes those of the jobs submitted with it that have ended together, and their results."""
 
 
 class Caller(Protocol):
     """The client of a script."""
 
-    is_on_cluster_port: bool
-    is_on_replica_port: bool
-    may_debug: bool
-    author: int
-    """As in `Request`."""
-    is_observed: bool
-    """Whether `executed` is to be called."""
+    is_checked: bool
+    """False: it may do everything, on a port that may write, and nobody observes it."""
+
+    @property
+    def is_on_cluster_port(self) -> bool: ...
+
+    @property
+    def is_on_replica_port(self) -> bool: ...
+
+    @property
+    def may_debug(self) -> bool: ...
+
+    @property
+    def author(self) -> int:
+        """As in `Request`."""
+
+    @property
+    def is_observed(self) -> bool:
+        """Whether `executed` is to be called."""
 
     @property
     def databases(self) -> Databases:
@@ -64,22 +65,22 @@ class Caller(Protocol):
         """Send the message of a PUBLISH or SPUBLISH."""
 
 
-class Call:
+class _Job:
+    __slots__ = ("caller", "keys", "then")
+    caller: Caller
+    keys: list[bytes]
+    """Those that are known beforehand."""
+    then: Answer
+    """Set when it is submitted."""
+
+
+class Call(_Job):
     """An EVAL, EVALSHA or FCALL; `failure` is its reply if it can't be run."""
 
-    __slots__ = (
-        "database",
-        "failure",
-        "is_unavailable",
-        "keys",
-        "name",
-        "program",
-        "proto",
-        "request",
-        "words",
-    )
+    __slots__ = ("database", "failure", "is_unavailable", "name", "program", "proto", "request", "words")
 
-    def __init__(self, request: bytes, proto: int, database: int = 0) -> None:
+    def __init__(self, caller: Caller, request: bytes, proto: int, database: int = 0) -> None:
+        self.caller = caller
         self.database = database
         self.request = request
         self.proto = proto
@@ -88,22 +89,22 @@ class Call:
         self.program: Program | None = None
         self.failure = b""
         self.is_unavailable = False
-        self.keys: list[bytes] = []
-        count = parse_integer(words[2])
-        if count is None:
-            self.failure = error(
-                "ERR Bad number of keys provided"
-                if self.is_function
-                else "ERR value is not an integer or out of range"
-            )
-        elif count > len(words) - 3:
-            self.failure = error("ERR Number of keys can't be greater than number of args")
+        if len(words) < FIRST_KEY:
+            self.refuse(error(wrong_arity(self.name)))
+        elif (count := parse_integer(words[2])) is None:
+            self.refuse(error("ERR Bad number of keys provided" if self.is_function else NOT_INTEGER))
+        elif count > len(words) - FIRST_KEY:
+            self.refuse(error("ERR Number of keys can't be greater than number of args"))
         elif count < 0:
-            self.failure = error("ERR Number of keys can't be negative")
+            self.refuse(error("ERR Number of keys can't be negative"))
         else:
-            self.keys = words[3 : 3 + count]
+            self.keys = words[FIRST_KEY : FIRST_KEY + count]
             if database:
                 self.keys = [prefix_of(database) + key for key in self.keys]
+
+    def refuse(self, reply: bytes) -> None:
+        """Have it answered without being run."""
+        self.failure, self.keys = reply, []
 
     @property
     def is_function(self) -> bool:
@@ -116,121 +117,22 @@ class Call:
         return self.name.endswith(b"_ro")
 
 
-class ScriptHost:
-    """Implements `redraft.scripting.interpreter.Host` for one run of a call."""
+class Transaction(_Job):
+    """The commands between MULTI and EXEC, of which at least one is a call."""
 
-    __slots__ = (
-        "_caller",
-        "_checkpoint",
-        "_database",
-        "_deny_oom",
-        "_may_write",
-        "_node",
-        "_time",
-        "_workspace",
-    )
+    __slots__ = ("calls", "commands", "watched")
 
     def __init__(
-        self,
-        node: Groups,
-        workspace: Workspace,
-        caller: Caller,
-        call: Call,
-        checkpoint: Callable[[], None],
-        is_over_memory: bool,
+        self, caller: Caller, commands: Sequence[Call | ClientCommand], watched: Sequence[WatchedKey]
     ) -> None:
-        """Raises CommandError if the program's flags forbid the call."""
-        assert call.program is not None
-        self._node = node
-        self._workspace = workspace
-        self._caller = caller
-        self._checkpoint = checkpoint
-        self._time = b""
-        self._database = call.database
-        flags = call.program.flags
-        self._deny_oom = is_over_memory and ALLOW_OOM not in (flags or ())
-        self._may_write = not call.is_read_only and NO_WRITES not in (flags or ())
-        if flags is None:
-            return
-        if NO_CLUSTER in flags and caller.is_on_cluster_port:
-            raise CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")
-        if NO_WRITES not in flags and call.is_read_only:
-            raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
-        if self._may_write and self._deny_oom:
-            raise CommandError(OVER_MEMORY)
+        self.caller = caller
+        self.commands = commands
+        self.calls = [command for command in commands if isinstance(command, Call)]
+        self.watched = watched
+        self.keys = [each.key for each in watched]
+        for command in commands:
+            self.keys += command.keys if isinstance(command, Call) else words_of(command.request)[2]
 
-    def call(self, proto: int, words: list[bytes]) -> bytes:
-        """See `Host.call`."""
-        self._checkpoint()
-        command = find_row(words)
-        if command is None:
-            return error("ERR Unknown Redis command called from script")
-        workspace = self._workspace
-        if complaint := self._objection(command, words):
-            workspace.calls[command.name, REJECTED] += 1
-            return error(complaint)
-        if self._caller.is_observed:
-            self._observe(command, words)
-        reply = self._execute(command, words, proto)
-        workspace.calls[command.name, reply.startswith(b"-")] += 1
-        return reply
 
-    def _execute(self, command: Command, words: list[bytes], proto: int) -> bytes:
-        if command.kind is CommandKind.WRITE:
-            self._deny_oom = False  # as in Redis, a script that has begun to write may finish
-        try:
-            if command.name == b"select":
-                self._database = self._caller.databases.select(words[1])
-                return OK
-            if self._database or command.name in NAMES_DATABASES or MARK in b"".join(words):
-                words = stored_words(command, words, self._database, self._caller.databases)
-                command = find_row(words) or command
-        except CommandError as refused:
-            return refused.reply
-        if command.kind is not CommandKind.LOCAL:
-            return self._workspace.execute(command, words, proto, in_script=True)
-        if command.name == b"time":
-            microseconds = int(self._node.wall_ms() * 1000)
-            self._time = self._time or bulk_array([b"%d" % part for part in divmod(microseconds, 1_000_000)])
-            return self._time
-        if command.name in _PUBLISHING:
-            self._workspace.after_commit(partial(self._caller.publish, words), sum(map(len, words)))
-        return self._caller.execute_local(words, proto)
-
-    def _observe(self, command: Command, words: list[bytes]) -> None:
-        """A monitor must not make a long script fail: it misses what there is no room for."""
-        is_tracked = self._caller.author and command.key_specs
-        if is_tracked or self._workspace.size < SCRIPT_BATCH_BYTES // 2:
-            executed = partial(self._caller.executed, words, self._database)
-            self._workspace.after_commit(executed, sum(map(len, words)))
-
-    def _objection(self, command: Command, words: list[bytes]) -> bytes | str | None:
-        name = command.name
-        if not command.accepts(len(words)):
-            return "ERR Wrong number of args calling Redis command from script"
-        if name not in _ALLOWED and not (name == b"debug" and self._caller.may_debug):
-            return "ERR This Redis command is not allowed from script"
-        if denial := self._caller.denial(words, record=True):
-            return denial
-        if not self._may_write and (command.kind is CommandKind.WRITE or name in _PUBLISHING):
-            return "ERR Write commands are not allowed from read-only scripts."
-        if command.kind is CommandKind.WRITE and self._caller.is_on_replica_port:
-            return READ_ONLY
-        if self._deny_oom and command.denied_on_oom:
-            return OVER_MEMORY
-        if name in _STREAM_READS and block_timeout_ms(words) is not None:
-            return b"ERR %b command is not allowed with BLOCK option from scripts" % words[0]
-        return not_upgraded(name) if command.semantics > self._node.semantics else None
-
-    def seed(self) -> int:
-        """See `Host.seed`."""
-        return self._workspace.random.below(1 << 32)
-
-    def is_allowed(self, words: list[bytes]) -> bytes:
-        """See `Host.is_allowed`."""
-        command = find_row(words)
-        if command is None:
-            return error("ERR Invalid command passed to redis.acl_check_cmd()")
-        if not command.accepts(len(words)):
-            return error("ERR Wrong number of args for redis.acl_check_cmd()")
-        return ZERO if self._caller.denial(words, record=False) else ONE
+Job = Call | Transaction
+"""What is atomic for a client."""

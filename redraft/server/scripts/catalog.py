@@ -69,20 +69,21 @@ class Catalog:
         found: dict[tuple[bytes, bytes], Program] = {}
         failures: dict[tuple[bytes, bytes], CommandError] = {}
         for call in calls:
+            if call.failure:
+                continue
             name = call.name, call.words[1]
-            if not (call.failure or name in found or name in failures):
+            if name not in found and name not in failures:
                 try:
                     found[name] = self._find(fiber, call)
                     for other in (b"evalsha", b"evalsha_ro"):  # an EVAL may have brought what was missing
                         failures.pop((other, found[name].sha), None)
                 except CommandError as failure:
                     failures[name] = failure
-            call.program = found.get(name)
-            if name in failures and not call.failure:
-                call.failure, call.is_unavailable = (
-                    failures[name].reply,
-                    isinstance(failures[name], _GroupError),
-                )
+            if name in found:
+                call.program = found[name]
+            else:
+                call.failure = failures[name].reply
+                call.is_unavailable = isinstance(failures[name], _GroupError)
 
     def _find(self, fiber: Fiber, call: Call) -> Program:
         name = call.words[1]

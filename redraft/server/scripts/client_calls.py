@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.scan import LOOSE, scan_args
 from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
@@ -18,8 +17,7 @@ from redraft.server.diagnostics import monitor
 from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.handler import run_at_once
 from redraft.server.node_commands import HANDLERS
-from redraft.server.scripts.batch import Job
-from redraft.server.scripts.calls import Call
+from redraft.server.scripts.calls import Call, Job, Result, Transaction
 from redraft.server.selected_database import Databases
 from redraft.transport.node_messages import Published
 
@@ -34,25 +32,33 @@ CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 class _Caller:
     """Implements `redraft.server.scripts.calls.Caller`, with the rights that the user had at the start."""
 
-    __slots__ = (
-        "_connection",
-        "_user",
-        "author",
-        "is_observed",
-        "is_on_cluster_port",
-        "is_on_replica_port",
-        "may_debug",
-    )
+    __slots__ = ("_connection", "_user", "is_checked")
 
     def __init__(self, connection: Connection) -> None:
         assert connection.user is not None
         self._connection = connection
-        self._user = connection.user
-        self.author = connection.author
-        self.is_observed = bool(connection.front.monitors) or connection.tracking is not None
-        self.may_debug = connection.front.scripts.allows_debug
-        self.is_on_cluster_port = connection.port.cluster_enabled
-        self.is_on_replica_port = connection.port.role != "master"
+        self._user = user = connection.user
+        self.is_checked = not user.may_do_everything or self.is_on_replica_port or self.is_observed
+
+    @property
+    def is_on_cluster_port(self) -> bool:
+        return self._connection.port.cluster_enabled
+
+    @property
+    def is_on_replica_port(self) -> bool:
+        return self._connection.port.role != "master"
+
+    @property
+    def may_debug(self) -> bool:
+        return self._connection.front.scripts.allows_debug
+
+    @property
+    def author(self) -> int:
+        return self._connection.author
+
+    @property
+    def is_observed(self) -> bool:
+        return bool(self._connection.front.monitors) or self._connection.tracking is not None
 
     @property
     def databases(self) -> Databases:
@@ -93,8 +99,20 @@ def is_call(number: int, argc: int) -> bool:
     return number in CALLS and COMMANDS[number].accepts(argc)
 
 
-def redirect(connection: Connection, call: Call) -> bytes:
-    """Return MOVED or CROSSSLOT if a port of Redis Cluster does not serve the declared keys, else nothing."""
+def make_call(connection: Connection, request: bytes) -> Call:
+    """Return a client's call; it is refused if a port of Redis Cluster does not serve the declared keys."""
+    call, port = Call(_Caller(connection), request, connection.proto, connection.database), connection.port
+    if port.cluster_enabled and (elsewhere := _redirect(connection, call)):
+        call.refuse(elsewhere)
+    return call
+
+
+def redirect(connection: Connection, request: bytes) -> bytes:
+    """Return MOVED or CROSSSLOT if a port of Redis Cluster does not serve a call's keys, else nothing."""
+    return _redirect(connection, Call(_Caller(connection), request, connection.proto))
+
+
+def _redirect(connection: Connection, call: Call) -> bytes:
     port = connection.port
     if not (port.cluster_enabled and call.keys):
         return b""
@@ -107,40 +125,30 @@ def redirect(connection: Connection, call: Call) -> bytes:
 
 
 def execute_call(connection: Connection, request: bytes) -> None:
-    """Run a script that came alone, and reply: the usual case, which needs no dispatcher."""
-    front, call = connection.front, Call(request, connection.proto, connection.database)
+    """Run a script that came alone, and reply: it needs no dispatcher."""
+    front, call = connection.front, make_call(connection, request)
     connection.calls = Calls(front.node.now_ms(), {call.name: 1}, request, request)
     if front.monitors:
         monitor.show(front, request, connection.database, connection.address, connection)
-    if elsewhere := redirect(connection, call):
-        call.failure, call.keys = elsewhere, []
-
-    def then(result: list[bytes] | bytes) -> None:
-        connection.send_replies([result] if isinstance(result, bytes) else result)
-
-    front.scripts.submit([Job(_Caller(connection), [call], then)])
+    front.scripts.submit([call], lambda _jobs, replies: connection.send_replies(cast("list[bytes]", replies)))
 
 
 def execute_calls(connection: Connection, requests: Sequence[bytes]) -> None:
     """Run scripts that follow each other in a pipeline, and reply."""
-    replies, missing, size = [b""] * len(requests), len(requests), 0
+    calls = [make_call(connection, request) for request in requests]
+    replies: dict[Job, bytes] = {}
+    size = 0
 
-    def then(at: int, result: list[bytes] | bytes) -> None:
-        nonlocal missing, size
-        reply = result if isinstance(result, bytes) else result[0]
-        missing, size = missing - 1, size + len(reply)
-        replies[at] = reply if size <= TRANSACTION_REPLIES_BYTES_MAX else error(REPLIES_TOO_LARGE)
-        if not missing:
-            connection.send_replies(replies)
+    def then(jobs: Sequence[Job], results: Sequence[Result]) -> None:
+        nonlocal size
+        for job, reply in zip(jobs, cast("list[bytes]", results), strict=True):
+            size += len(reply)
+            replies[job] = reply if size <= TRANSACTION_REPLIES_BYTES_MAX else error(REPLIES_TOO_LARGE)
+        if len(replies) == len(calls):
+            connection.send_replies([replies[call] for call in calls])
 
-    caller, jobs = _Caller(connection), []
-    for at, request in enumerate(requests):
-        call = Call(request, connection.proto, connection.database)
-        if elsewhere := redirect(connection, call):
-            call.failure, call.keys = elsewhere, []
-        jobs.append(Job(caller, [call], partial(then, at)))
     connection.busy = True
-    connection.front.scripts.submit(jobs)
+    connection.front.scripts.submit(calls, then)
 
 
 def execute_transaction(
@@ -151,8 +159,13 @@ def execute_transaction(
     then: Then,
 ) -> None:
     """Execute the commands of a transaction that has scripts."""
+    caller = _Caller(connection)
     steps = [
-        Call(*command, database) if scan_args(command.request)[0][0] & (LOOSE - 1) in CALLS else command
+        Call(caller, *command, database)
+        if scan_args(command.request)[0][0] & (LOOSE - 1) in CALLS
+        else command
         for command, database in zip(commands, databases, strict=True)
     ]
-    connection.front.scripts.submit([Job(_Caller(connection), steps, then, watched)])
+    connection.front.scripts.submit(
+        [Transaction(caller, steps, watched)], lambda _jobs, results: then(results[0])
+    )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from greenlet import getcurrent, greenlet
 
@@ -36,19 +36,26 @@ class _Question(Request):
         self._then(replies[0])
 
 
+def _run_each(function: Callable[[], None] | None) -> None:
+    while function is not None:
+        function()
+        function = None  # an idle fiber refers to nothing, so it is freed with its `Fiber`
+        function = cast("greenlet", getcurrent().parent).switch(None)
+
+
 class Fiber:
-    """Runs one function."""
+    """Runs one function at a time.  It is worth keeping: a new stack costs as much as a short script."""
 
     def __init__(self, node: Groups) -> None:
         self._node = node
         self._is_running = False
         self._results: list[Any] = []
+        self._greenlet = greenlet(_run_each)
         self.slice_end_ms = 0.0
 
     def start(self, function: Callable[[], None]) -> None:
         """Run it until it waits or ends."""
-        self._greenlet = greenlet(lambda _nothing: function())
-        self._resume(None)
+        self._resume(function)
 
     def _resume(self, result: Any) -> None:
         self._results.append(result)

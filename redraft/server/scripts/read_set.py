@@ -3,15 +3,24 @@
 The first access to a group is a linearizable read, which gives that index and the group's time.  Later ones
 go to this node's replica, at the cost of a function call; without one, each is a request to the group.  Any
 of them raises ConflictError if its key has changed since, and AbortError if the group does not answer.
+
+A *speculative* read set saves that first read.  It takes one group as this node's replica has applied it,
+which may be stale.  That is safe, because no reply leaves until the group has found all keys unchanged since
+that index: by the entry that commits the writes, or else by a linearizable read.  So the scripts would have
+done the same at that moment.  It does not hold for what depends on the time, which a replica does not know.
+Whatever needs the time, or anything else from a group, raises ReadRoundNeededError.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import slots_of_keys
+from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import SLOT_UNSERVED, error
 from redraft.commands.keyspace import KEY_BYTES
 from redraft.commands.stored_reads import (
@@ -31,12 +40,44 @@ from redraft.engine.value_record import body_of, deadline_of, with_deadline
 from redraft.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
-    from redraft.commands.keyspace import Keyspace
     from redraft.engine.interface import Bounds
     from redraft.engine.overlay import Member
     from redraft.server.divided_writes import WatchedKey
     from redraft.server.node_interface import Groups
     from redraft.server.scripts.fiber import Fiber
+
+
+UNKNOWN_TIME: Final = INT64_MAX
+"""The clock of a speculative view; commands in C decline any deadline then."""
+SKIPPED_BATCHES_MAX: Final = 255
+
+
+class ReadRoundNeededError(Exception):
+    """A speculative read set is not enough."""
+
+
+class Speculation:
+    """Decides which batches for a group speculate: the more often it fails, the more of them do not."""
+
+    __slots__ = ("_backoff", "_to_skip", "group")
+
+    def __init__(self, group: int) -> None:
+        self.group = group
+        self._backoff = self._to_skip = 0
+
+    def is_due(self) -> bool:
+        """Return whether the next batch should."""
+        self._to_skip -= 1
+        return self._to_skip < 0
+
+    def failed(self) -> None:
+        """A batch had to be run again."""
+        self._to_skip = self._backoff
+        self._backoff = min(2 * self._backoff + 1, SKIPPED_BATCHES_MAX)
+
+    def succeeded(self) -> None:
+        """A batch has saved its read round."""
+        self._backoff //= 2
 
 
 @dataclass(slots=True)
@@ -84,6 +125,15 @@ class ReadSet:
         """The bytes of the keys and records."""
         self.clock_offset_ms = 0
         """Of the scripts' clock, which is that of the first group."""
+        self.is_speculative = False
+
+    def speculate(self, group: int) -> bool:
+        """Begin with a group as this node has it; False without a replica that has applied anything."""
+        keyspace = self._node.keyspace_of(group) if group else None
+        if keyspace is not None and keyspace.index:
+            self.views[group] = GroupView(keyspace.index, UNKNOWN_TIME, 0)
+            self.is_speculative = True
+        return self.is_speculative
 
     def unlocked(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of some keys that others may change."""
@@ -92,9 +142,9 @@ class ReadSet:
 
     def prefetch(self, keys: Sequence[bytes]) -> None:
         """Ask all groups at once for what would take a round trip for each of these keys."""
-        by_group: dict[int, list[bytes]] = {}
-        for key in keys:
-            by_group.setdefault(self.slot_map[key_slot(key)], []).append(key)
+        by_group: defaultdict[int, list[bytes]] = defaultdict(list)
+        for key, slot in zip(keys, slots_of_keys(keys), strict=True):
+            by_group[self.slot_map[slot]].append(key)
         queries: dict[int, Records] = {}
         for group, own in by_group.items():
             view = self.views.get(group)
@@ -116,7 +166,7 @@ class ReadSet:
 
     def validate(self) -> None:
         """Raise ConflictError unless all that was read is still so; then it was at one instant."""
-        self.fetch(
+        self._ask(
             {
                 group: Records((), keys)
                 for group, view in self.views.items()
@@ -132,19 +182,23 @@ class ReadSet:
     # ---- the source of an overlay ----
 
     def record(self, slot: int, key: bytes) -> bytes | None:
-        view, group = self.view_of(slot), self.slot_map[slot]
-        if key not in view.records:
+        group = self.slot_map[slot]
+        view = self.views.get(group) or self.view_of(slot)
+        if key in view.records:
+            record = view.records[key]
+        else:
             self.wanted.append(key)
-            keyspace = self._replica(group)
-            if keyspace is None:
-                view.records[key] = self._read(group, Records([key], self.unlocked([key])))[0]
+            keyspace = self._node.keyspace_of(group)
+            if keyspace is None or keyspace.index < view.index:
+                record = self.fetch({group: Records([key], self.unlocked([key]))})[0][0]
             else:
-                if self.locked is not None and key not in self.locked:
+                may_differ = keyspace.index > view.index or keyspace.guarded
+                if may_differ and self.unlocked([key]):
                     check_key(keyspace, slot, key, view.index)
-                view.records[key] = keyspace.engine.get(slot, key)
-        record = view.records[key]
+                record = keyspace.engine.get(slot, key)
+            view.records[key] = record
         self.size += KEY_BYTES + len(key) + len(record or b"")
-        return shifted(record, view.shift_ms)
+        return shifted(record, view.shift_ms) if view.shift_ms else record
 
     def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
         return list(self._read_members(MemberValues, key, names))
@@ -153,7 +207,7 @@ class ReadSet:
         self, key: bytes, bounds: Bounds, offset: int, limit: int | None, reverse: bool
     ) -> list[Member]:
         found = self._read_members(MemberRange, key, bounds, offset, limit, reverse)
-        return [(name, value) for name, value in found]
+        return list(map(tuple, found))  # a group answers with lists
 
     def count(self, key: bytes, bounds: Bounds) -> int:
         return int(self._read_members(MemberCount, key, bounds))
@@ -165,19 +219,20 @@ class ReadSet:
         is_own = self.locked is None or key in self.locked
         return self._read(group, kind(key, self.views[group].records[key], is_own, *arguments))
 
-    def _replica(self, group: int) -> Keyspace | None:
-        """A replica may be dropped or replaced whenever the fiber waits, so it is looked up each time."""
-        keyspace = self._node.keyspace_of(group)
-        return keyspace if keyspace is not None and keyspace.index >= self.views[group].index else None
-
     def _read(self, group: int, query: Query) -> Any:
-        keyspace = self._replica(group)
-        if keyspace is None:
+        """A replica may be dropped or replaced whenever the fiber waits, so it is looked up each time."""
+        keyspace, index = self._node.keyspace_of(group), self.views[group].index
+        if keyspace is None or keyspace.index < index:
             return self.fetch({group: query})[0]
-        return query.read(keyspace, self.views[group].index)
+        return query.read(keyspace, index)
 
     def fetch(self, queries: Mapping[int, Query]) -> list[Any]:
         """Ask groups, by linearizable reads."""
+        if self.is_speculative:
+            raise ReadRoundNeededError
+        return self._ask(queries)
+
+    def _ask(self, queries: Mapping[int, Query]) -> list[Any]:
         views, requests = self.views, []
         for group, query in queries.items():
             if not group or group in self._failures:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from redraft.base.limits import SCRIPT_SLICE_MS
 from redraft.commands.errors import CommandError, error
 from redraft.scripting.interpreter import AbortError
+from redraft.server.scripts.read_set import ReadRoundNeededError
 
 if TYPE_CHECKING:
     from redraft.server.node_interface import Groups
@@ -54,18 +55,35 @@ class LongScripts:
 
 
 class RunningScript:
-    """One run of a call."""
+    """The call that a batch is running."""
 
-    __slots__ = ("_fiber", "_long", "_reads", "_since_ms", "_validate_ms", "call", "is_killed")
+    __slots__ = (
+        "_fiber",
+        "_long",
+        "_now_ms",
+        "_reads",
+        "_since_ms",
+        "_validate_ms",
+        "call",
+        "is_killed",
+        "is_long",
+    )
 
-    def __init__(self, long_scripts: LongScripts, fiber: Fiber, call: Call, reads: ReadSet) -> None:
+    def __init__(self, long_scripts: LongScripts, fiber: Fiber, reads: ReadSet) -> None:
         self._long = long_scripts
+        self._now_ms = long_scripts.node.now_ms
         self._fiber = fiber
         self._reads = reads
-        self._since_ms = long_scripts.node.now_ms()
-        self._validate_ms: float = SCRIPT_SLICE_MS
-        self.call = call
         self.is_killed = False
+        """Then no other call follows on this workspace."""
+
+    def begin(self, call: Call) -> None:
+        """The next call begins."""
+        self.call = call
+        self._since_ms = self._now_ms()
+        self._validate_ms: float = SCRIPT_SLICE_MS
+        self.is_long = False
+        """Whether it was ever among the `LongScripts`; only then it needs an `end`."""
 
     @property
     def kind(self) -> str:
@@ -75,7 +93,7 @@ class RunningScript:
     @property
     def duration_ms(self) -> float:
         """How long it has run."""
-        return self._long.node.now_ms() - self._since_ms
+        return self._now_ms() - self._since_ms
 
     def computes(self) -> None:
         """Called by the machine's CPU time; so that a simulation repeats, only the node's clock decides."""
@@ -83,13 +101,16 @@ class RunningScript:
             self.checkpoint()
 
     def checkpoint(self) -> None:
-        """Give way if it is time; raises AbortError if the script was killed, or ConflictError."""
-        now_ms = self._long.node.now_ms()
+        """Give way if it is time; raises AbortError if the script was killed, or what the `ReadSet` does."""
+        now_ms = self._now_ms()
         duration_ms = now_ms - self._since_ms
         if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._fiber.slice_end_ms:
             return  # only a long script can have been killed
         if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:
-            if self not in self._long.running:
+            if self._reads.is_speculative:  # it would be too much work to lose
+                raise ReadRoundNeededError
+            if not self.is_long:
+                self.is_long = True
                 self._long.running.append(self)
             self._long.refresh()
         if self._fiber.should_pause:

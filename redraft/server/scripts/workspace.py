@@ -1,17 +1,19 @@
 """The private workspace of some scripts: all keys of the cluster, with the scripts' own writes on top.
 
-The ordinary handlers execute commands on it.  Nobody else sees the writes until they are committed, so
-dropping a workspace undoes everything.
+The ordinary handlers execute commands on it; the frequent commands on a single record run in C.  Nobody else
+sees the writes until they are committed, so dropping a workspace undoes everything.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.glob import matching_texts
 from redraft.accel.scan import SEVERAL, key_slot
+from redraft.accel.table import execute_on_record
 from redraft.accel.words import split_request
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of, prefix_of, split_database
@@ -21,6 +23,7 @@ from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError, error
 from redraft.commands.execute import count_lookups
+from redraft.commands.execute_native import native_limits
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.keyspace import Keyspace
@@ -31,12 +34,13 @@ from redraft.commands.write_sets import KeyWrite
 from redraft.engine.overlay import WRITE_BYTES, OverlayEngine
 from redraft.engine.value_record import collection_id, collection_size, payload, type_name
 from redraft.scripting.interpreter import AbortError
-from redraft.server.scripts.read_set import ReadSet, shifted
+from redraft.server.scripts.read_set import ReadRoundNeededError, ReadSet, shifted
 from redraft.topology.slots import SLOTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from redraft.commands.splitmix import SplitMix64
     from redraft.commands.table.command import Command
     from redraft.engine.interface import Engine
     from redraft.server.divided_writes import WatchedKey
@@ -58,20 +62,37 @@ class Workspace:
     def __init__(self, reads: ReadSet, semantics: int, seed: int, settings: EntrySettings) -> None:
         self.reads = reads
         self.engine = OverlayEngine(reads)
-        self._keyspace = keyspace = Keyspace(cast("Engine", self.engine), (0,), (0, 0, 0))
-        keyspace.slots, keyspace.collections_made, keyspace.writing = range(SLOTS), NEW_IDS, True
-        keyspace.settings = settings
-        if settings.event_classes:
-            keyspace.changes = ChangeRecorder(keyspace)
+        self._semantics, self._seed, self._settings = semantics, seed, settings
+        self._native_limits = b"" if settings.event_classes else native_limits(semantics, settings)
+        """Empty: C is not used, as it finds no events here."""
         self.calls: defaultdict[tuple[bytes, bool | None], int] = defaultdict(int)
         """How often scripts have called a command, by whether it has failed; None: it was rejected."""
         self.events: dict[int, list[KeyEvent]] = {}
         """By group."""
-        self._context = Context(keyspace)
-        self._context.begin(now_ms=0, write=True, seed=seed, version=semantics)
-        self.random = self._context.random
+        self._hits = self._misses = 0
         self.deferred: list[Callable[[], None]] = []
         self._deferred_bytes = 0
+
+    @cached_property
+    def _context(self) -> Context:
+        """For handlers, which many batches do not need."""
+        keyspace = Keyspace(cast("Engine", self.engine), (0,), (0, 0, 0))
+        keyspace.slots, keyspace.collections_made, keyspace.writing = range(SLOTS), NEW_IDS, True
+        keyspace.settings = self._settings
+        if self._settings.event_classes:
+            keyspace.changes = ChangeRecorder(keyspace)
+        context = Context(keyspace)
+        context.begin(now_ms=0, write=True, seed=self._seed, version=self._semantics)
+        return context
+
+    @cached_property
+    def _keyspace(self) -> Keyspace:
+        return self._context.keyspace
+
+    @property
+    def random(self) -> SplitMix64:
+        """For commands and for the seeds of scripts."""
+        return self._context.random
 
     @property
     def size(self) -> int:
@@ -87,6 +108,33 @@ class Workspace:
 
     def execute(self, command: Command, words: list[bytes], proto: int, *, in_script: bool) -> bytes:
         """Execute a command for groups; its number of words must be valid."""
+        first, last, _step = command.keys
+        has_one_key = first == 1 and (last == 1 or len(words) == 2)
+        reply = self._execute_in_c(command, words, proto) if has_one_key and self._native_limits else None
+        if reply is None:
+            reply = self._execute_handler(command, words, proto, in_script)
+        if self.size > TRANSACTION_BYTES_MAX:
+            raise AbortError(TOO_LARGE)
+        return reply
+
+    def _execute_in_c(self, command: Command, words: list[bytes], proto: int) -> bytes | None:
+        key = words[1]
+        slot = key_slot(key)
+        record, view = self.engine.get(slot, key), self.reads.view_of(slot)
+        executed = execute_on_record(words, record, proto, view.clock_ms + view.shift_ms, self._native_limits)
+        if executed is None:
+            return None
+        reply, after = executed
+        if after is not record:
+            self.engine.overwrite(key, record, after)
+        elif command.kind is CommandKind.READ:
+            self._hits += record is not None
+            self._misses += record is None
+        return reply
+
+    def _execute_handler(self, command: Command, words: list[bytes], proto: int, in_script: bool) -> bytes:
+        if self.reads.is_speculative:  # a handler may look at the clock
+            raise ReadRoundNeededError
         ctx, keyspace = self._context, self._keyspace
         ctx.proto, ctx.in_script, keyspace.visits_left = proto, in_script, VISITED_MEMBERS_MAX
         first, last, _step = command.keys
@@ -111,11 +159,11 @@ class Workspace:
                 count_lookups(ctx, command, words)
             if keyspace.changes is not None:
                 self._record_events(keyspace.changes, command.name, words)
+        self._hits, self._misses = self._hits + keyspace.hits, self._misses + keyspace.misses
+        keyspace.hits = keyspace.misses = 0
         keyspace.journal.clear()
         if keyspace.dropped:
             keyspace.free_dropped()
-        if self.size > TRANSACTION_BYTES_MAX:
-            raise AbortError(TOO_LARGE)
         return reply
 
     def _record_events(self, recorder: ChangeRecorder, name: bytes, words: list[bytes]) -> None:
@@ -127,7 +175,7 @@ class Workspace:
     @property
     def lookups(self) -> tuple[int, int]:
         """The keys that reads have found, and not found."""
-        return self._keyspace.hits, self._keyspace.misses
+        return self._hits, self._misses
 
     def _use_clock_of(self, slot: int) -> None:
         view = self.reads.view_of(slot)
@@ -136,6 +184,8 @@ class Workspace:
 
     def has_changed(self, watched: Sequence[WatchedKey]) -> bool:
         """Whether a key that a client watches has changed or expired; if none has, the commit checks them."""
+        if watched and self.reads.is_speculative:
+            raise ReadRoundNeededError
         for each in watched:
             slot = key_slot(each.key)
             self._use_clock_of(slot)
@@ -147,11 +197,12 @@ class Workspace:
 
     def write_sets(self) -> dict[int, list[KeyWrite]]:
         """Return the changes by group."""
-        engine, size = self.engine, 0
-        found: dict[int, list[KeyWrite]] = {group: [] for group in self.events}
+        engine, size, slot_map = self.engine, 0, self.reads.slot_map
+        found: dict[int, list[KeyWrite]] = defaultdict(list, {group: [] for group in self.events})
         for key, record in engine.written.items():
             slot = key_slot(key)
-            write = KeyWrite(key, shifted(record, -self.reads.view_of(slot).shift_ms))
+            shift_ms = self.reads.view_of(slot).shift_ms
+            write = KeyWrite(key, shifted(record, -shift_ms) if shift_ms else record)
             if record is not None and (number := collection_id(record)):
                 members, stored = engine.members(slot, number), engine.stored[key]
                 if stored is not None and collection_id(stored) == number:
@@ -162,7 +213,7 @@ class Workspace:
                         raise AbortError(TOO_LARGE)
                     names, values = members.columns()
                     write.names, write.values, write.is_new = names, list(values), True
-            found.setdefault(self.reads.slot_map[slot], []).append(write)
+            found[slot_map[slot]].append(write)
         return found
 
     # ---- commands on the whole keyspace: the groups' replies, corrected by what was written ----

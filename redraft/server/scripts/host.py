@@ -1,0 +1,203 @@
+"""Runs calls on a workspace, one after the other, and has the rules for the commands that they execute."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from redraft.acl.categories import ROWS, find_row
+from redraft.base.databases import MARK
+from redraft.base.limits import SCRIPT_BATCH_BYTES
+from redraft.commands import semantics
+from redraft.commands.blocking.wait_conditions import block_timeout_ms
+from redraft.commands.errors import OVER_MEMORY, READ_ONLY, CommandError, error, not_upgraded
+from redraft.commands.reply import OK, ONE, ZERO, bulk_array
+from redraft.commands.table.all_commands import COMMANDS, Command, CommandKind
+from redraft.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
+from redraft.server.scripts.calls import FIRST_KEY
+from redraft.server.scripts.running import RunningScript
+from redraft.server.selected_database import NAMES_DATABASES, stored_words
+
+if TYPE_CHECKING:
+    from redraft.scripting.interpreter import Interpreter
+    from redraft.server.scripts.calls import Call, Caller
+    from redraft.server.scripts.fiber import Fiber
+    from redraft.server.scripts.runner import ScriptRunner
+    from redraft.server.scripts.workspace import Workspace
+
+_PUBLISHING: Final = frozenset((b"publish", b"spublish"))
+_LOCAL: Final = _PUBLISHING | {b"cluster|keyslot", b"echo", b"info", b"lolwut", b"ping", b"select", b"time"}
+_ALLOWED: Final = frozenset(
+    name
+    for name, row in ROWS.items()
+    if "noscript" not in row.flags
+    and (row.kind is not CommandKind.LOCAL or name in _LOCAL or name.startswith((b"pubsub", b"command")))
+)
+"""Of the node's own commands only those that change nothing, as a script may be run again."""
+REJECTED: Final = None
+_STREAM_READS: Final = frozenset((b"xread", b"xreadgroup"))
+
+_PLAIN: Final = {
+    command.name: command
+    for command in COMMANDS
+    if command.name in _ALLOWED - _STREAM_READS - NAMES_DATABASES
+    and command.kind is not CommandKind.LOCAL
+    and command.semantics <= semantics.SCRIPTS
+    and not command.subcommands
+}
+"""The commands to which no rule objects, unless the caller or the call is restricted."""
+_PLAIN_READS: Final = {name: row for name, row in _PLAIN.items() if row.kind is CommandKind.READ}
+_ERROR: Final = ord("-")
+
+
+class ScriptHost:
+    """Implements `redraft.scripting.interpreter.Host`; keeps an interpreter until `close`."""
+
+    # Of the call that is running:
+    _caller: Caller
+    _database: int
+    _deny_oom: bool
+    _may_write: bool
+    _time: bytes
+    _unchecked: dict[bytes, Command]
+    """The commands that it may execute without a look at the rules."""
+
+    def __init__(
+        self, runner: ScriptRunner, fiber: Fiber, workspace: Workspace, is_over_memory: bool
+    ) -> None:
+        self._node = runner.node
+        self._interpreters = runner.interpreters
+        self._interpreter: Interpreter | None = None
+        self._fiber = fiber
+        self._workspace = workspace
+        self._is_over_memory = is_over_memory
+        self._script = RunningScript(runner.long_scripts, fiber, workspace.reads)
+
+    def run(self, call: Call) -> bytes:
+        """Return the reply to a call that has its program; raises what the workspace does."""
+        assert call.program is not None
+        if self._interpreter is None:
+            self._interpreter = self._interpreters.take(self._fiber)
+        interpreter, script = self._interpreter, self._script
+        script.begin(call)
+        try:
+            self._set_rules(call, call.program.flags)
+            arguments = call.words[FIRST_KEY:]
+            return interpreter.run(call.program, arguments, len(call.keys), call.proto, self, script.computes)
+        except CommandError as refused:
+            return refused.reply
+        finally:
+            if not interpreter.is_reusable:
+                self.close()
+            if script.is_long:
+                script.end()
+                script.check_killed()  # also after its last wait, and in place of a conflict
+
+    def close(self) -> None:
+        """Give the interpreter back."""
+        if self._interpreter is not None:
+            self._interpreters.give_back(self._interpreter)
+            self._interpreter = None
+
+    def _set_rules(self, call: Call, flags: tuple[bytes, ...] | None) -> None:
+        """Raises CommandError if the program's flags forbid the call."""
+        self._caller = caller = call.caller
+        self._database, self._time = call.database, b""
+        self._deny_oom, self._may_write = self._is_over_memory, not call.is_read_only
+        if flags is not None:
+            if NO_CLUSTER in flags and caller.is_on_cluster_port:
+                raise CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")
+            if NO_WRITES not in flags and call.is_read_only:
+                raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
+            self._deny_oom &= ALLOW_OOM not in flags
+            self._may_write &= NO_WRITES not in flags
+            if self._may_write and self._deny_oom:
+                raise CommandError(OVER_MEMORY)
+        if caller.is_checked or self._deny_oom:
+            self._unchecked = {}
+        else:
+            self._unchecked = _PLAIN if self._may_write else _PLAIN_READS
+
+    # ---- what a script calls ----
+
+    def call(self, proto: int, words: list[bytes]) -> bytes:
+        """See `Host.call`."""
+        self._script.checkpoint()
+        workspace = self._workspace
+        command = self._unchecked.get(words[0].lower())
+        if command is not None and command.accepts(len(words)):
+            if self._database or MARK in b"".join(words):
+                reply = self._execute(command, words, proto)
+            else:
+                reply = workspace.execute(command, words, proto, in_script=True)
+        elif (command := find_row(words)) is None:
+            return error("ERR Unknown Redis command called from script")
+        elif complaint := self._objection(command, words):
+            workspace.calls[command.name, REJECTED] += 1
+            return error(complaint)
+        else:
+            if self._caller.is_observed:
+                self._observe(command, words)
+            reply = self._execute(command, words, proto)
+        workspace.calls[command.name, reply[0] == _ERROR] += 1
+        return reply
+
+    def _execute(self, command: Command, words: list[bytes], proto: int) -> bytes:
+        if command.kind is CommandKind.WRITE:
+            self._deny_oom = False  # as in Redis, a script that has begun to write may finish
+        try:
+            if command.name == b"select":
+                self._database = self._caller.databases.select(words[1])
+                return OK
+            if self._database or command.name in NAMES_DATABASES or MARK in b"".join(words):
+                words = stored_words(command, words, self._database, self._caller.databases)
+                command = find_row(words) or command
+        except CommandError as refused:
+            return refused.reply
+        if command.kind is not CommandKind.LOCAL:
+            return self._workspace.execute(command, words, proto, in_script=True)
+        if command.name == b"time":
+            microseconds = int(self._node.wall_ms() * 1000)
+            self._time = self._time or bulk_array([b"%d" % part for part in divmod(microseconds, 1_000_000)])
+            return self._time
+        if command.name in _PUBLISHING:
+            self._workspace.after_commit(partial(self._caller.publish, words), sum(map(len, words)))
+        return self._caller.execute_local(words, proto)
+
+    def _observe(self, command: Command, words: list[bytes]) -> None:
+        """A monitor must not make a long script fail: it misses what there is no room for."""
+        is_tracked = self._caller.author and command.key_specs
+        if is_tracked or self._workspace.size < SCRIPT_BATCH_BYTES // 2:
+            executed = partial(self._caller.executed, words, self._database)
+            self._workspace.after_commit(executed, sum(map(len, words)))
+
+    def _objection(self, command: Command, words: list[bytes]) -> bytes | str | None:
+        name = command.name
+        if not command.accepts(len(words)):
+            return "ERR Wrong number of args calling Redis command from script"
+        if name not in _ALLOWED and not (name == b"debug" and self._caller.may_debug):
+            return "ERR This Redis command is not allowed from script"
+        if denial := self._caller.denial(words, record=True):
+            return denial
+        if not self._may_write and (command.kind is CommandKind.WRITE or name in _PUBLISHING):
+            return "ERR Write commands are not allowed from read-only scripts."
+        if command.kind is CommandKind.WRITE and self._caller.is_on_replica_port:
+            return READ_ONLY
+        if self._deny_oom and command.denied_on_oom:
+            return OVER_MEMORY
+        if name in _STREAM_READS and block_timeout_ms(words) is not None:
+            return b"ERR %b command is not allowed with BLOCK option from scripts" % words[0]
+        return not_upgraded(name) if command.semantics > self._node.semantics else None
+
+    def seed(self) -> int:
+        """See `Host.seed`."""
+        return self._workspace.random.below(1 << 32)
+
+    def is_allowed(self, words: list[bytes]) -> bytes:
+        """See `Host.is_allowed`."""
+        command = find_row(words)
+        if command is None:
+            return error("ERR Invalid command passed to redis.acl_check_cmd()")
+        if not command.accepts(len(words)):
+            return error("ERR Wrong number of args for redis.acl_check_cmd()")
+        return ZERO if self._caller.denial(words, record=False) else ONE
