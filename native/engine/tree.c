@@ -2,6 +2,7 @@
 
 enum { ENTRIES_MAX = 63 }; /* a node of 1 KiB */
 enum { ENTRIES_MIN = ENTRIES_MAX / 4 }; /* a node with fewer is merged with a neighbour that has room */
+enum { ENTRIES_PER_LINE = 4 }; /* of the processor's cache */
 enum { FREED_BYTES = 4096 }; /* freeing so many takes about as long as freeing one short item */
 
 /* ---- searching ---- */
@@ -13,6 +14,8 @@ static slice first_name(const node *n, int index) {
 
 /* Return the index of the last entry with at most this order, or -1.  Hashes would make branches unpredictable. */
 static int search_order(const node *n, uint64_t order) {
+    /* The probes depend on each other: without this, each would wait for memory in turn. */
+    for (int i = ENTRIES_PER_LINE; i < n->count; i += ENTRIES_PER_LINE) __builtin_prefetch(&n->entries[i]);
     int low = 0;
     for (int count = n->count; count > 1; count -= count / 2) {
         low = n->entries[low + count / 2].order <= order ? low + count / 2 : low;
@@ -25,6 +28,10 @@ static int search(const node *n, uint64_t order, slice name, bool *found) {
     int low = -1, high = search_order(n, order);
     *found = false;
     for (int probe = high; low < high; probe = (low + high + 1) / 2) { /* mostly the first probe decides */
+        if (probe < high) { /* many have this order, as members with one score: load both next probes */
+            __builtin_prefetch(n->entries[(low + probe + 1) / 2].item);
+            __builtin_prefetch(n->entries[(probe + high + 1) / 2].item);
+        }
         int sign = n->entries[probe].order < order ? -1 : compare(first_name(n, probe), name);
         if (sign == 0) {
             *found = true;
