@@ -9,7 +9,7 @@ The code for older versions stays as long as such entries may stand in a log.  A
 version when all its nodes know it (`redraft.node.semantics_upgrade`).
 
 1: release 3bb590a.
-2 and 3: the names below with these values.
+2 to 4: the names below with these values.
 """
 
 from __future__ import annotations
@@ -17,10 +17,12 @@ from __future__ import annotations
 from typing import Final
 
 OLDEST: Final = 1
-NEWEST: Final = 3
+NEWEST: Final = 4
 
 NODE_SIZES: Final = 3
 """The settings `active_expire`, `list_max_listpack_size` and `stream_node_max_bytes`."""
+AWAITED_SLOTS: Final = 4
+"""Peers take the message `Awaited`; entries are not concerned."""
 AVOIDED_NODES: Final = 2
 """The replicas of a removed node go to nodes that answer (`redraft.topology.state.Remove`)."""
 CLOCK_OFFSET: Final = 2

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.commands.blocking.wait_conditions import DESTINATION, conditions_of
 from redraft.commands.request_slots import slots_of_requests
@@ -43,7 +44,7 @@ class BlockedRequest:
     `woken` says that it was, and that it has not waited again since.
     """
 
-    __slots__ = ("group", "request", "since_ms", "ticket", "wake", "woken")
+    __slots__ = ("group", "request", "since_ms", "ticket", "wake", "woken", "written_slots")
 
     def __init__(
         self, ticket: int, group: int, request: bytes, since_ms: float, wake: Callable[[], None]
@@ -54,6 +55,7 @@ class BlockedRequest:
         self.since_ms = since_ms
         self.wake = wake
         self.woken = False
+        self.written_slots = set(map(key_slot, _written_keys(split_request(request))))
 
 
 class BlockedKeys:
@@ -98,6 +100,7 @@ class BlockedKeys:
         """
         self._last_ticket += 1
         blocked = BlockedRequest(self._last_ticket, group, request, since_ms, wake)
+        self.served.awaited.announce(blocked.written_slots)
         self._by_ticket[blocked.ticket] = blocked
         self._by_group.setdefault(group, {})[blocked.ticket] = blocked
         self._enqueue(blocked)
@@ -219,7 +222,9 @@ class BlockedKeys:
 
     def tick(self) -> None:
         """Send requests to new leaders, and drop the queues of groups that this node does not lead now."""
-        self.served.tick(self._context.now_ms())
+        self.served.tick(now_ms := self._context.now_ms())
+        if now_ms >= (awaited := self.served.awaited).renewal_ms:
+            awaited.renew({slot for blocked in self._by_ticket.values() for slot in blocked.written_slots})
         for group in [group for group in self.wait_queues if not self._leaders.leads(group)]:
             del self.wait_queues[group]
         for group, known in self._routes.items():

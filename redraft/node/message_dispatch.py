@@ -21,6 +21,7 @@ from redraft.raft.messages import (
     WithdrawSupport,
 )
 from redraft.transport.keyspace_messages import (
+    Awaited,
     EvictRequest,
     KeysChanged,
     KeysUsed,
@@ -88,6 +89,7 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         Wake: blocked_keys.on_wake,
         CancelWait: blocked_keys.on_cancel_wait,
         Serving: blocked_keys.served.on_serving,
+        Awaited: blocked_keys.served.awaited.on_awaited,
         Listen: node.change_feed.on_listen,
         KeysChanged: node.change_feed.on_changes,
         KeysUsed: node.key_usage.on_used,

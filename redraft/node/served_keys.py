@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.base.databases import name_of
 from redraft.commands import semantics
+from redraft.node.awaited_slots import AwaitedSlots
 from redraft.replica.wait_queue import Ticket
 from redraft.transport.keyspace_messages import Serving
 from redraft.transport.node_messages import NO_GROUP
@@ -39,6 +40,7 @@ class ServedKeys:
         self._woken: dict[int, set[Ticket]] = {}
         """The requests of this node's rounds that are not served yet."""
         self._last_number = 0
+        self.awaited = AwaitedSlots(context, links)
 
     # ---- at a leader ----
 

@@ -57,6 +57,7 @@ from redraft.transport.tls_socket import AnySocket, TlsSocket
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from redraft.replica.request import Request
     from redraft.server.client_ports import Port
     from redraft.server.frontend import FrontEnd
     from redraft.server.pipeline import Resumable
@@ -228,7 +229,7 @@ class Connection(ClientState):
                     self._read_ahead()
                 elif self._unfinished is not None:
                     unfinished, self._unfinished = self._unfinished, None
-                    unfinished.resume(self._submit)
+                    unfinished.resume(self._submit_rest)
                 return
             if self._dispatcher is not None:
                 self._dispatch(self._dispatcher)
@@ -415,10 +416,10 @@ class Connection(ClientState):
         self.busy = True
         if group > 0:
             self._count(data)
-            self._submit(SingleGroupPipeline(self, group, data, count, self.proto, writes == 1))
+            self._submit_pipeline(SingleGroupPipeline(self, group, data, count, self.proto, writes == 1))
         elif group == 0:
             self._count(data[offset:consumed])
-            SplitPipeline(self, *self._scanner.partition(data, offset)).submit(self._submit)
+            SplitPipeline(self, *self._scanner.partition(data, offset)).submit(self._submit_pipeline)
         elif (
             count == 1
             and last in scripts.CALLS
@@ -431,6 +432,15 @@ class Connection(ClientState):
         else:
             self.busy = False
             self._dispatch(CommandDispatcher(data, offset, self.port))
+
+    def _submit_pipeline(self, request: Request) -> None:
+        awaited = self.front.node.served_keys.awaited
+        self._submit(awaited.first_part(request) if awaited.slots else request)
+
+    def _submit_rest(self, request: Request) -> None:
+        """Commands of a pipeline that was answered in part wait for woken clients like new ones."""
+        served = self.front.node.served_keys
+        served.after(served.concerning(request.data) if served.rounds else [], lambda: self._submit(request))
 
     def _end_wait(self) -> None:
         self.busy, self._has_waited = False, True
@@ -451,7 +461,7 @@ class Connection(ClientState):
             self._dispatcher = dispatcher
         if pipeline is not None:
             self.busy = True
-            pipeline.submit(self._submit)
+            pipeline.submit(self._submit_pipeline)
         elif self._dispatcher is not None and not self.busy:
             self.front.schedule(self)
 

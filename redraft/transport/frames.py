@@ -60,6 +60,7 @@ from redraft.raft.messages import (
     WithdrawSupport,
 )
 from redraft.transport.keyspace_messages import (
+    Awaited,
     EvictRequest,
     KeysChanged,
     KeyspaceMessage,
@@ -139,6 +140,7 @@ _PACKED: Final[dict[type[Any], int]] = {
     Serving: 0x54,
     ProgressRequest: 0x55,
     ProgressReply: 0x56,
+    Awaited: 0x57,
     VitalsRequest: 0x5E,
     VitalsReply: 0x5F,
 }

@@ -49,6 +49,12 @@ class Serving(msgspec.Struct, array_like=True):
     keys: list[bytes]
 
 
+class Awaited(msgspec.Struct, array_like=True):
+    """The sender has blocked clients that will write in these slots; needs the version AWAITED_SLOTS."""
+
+    slots: list[int]
+
+
 class ProgressRequest(msgspec.Struct, array_like=True):
     """The receiver should send a `ProgressReply`."""
 
@@ -61,5 +67,5 @@ class ProgressReply(msgspec.Struct, array_like=True):
 
 
 KeyspaceMessage: TypeAlias = (
-    Listen | KeysChanged | KeysUsed | EvictRequest | Serving | ProgressRequest | ProgressReply
+    Listen | KeysChanged | KeysUsed | EvictRequest | Serving | Awaited | ProgressRequest | ProgressReply
 )
