@@ -153,9 +153,25 @@ static void count_lookups(batch *b, const request *r, const value *first) {
     b->changes.misses += keys - hits;
 }
 
+/* The only command in C without a key as its first argument. */
+static PyObject *execute_if_write_set(batch *b, const request *r) {
+    slice rest = r->bulks, words[5];
+    if (r->word_count != 5 || rest.size > b->limits.write_set_bytes) return DECLINED;
+    for (int i = 0; i < 5; i++) take_word(&rest, &words[i]);
+    if (!equal(words[0], LITERAL("REDRAFT")) || !equal(words[1], LITERAL("WRITESET"))) return DECLINED;
+    if (!b->is_loaded && !load_context(b)) return NULL;
+    if (b->table->cache) cache_evict_keys(b->table);
+    PyObject *reply = apply_write_set(b, words[2], words[3], words[4]);
+    if (PyErr_Occurred()) Py_CLEAR(reply);
+    return reply;
+}
+
 static PyObject *execute_request(batch *b, const request *r, Py_ssize_t position, PyObject *handler) {
     const command *c = r->command;
-    if (!c) return call_handler(b, r, position, handler);
+    if (!c) {
+        PyObject *reply = execute_if_write_set(b, r);
+        return reply != DECLINED || PyErr_Occurred() ? reply : call_handler(b, r, position, handler);
+    }
     if (!b->is_loaded && !load_context(b)) return NULL;
     if (b->table->cache) cache_evict_keys(b->table);
     value v;

@@ -16,6 +16,7 @@ typedef struct {
     uint64_t small_reply_bytes, member_bytes, read_members, read_bytes, random_window, random_small_members;
     uint64_t hash_fields, hash_bytes, set_members, set_bytes, set_integers;
     uint64_t zset_members, zset_bytes, list_elements, list_bytes;
+    uint64_t write_set_bytes;
 } limits;
 
 typedef struct {
@@ -31,6 +32,7 @@ typedef struct {
     Py_buffer modified, modified_keys;
     PyObject *changed_keys; /* the list of a ChangeRecorder, or NULL */
     PyObject *writes;       /* its list for events, or NULL */
+    PyObject *guarded;      /* a set of slots, or None */
     PyObject *random; /* NULL until it is needed */
     uint64_t random_state;
     struct {
@@ -77,6 +79,7 @@ bool save_context(batch *b);
 bool load_random(batch *b);
 void init_context(void);
 void count_in_database(const batch *b, hashed_key key, int keys, int expiring);
+bool is_guarded(const batch *b, int slot);
 uint64_t random_below(batch *b, uint64_t bound);
 /* Count members that the command visits, as `Keyspace.visit` does; false if they are too many. */
 bool visit(batch *b, uint64_t members);
@@ -92,6 +95,9 @@ bool has_whole_value(const batch *b, const value *v);
 buffer *begin_record(batch *b, uint64_t deadline_ms);
 void store_record(batch *b, hashed_key key, slice record);
 bool delete_key(batch *b, hashed_key key);
+
+/* write_sets.c: takes the words after REDRAFT WRITESET */
+PyObject *apply_write_set(batch *b, slice index, slice keys, slice writes);
 
 /* replies.c */
 void init_replies(void);

@@ -4,7 +4,8 @@
 #define ATTRIBUTES(EACH)                                                                                  \
     EACH(keyspace) EACH(write) EACH(now_ms) EACH(clock_offset_ms) EACH(random) EACH(state) EACH(index)    \
     EACH(visits_left) EACH(modified) EACH(modified_keys) EACH(key_count) EACH(expiring_count)              \
-    EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses) EACH(writes)
+    EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses) EACH(writes)      \
+    EACH(guarded)
 
 #define FIELD(name) PyObject *name;
 static struct {
@@ -66,6 +67,7 @@ bool load_context(batch *b) {
     b->may_write = write;
     return !write || (get_integer(b->context, names.clock_offset_ms, &b->clock_offset_ms) &&
                       get_integer(b->keyspace, names.index, &b->index) && get_changed_keys(b) &&
+                      (b->guarded = PyObject_GetAttr(b->keyspace, names.guarded)) &&
                       get_indexes(b->keyspace, names.modified, &b->modified) &&
                       get_indexes(b->keyspace, names.modified_keys, &b->modified_keys));
 }
@@ -85,6 +87,7 @@ bool save_context(batch *b) {
     PyBuffer_Release(&b->modified_keys);
     Py_CLEAR(b->changed_keys);
     Py_CLEAR(b->writes);
+    Py_CLEAR(b->guarded);
     Py_CLEAR(b->random);
     Py_CLEAR(b->keyspace);
     return ok;
@@ -95,6 +98,14 @@ void count_in_database(const batch *b, hashed_key key, int keys, int expiring) {
     PyObject *counts = allocated(PyObject_GetAttr(b->keyspace, names.databases));
     Py_DECREF(allocated(PyObject_CallMethod(counts, "add", "iNii", key.slot, new_bytes(key.name), keys, expiring)));
     Py_DECREF(counts);
+}
+
+bool is_guarded(const batch *b, int slot) {
+    if (b->guarded == Py_None) return false;
+    PyObject *number = allocated(PyLong_FromLong(slot));
+    int found = PySet_Contains(b->guarded, number);
+    Py_DECREF(number);
+    return found != 0; /* also after an exception */
 }
 
 bool load_random(batch *b) {

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from redraft.accel.scan import scan_args
 from redraft.accel.table import Table
 from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
-from redraft.base.limits import LONG_READ_BYTES, LONG_READ_MEMBERS, REPEATED_BYTES_MAX, SMALL_REPLY_BYTES
+from redraft.base.limits import KIB, LONG_READ_BYTES, LONG_READ_MEMBERS, REPEATED_BYTES_MAX, SMALL_REPLY_BYTES
 from redraft.commands import semantics
 from redraft.commands.collections import random_members
 from redraft.commands.collections.packed import PACKED_MEMBERS_MAX, PACKED_STRING_BYTES_MAX
@@ -38,10 +38,12 @@ class Limits(NamedTuple):
     zset_bytes: int = DEFAULT_SETTINGS.zset_max_listpack_value
     list_elements: int = elements.PACKED_ELEMENTS_MAX
     list_bytes: int = elements.PACKED_BYTES_MAX
+    write_set_bytes: int = 64 * KIB
+    """A larger one goes to its handler."""
 
     def unpacked(self) -> Limits:
-        """Return limits by which no new collection is packed."""
-        return self._replace(hash_fields=0, set_members=0, zset_members=0, list_elements=0)
+        """Return those of semantics version 1, which has no packed collections and no write sets."""
+        return self._replace(hash_fields=0, set_members=0, zset_members=0, list_elements=0, write_set_bytes=0)
 
     def pack(self) -> bytes:
         """Return the bytes of the struct."""

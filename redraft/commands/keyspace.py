@@ -367,7 +367,7 @@ class Keyspace:
         self.data_bytes += grown
 
     def put_all(self, slots: Iterable[int], keys: Iterable[bytes], records: Iterable[bytes]) -> None:
-        """Store records without members and deadlines; cheaper than many calls of `put`."""
+        """Store strings without deadlines; cheaper than many calls of `put`."""
         put, note = self.engine.put, self.journal.append
         made = used = 0
         for slot, key, record in zip(slots, keys, records, strict=True):

@@ -5,12 +5,13 @@
 `keys`, `writes` and `events` are lists in MessagePack.  The keys are all that the scripts have read or
 written: none may have changed after `index`.  In a transaction over several groups there are none, as its
 vote has checked them.  No replica runs Lua, so replicas can't differ by their interpreters.
+
+The usual case has a version in C (`native/engine/write_sets.c`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import itemgetter
 from typing import Final, cast
 
 import msgspec
@@ -22,7 +23,7 @@ from redraft.commands.group_transactions import CHANGED
 from redraft.commands.keyspace import Keyspace
 from redraft.commands.reply import OK
 from redraft.commands.stored_reads import ConflictError, check_keys
-from redraft.engine.value_record import SELF_CONTAINED, collection_id, collection_size, deadline_of, with_id
+from redraft.engine.value_record import collection_id, collection_size, deadline_of, with_id
 
 NAME: Final = b"WRITESET"
 
@@ -61,24 +62,16 @@ def write_set(ctx: Context, words: list[bytes]) -> bytes:
         check_keys(keyspace, ctx.slots_of(keys), keys, index)
     except ConflictError:
         return CHANGED
-    written, records = [write.key for write in writes], [write.record or b"" for write in writes]
-    if all(records) and SELF_CONTAINED.issuperset(map(itemgetter(0), records)):  # no members and no deadlines
-        keyspace.put_all(ctx.slots_of(written), written, records)
-    else:
-        for slot, write in zip(ctx.slots_of(written), writes, strict=True):
-            _write_key(keyspace, slot, write)
+    for slot, write in zip(ctx.slots_of([write.key for write in writes]), writes, strict=True):
+        if write.record is None:
+            keyspace.remove(slot, write.key)
+        elif write.names or write.is_new:
+            _write_collection(keyspace, slot, write, write.record)
+        else:
+            keyspace.put(slot, write.key, write.record)
     for event, key in msgspec.msgpack.decode(words[5]) if len(words) > 5 else ():
         keyspace.notify(event, key)
     return OK
-
-
-def _write_key(keyspace: Keyspace, slot: int, write: KeyWrite) -> None:
-    if write.record is None:
-        keyspace.remove(slot, write.key)
-    elif write.names or write.is_new:
-        _write_collection(keyspace, slot, write, write.record)
-    else:
-        keyspace.put(slot, write.key, write.record)
 
 
 def _write_collection(keyspace: Keyspace, slot: int, write: KeyWrite, record: bytes) -> None:

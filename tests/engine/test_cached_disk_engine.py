@@ -67,6 +67,8 @@ def test_cached_engine_equals_the_others(seed: int, tmp_path: Path, monkeypatch:
     for index in range(1, 100):
         write = rng.randrange(5) > 0
         requests = [commands.request(write=write) for _ in range(rng.choice((1, 2, 10)))]
+        if write and not rng.randrange(4):
+            requests.insert(0, twins.random_write_set(rng, index, 1000 + index))
         if write and not rng.randrange(40):
             requests.append(encode_request([b"FLUSHALL"]))
         results = []

@@ -16,6 +16,7 @@ from redraft.base.resp import encode_request
 from redraft.commands.execute import execute_batch
 from redraft.commands.execute_native import Limits, execute_native
 from redraft.commands.rdb.payload import add_footer
+from redraft.commands.write_sets import KeyWrite, encode_write_set
 from redraft.engine.native_hash_engine import NativeHashEngine
 from redraft.engine.python_hash_engine import LAZY_FREE_MAX
 from redraft.engine.value_record import with_deadline
@@ -31,6 +32,24 @@ def test_commands_in_c_do_what_their_handlers_do():
     for seed in seeds(60, 1000):
         print("seed", seed)
         twins.compare_commands(Random(seed), 25)
+
+
+def test_write_sets_in_c_do_what_their_handler_does():
+    """With conflicts, deadlines, databases, and collections that they replace."""
+    for seed in seeds(30, 1000):
+        print("seed", seed)
+        twins.compare_write_sets(Random(seed), 60)
+
+
+def test_usual_write_set_is_applied_in_c():
+    """It would also be right if C declined all."""
+    ctx = new_context()
+    ctx.begin(now_ms=1, write=True)
+    executed(ctx, [[b"SET", b"a", b"1"]], 2)
+    data = encode_write_set(
+        ctx.keyspace.index, [b"a", b"b"], [KeyWrite(b"a", None), KeyWrite(b"b", b":1\r\n")]
+    )
+    assert execute_native(ctx, ctx.keyspace.engine, data, [(1, 2)], lambda *_: b"declined") == [b"+OK\r\n"]
 
 
 def test_commands_on_a_single_record_do_what_their_handlers_do():
@@ -148,6 +167,7 @@ def test_engine_in_c_leaks_no_memory():
         for seed in range(5):
             twins.compare_commands(Random(seed), 8)
             twins.compare_on_records(Random(seed), 30)
+            twins.compare_write_sets(Random(seed), 10)
         twins.compare_members(Random(1), 4)
         gc.collect()
         return tracemalloc.get_traced_memory()[0]

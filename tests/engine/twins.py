@@ -10,6 +10,7 @@ from random import Random
 from redraft.accel.scan import key_slot
 from redraft.accel.table import execute_on_record
 from redraft.accel.words import split_request
+from redraft.base.databases import prefix_of
 from redraft.base.entry_settings import EntrySettings
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
@@ -19,9 +20,10 @@ from redraft.commands.context import Context
 from redraft.commands.execute import execute_batch
 from redraft.commands.execute_native import LIMITS
 from redraft.commands.keyspace import ExpiredKeyError, Keyspace
+from redraft.commands.write_sets import KeyWrite, encode_write_set
 from redraft.engine.hash_engine import HashEngine
 from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.engine.value_record import collection_id
+from redraft.engine.value_record import collection_id, string_body, with_deadline
 
 # In a form, K is a key, M a member, V a value, N a number and S a score.  What follows "|" may be repeated.
 READS = {
@@ -189,6 +191,54 @@ def compare_commands(rng: Random, batches: int) -> None:
             engine.lazy_free()
     assert read_to_end(engine, view) == viewed
     assert read_to_end(engine, engine.open_read_view()) == contents(twin.keyspace.engine)
+
+
+def random_write_set(rng: Random, index: int, now_ms: int) -> bytes:
+    """Return one for the entry with this index and time."""
+    bodies = (b":7\r\n", b"L\0\1\1x", *(string_body(b"v" * size) for size in (0, 300, 600, 70_000)))
+    keys = [key for own in KEYS.values() for key in own] + [b"{tag}" + b"k" * 300, prefix_of(3) + b"{tag}"]
+    writes = []
+    for key in rng.sample(keys, rng.choice((0, 1, 1, 2, 3, len(keys)))):
+        (body,) = rng.choices(bodies, (30, 30, 30, 10, 10, 1))
+        record = with_deadline(body, now_ms + rng.randrange(30))
+        writes.append(KeyWrite(key, rng.choice((None, body, body, record))))
+    read = [write.key for write in writes] + rng.sample(keys, rng.randrange(2))
+    return encode_write_set(index - rng.choice((1, 1, 1, 2, 5)), read, writes)
+
+
+def damaged(rng: Random, write_set: bytes) -> bytes:
+    """Return it with one of its lists cut short, or too long."""
+    words, at = split_request(write_set), rng.choice((3, 4))
+    words[at] = rng.choice((words[at][: rng.randrange(len(words[at]))], words[at] + b"\0"))
+    return encode_request(words)
+
+
+def compare_write_sets(rng: Random, count: int) -> None:
+    """Apply write sets between other commands, with a recorder of changes or a slot that is not served."""
+    native, twin = both = [Context(Keyspace(engine(), SLOTS)) for engine in (HashEngine, PythonHashEngine)]
+    commands, is_recorded = Commands(rng), rng.randrange(2)
+    settings = EntrySettings(event_classes=rng.choice(("", "", "xe", "g$lshzxetn")))
+    for ctx in both if is_recorded else ():
+        ctx.keyspace.settings, ctx.keyspace.changes = settings, ChangeRecorder(ctx.keyspace)
+    for index in range(1, count):
+        data = random_write_set(rng, index, index)
+        (data,) = rng.choices((data, commands.request(write=True), damaged(rng, data)), (15, 4, 1))
+        foreign = frozenset(rng.sample(SLOTS, not rng.randrange(10)))
+        version = semantics.NEWEST if index > 2 else semantics.OLDEST
+        results = []
+        for ctx in both:
+            keyspace = ctx.keyspace
+            keyspace.index, keyspace.foreign, keyspace.guarded = index, foreign, set(foreign) or None
+            ctx.begin(now_ms=index, write=True, seed=index, version=version)
+            replies = execute_batch(ctx, data, [(1, 2)])
+            changed = keyspace.changes and (
+                sorted(set(keyspace.changes.keys)),
+                keyspace.changes.take_events(),
+            )
+            counts = keyspace.counts, keyspace.counts_by_database, keyspace.expiry_queue.first()
+            results.append((replies, changed, counts, keyspace.modified, keyspace.modified_keys))
+        assert results[0] == results[1], data
+    assert contents(native.keyspace.engine) == contents(twin.keyspace.engine)
 
 
 def compare_on_records(rng: Random, count: int) -> int:
