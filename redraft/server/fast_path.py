@@ -107,7 +107,10 @@ class FastPath:
             if self._expected >= GATHER_CLIENTS_MIN and not left:
                 left = self._gather()
             for bundled in self._multiplexer.take():
-                self._submit(Bundle(self, bundled))
+                if left:  # a BLPOP that was sent before a push must not come after it, and jump the queue
+                    front.reactor.after_callbacks(partial(self._submit, Bundle(self, bundled)))
+                else:
+                    self._submit(Bundle(self, bundled))
         return left
 
     def _submit(self, bundle: Bundle) -> None:

@@ -343,6 +343,10 @@ class Reactor(Protocol):
         """Return further events to a filter, after a fraction of a millisecond."""
         ...
 
+    def after_callbacks(self, call: Callable[[], None]) -> None:
+        """For a filter: call it once, after the callbacks of this cycle."""
+        ...
+
     def add_flush(self, hook: Callable[[], None]) -> None:
         """Call `hook` at the end of each cycle, after the callbacks."""
         ...

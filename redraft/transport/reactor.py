@@ -138,6 +138,10 @@ class Reactor:
         self._soon.append(call)
         self.wake()
 
+    def after_callbacks(self, call: Hook) -> None:
+        """For a filter: run `call()` once, after the callbacks of this cycle."""
+        self._soon.append(call)
+
     def wake(self) -> None:
         """Start a cycle even if no descriptor is ready.  Call it from the Trio thread only."""
         if not self._woken:

@@ -37,6 +37,17 @@ def held_bundle(site: Site, clients: list[Client]) -> Request:
     return bundle
 
 
+def test_a_push_does_not_overtake_a_blocking_pop_of_the_same_cycle(site: Site) -> None:
+    """The pop would find the element at its first try, before a client that has waited longer."""
+    first, second, pusher = attached(site, 3)
+    first.send(request("BLPOP", "a", "0"))
+    site.node.held = True
+    second.sock.send(request("BLPOP", "a", "0"))
+    pusher.sock.send(request("LPUSH", "a", "job"))
+    site.cycle()
+    assert [each.data.split()[2] for each in site.node.waiting] == [b"BLPOP", b"LPUSH"]
+
+
 def test_fast_path_joins_clients_into_one_request(site: Site) -> None:
     """Each gets its own replies, and stays attached."""
     clients = attached(site, 3)
