@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from redraft.accel.scan import key_slot
-from redraft.accel.words import split_request
+from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.databases import prefix_of, split_database
 from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.base.resp import encode_request
@@ -73,12 +73,11 @@ class Records(Query):
     checked: Sequence[bytes]
 
     def read(self, keyspace: Keyspace, index: int) -> list[bytes | None]:
-        for key in self.checked:
-            check_key(keyspace, key_slot(key), key, index)
+        check_keys(keyspace, slots_of_keys(self.checked), self.checked, index)
         records, size = [], 0
-        for key in self.keys:
-            records.append(keyspace.engine.get(key_slot(key), key))
-            if (size := size + len(records[-1] or b"")) > SCRIPT_BATCH_BYTES:
+        for record in map(keyspace.engine.get, slots_of_keys(self.keys), self.keys):
+            records.append(record)
+            if record is not None and (size := size + len(record)) > SCRIPT_BATCH_BYTES:
                 break
         return records
 

@@ -16,7 +16,7 @@ import math
 import struct
 from collections.abc import Callable
 from importlib.resources import files
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from redraft.accel.words import split_request
 from redraft.base.limits import IDLE_INTERPRETER_BYTES_MAX, TRANSACTION_BYTES_MAX
@@ -30,6 +30,8 @@ _LOG_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNIN
 WORDS_MAX: Final = 1000
 """So many words are passed to and from Lua one by one, more as a request: its stack is small."""
 LOG_LINE_BYTES_MAX: Final = 1024
+
+_Result = TypeVar("_Result")
 
 log = logging.getLogger("redraft.scripts")
 
@@ -60,6 +62,7 @@ class Interpreter:
 
     _host: Host
     _checkpoint: Callable[[], None]
+    _run: Callable[..., bytes]
 
     def __init__(self, memory_bytes_max: int, redis_version: str) -> None:
         from lupa import lua51  # noqa: PLC0415 - a node that runs no script need not load it
@@ -73,6 +76,7 @@ class Interpreter:
             attribute_filter=_no_attributes,
             max_memory=2 * memory_bytes_max,
         )
+        self._memory_used: Callable[[], int] = lua.get_memory_used
         self._failure: BaseException | None = None
         self._is_spoilt = False
         self._scripts: set[bytes] = set()
@@ -100,7 +104,7 @@ class Interpreter:
     @property
     def is_reusable(self) -> bool:
         """Whether it is worth keeping: dropping it is how old programs and garbage are freed."""
-        return not self._is_spoilt and self._lua.get_memory_used() < IDLE_INTERPRETER_BYTES_MAX
+        return not self._is_spoilt and self._memory_used() < IDLE_INTERPRETER_BYTES_MAX
 
     @property
     def memory_bytes(self) -> int:
@@ -109,19 +113,21 @@ class Interpreter:
 
     def close(self) -> None:
         """Free the memory now: the callbacks make a cycle of references."""
-        del self._lua, self._compile, self._load, self._run
+        del self._lua, self._memory_used, self._compile, self._load, self._run
 
     def compile(self, script: Program, checkpoint: Callable[[], None]) -> None:
         """Compile a script; raises CommandError, AbortError."""
         code = without_shebang(script.source)
-        if complaint := self._enter(checkpoint, len(code), self._compile, code, script.sha):
+        self._checkpoint = checkpoint
+        if complaint := self._enter(len(code), self._compile, (code, script.sha)):
             raise CommandError(complaint)
         self._scripts.add(script.sha)
 
     def load_library(self, code: bytes, checkpoint: Callable[[], None]) -> tuple[FunctionRecord, ...]:
         """Run the code of a library, and return what it registers; raises CommandError, AbortError."""
         sha = sha1hex(code)
-        registered = self._enter(checkpoint, len(code), self._load, without_shebang(code), sha)
+        self._checkpoint = checkpoint
+        registered = self._enter(len(code), self._load, (without_shebang(code), sha))
         if isinstance(registered, bytes):
             raise CommandError(registered)
         self._libraries.add(sha)
@@ -131,49 +137,40 @@ class Interpreter:
         ]
         return tuple(sorted(functions, key=lambda each: each.name))
 
-    def run(
-        self,
-        program: Program,
-        words: list[bytes],
-        key_count: int,
-        proto: int,
-        host: Host,
-        checkpoint: Callable[[], None],
-    ) -> bytes:
+    def serve(self, host: Host, checkpoint: Callable[[], None]) -> None:
+        """Set what the next programs call; `checkpoint` comes about every millisecond while Lua computes."""
+        self._host, self._checkpoint = host, checkpoint
+
+    def release(self) -> None:
+        """Forget the host, which may be large."""
+        self._host = self._checkpoint = cast("Any", None)
+
+    def run(self, program: Program, words: list[bytes], key_count: int, proto: int, size: int) -> bytes:
         """Return a program's reply; raises CommandError, AbortError.
 
-        `words` are its keys and then its other arguments.  `checkpoint` is called about every millisecond
-        while Lua computes.
+        `words` are its keys and then its other arguments; they have at most `size` bytes.
         """
-        if program.function is None:
-            if program.sha not in self._scripts:
-                self.compile(program, checkpoint)
-        elif program.sha not in self._libraries:
-            self.load_library(program.source, checkpoint)
-        self._host = host
-        size = sum(map(len, words))
-        passed = (False, *words) if len(words) <= WORDS_MAX else (encode_request(words),)
-        try:
-            reply: bytes = self._enter(
-                checkpoint, size, self._run, program.sha, program.function, proto, key_count, *passed
-            )
-        finally:
-            del self._host
-        return reply
+        sha, source, _flags, function = program
+        if function is None:
+            if sha not in self._scripts:
+                self.compile(program, self._checkpoint)
+        elif sha not in self._libraries:
+            self.load_library(source, self._checkpoint)
+        if len(words) > WORDS_MAX:
+            return self._enter(size, self._run, (sha, function, proto, key_count, encode_request(words)))
+        return self._enter(size, self._run, (sha, function, proto, key_count, False, *words))
 
-    def _enter(self, checkpoint: Callable[[], None], size: int, function: Any, *arguments: object) -> Any:
+    def _enter(self, size: int, function: Callable[..., _Result], arguments: tuple[object, ...]) -> _Result:
         """Call a function in Lua, whose arguments have `size` bytes."""
-        self._reserve(size)
-        self._checkpoint = checkpoint
+        if self._memory_used() + size > self.memory_bytes_max:
+            self._abort(None)
         try:
             result = function(*arguments)
         except self._lua_error:  # the sandbox catches all but a lack of memory in its own code
             self._is_spoilt = True
             raise self._failure or AbortError(error(OUT_OF_MEMORY)) from None
-        finally:
-            del self._checkpoint
-        failure, self._failure = self._failure, None
-        if failure is not None:
+        if self._failure is not None:
+            failure, self._failure = self._failure, None
             raise failure
         return result
 
@@ -183,7 +180,8 @@ class Interpreter:
             return None
         try:
             reply = self._host.call(proto, split_request(request) if request else list(words))
-            self._reserve(len(reply))
+            if self._memory_used() + len(reply) > self.memory_bytes_max:
+                self._abort(None)
         except BaseException as failure:  # noqa: BLE001 - raised again by `_enter`
             self._failure = failure
             return None
@@ -195,17 +193,17 @@ class Interpreter:
                 return None
             try:
                 result = callback(*arguments)
-                self._reserve(len(result) if type(result) is bytes else 0)
+                if (
+                    self._memory_used() + (len(result) if type(result) is bytes else 0)
+                    > self.memory_bytes_max
+                ):
+                    self._abort(None)
             except BaseException as failure:  # noqa: BLE001 - raised again by `_enter`
                 self._failure = failure
                 return None
             return True if result is None else result
 
         return guarded
-
-    def _reserve(self, size: int) -> None:
-        if self._lua.get_memory_used() + size > self.memory_bytes_max:
-            self._abort(None)
 
     def _abort(self, reason: bytes | None) -> None:
         """The script has met a limit; None: that on memory."""

@@ -24,8 +24,9 @@ def run(interpreter: Interpreter, source: str, checkpoints: int = 20) -> bytes:
         if next(left, None) is None:
             raise AbortError(b"-killed")
 
+    interpreter.serve(FailingHost(), checkpoint)
     try:
-        return interpreter.run(parse_script(source.encode()), [], 0, 2, FailingHost(), checkpoint)
+        return interpreter.run(parse_script(source.encode()), [], 0, 2, 0)
     except AbortError as aborted:
         return aborted.reply
 

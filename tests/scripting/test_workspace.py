@@ -9,6 +9,8 @@ from random import Random
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
+from redraft.base.databases import prefix_of
 from redraft.commands.context import Context
 from redraft.commands.execute import execute_batch
 from redraft.commands.keyspace import Keyspace
@@ -38,6 +40,13 @@ FORMS = (
     "xautoclaim K g M 0 0; xpending K g; xinfo stream K full; xgroup delconsumer K g M; xgroup setid K g 0",
 )
 RARE = "del K; rename K K; copy K K replace; expire K N; persist K; pttl K; object encoding K; dbsize; incr K"
+EXECUTE_EACH = """
+local replies, at = {}, 1
+while ARGV[at] do
+  replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, at + ARGV[at]))
+  at = at + ARGV[at] + 1
+end
+return replies"""
 
 
 def command(rng: Random, forms: str) -> bytes:
@@ -89,6 +98,30 @@ def test_workspace_agrees_with_direct_execution(engine: str, seed: int, tmp_path
                     sum(each.keyspace.data_bytes for each in node.contexts.values())
                     == direct.keyspace.data_bytes
                 )
+
+
+@pytest.mark.parametrize("seed", seeds(2, 50))
+def test_script_does_the_same_whether_it_declares_its_keys_or_not(seed: int) -> None:
+    """Declared keys are read ahead, and commands on them take a shorter way."""
+    rng, keys = Random(seed), ("a", "{a}2", prefix_of(1) + b"a")
+    frequent = (
+        "get K; set K N; set K M px N; incr K; del K; exists K; expire K N; hget K M; select N; llen K; get"
+    )
+    with Site() as declaring, Site() as other:
+        sides = [(declaring, declaring.client(), keys), (other, other.client(), ())]
+        for forms in [*FORMS, frequent, frequent] * 8:
+            commands = [split_request(command(rng, rng.choice((forms, frequent)))) for _ in range(6)]
+            commands.append([rng.choice((b"incr", b"del")), rng.choice(keys)])
+            words = [word for each in commands for word in (str(len(each)), *each)]
+            results = []
+            for site, client, declared in sides:
+                site.node.unix_ms += 3
+                reply = client.ask("EVAL", EXECUTE_EACH, str(len(declared)), *declared, *words)
+                stats, keyspaces = site.front.stats, [each.keyspace for each in site.node.contexts.values()]
+                calls = {name: (each.calls, each.failed_calls) for name, each in stats.totals.items()}
+                state = [stored(each, key.encode()) for each in keyspaces for key in KEYS]
+                results.append((reply, state, [each.counts for each in keyspaces], calls, stats.offsets))
+            assert results[0] == results[1], commands
 
 
 def test_commands_on_all_keys_see_the_writes_of_the_script(site: Site) -> None:

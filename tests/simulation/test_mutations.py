@@ -115,7 +115,7 @@ def test_simulator_detects_mutation_of_transactions(name: str) -> None:
     _check(name, DETECTED_WITH_TRANSACTIONS[name], RunOptions(transactions=True))
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_simulator_detects_mutation_of_scripts() -> None:
     """A stale replica shows in a reply."""
     _check("speculative-reads-unconfirmed", 34, RunOptions(transactions=True, scripts=True))

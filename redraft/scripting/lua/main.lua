@@ -9,15 +9,19 @@ python, io, os, package, require = nil
 -- What the files share.  `resp`, `is_seeded` and `json_settings` belong to the running script.
 local shared = {
   host = {}, clock = clock, redis_version = redis_version, flag_names = flag_names, words_max = words_max,
+  callbacks = callbacks,
 }
+
+-- For a callback that has returned nil.
+function shared.abort()
+  shared.is_aborted = true
+  error("aborted", 0)
+end
 
 for name, callback in pairs(callbacks) do
   shared.host[name] = function(...)
     local result = callback(...)
-    if result == nil then
-      shared.is_aborted = true
-      error("aborted", 0)
-    end
+    if result == nil then shared.abort() end
     return result
   end
 end
@@ -94,7 +98,8 @@ local function run(sha, name, reply_proto, key_count, request, ...)
   if request then
     keys, arguments = split(key_count, (resp.decode(request, 1)))
   else
-    keys, arguments = { unpack({ ... }, 1, key_count) }, { select(key_count + 1, ...) }
+    keys = key_count == 1 and { (...) } or { unpack({ ... }, 1, key_count) }
+    arguments = { select(key_count + 1, ...) }
   end
   shared.resp, shared.is_seeded, shared.json_settings = 2, false, false
   if not name then globals.KEYS, globals.ARGV = keys, arguments end

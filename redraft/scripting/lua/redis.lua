@@ -1,7 +1,8 @@
 -- The table `redis`.
 
 local shared = ...
-local host, decode = shared.host, shared.import("resp").decode
+local host, decode, encode = shared.host, shared.import("resp").decode, shared.import("resp").encode
+local call, is_allowed = shared.callbacks.call, shared.callbacks.is_allowed
 local format, select, type, unpack = string.format, select, type, unpack
 
 local major, minor, patch = string.match(shared.redis_version, "(%d+)%.(%d+)%.(%d+)")
@@ -19,34 +20,39 @@ local function decimal(number)
   return format(number > 0 and number < 2 ^ 53 and number % 1 == 0 and "%d" or "%.17g", number)
 end
 
--- Returns the host's reply to a command.
-local function ask(callback, ...)
+-- Returns the host's reply to a command; an error is raised if `raises`.
+local function ask(callback, raises, ...)
   local count, words, size = select("#", ...), { ... }, 0
-  if count == 0 then return failure("Please specify at least one argument for this redis lib call") end
+  local reply = count == 0 and failure("Please specify at least one argument for this redis lib call")
   for at = 1, count do
-    local kind = type(words[at])
-    if kind == "number" then
-      words[at] = decimal(words[at])
-    elseif kind ~= "string" then
-      return failure("Lua redis lib command arguments must be strings or integers")
+    local word = words[at]
+    if type(word) == "string" then
+      size = size + #word
+    elseif type(word) == "number" then
+      words[at] = decimal(word)
+    else
+      reply = failure("Lua redis lib command arguments must be strings or integers")
+      break
     end
-    size = size + #words[at]
   end
-  shared.check_copied(size)
-  if count > shared.words_max then return (decode(callback(shared.resp, shared.import("resp").encode(words)), 1)) end
-  return (decode(callback(shared.resp, false, unpack(words)), 1))
-end
-
-local function raising(reply)
-  if type(reply) == "table" and reply.err then error(reply) end
+  if not reply then
+    shared.check_copied(size)
+    if count > shared.words_max then
+      reply = callback(shared.resp, encode(words))
+    else
+      reply = callback(shared.resp, false, unpack(words))
+    end
+    reply = decode(reply or shared.abort(), 1)
+  end
+  if raises and type(reply) == "table" and reply.err then error(reply) end
   return reply
 end
 
-function redis.pcall(...) return ask(host.call, ...) end
+function redis.pcall(...) return ask(call, false, ...) end
 
-function redis.call(...) return raising(ask(host.call, ...)) end
+function redis.call(...) return ask(call, true, ...) end
 
-function redis.acl_check_cmd(...) return raising(ask(host.is_allowed, ...)) == 1 end
+function redis.acl_check_cmd(...) return ask(is_allowed, true, ...) == 1 end
 
 function redis.status_reply(text, ...)
   if type(text) ~= "string" or select("#", ...) > 0 then return failure("wrong number or type of arguments") end

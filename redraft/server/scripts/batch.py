@@ -16,9 +16,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from itertools import groupby
+from itertools import chain, groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.words import split_request
 from redraft.acl.categories import find_row
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.scripts")
 
+_KEYS: Final = attrgetter("keys")
 _THEN: Final = attrgetter("then")
 _RUN_AGAIN: Final = (AllKeysNeededError, ConflictError, ReadRoundNeededError)
 
@@ -84,9 +85,11 @@ class Batch:
         self._fiber.start(self._run)
 
     def _run(self) -> None:
-        calls: list[Call] = []
-        for job in self._jobs:
-            calls += job.calls if isinstance(job, Transaction) else (job,)
+        calls = cast("list[Call]", self._jobs)
+        if Transaction in map(type, self._jobs):
+            calls = [
+                call for job in self._jobs for call in (job.calls if isinstance(job, Transaction) else (job,))
+            ]
         self._runner.catalog.resolve(self._fiber, calls)
         while self._jobs:
             attempt = Attempt(self._node, self._fiber)
@@ -111,6 +114,7 @@ class Batch:
             return False
         self._workspace = self._new_workspace(reads)
         try:
+            self._workspace.read_ahead(self._declared_keys())
             self._try(attempt, reads)
         except _RUN_AGAIN:
             speculation.failed()
@@ -125,8 +129,14 @@ class Batch:
         if self._to_lock is None or self._to_lock:
             attempt.lock(self._to_lock)
             reads.slot_map = attempt.slot_map
-        reads.prefetch([key for job in self._jobs[: self._jobs_max] for key in job.keys])
+        keys = self._declared_keys()
+        reads.prefetch(keys)
+        if len(reads.views) == 1 and self._to_lock == {}:
+            self._workspace.read_ahead(keys)
         return reads
+
+    def _declared_keys(self) -> list[bytes]:
+        return list(chain.from_iterable(map(_KEYS, self._jobs[: self._jobs_max])))
 
     def _new_workspace(self, reads: ReadSet) -> Workspace:
         return Workspace(reads, self._node.semantics, self._seed, self._node.config.entry_settings)
@@ -160,8 +170,9 @@ class Batch:
             self._runner.committed(workspace)
             for action in workspace.deferred:
                 action()
-        self._reset()
         self._answer(0, results)
+        if self._jobs:
+            self._reset()
 
     def _conflict(self) -> None:
         self._conflicts += 1
@@ -189,19 +200,21 @@ class Batch:
     def _run_jobs(self, host: ScriptHost, results: list[Result]) -> None:
         """Add the result of each job, until the batch is large or has taken long."""
         fiber, workspace, now_ms = self._fiber, self._workspace, self._node.now_ms
-        end_ms = now_ms() + SCRIPT_BATCH_MS
+        time_ms = now_ms()
+        end_ms = time_ms + SCRIPT_BATCH_MS
         self._reply_bytes = 0
         try:
             for job in self._jobs[: self._jobs_max]:
                 if isinstance(job, Transaction):
                     results.append(self._run_transaction(host, job))
                 else:
-                    results.append(self._counted(job.failure or host.run(job)))
+                    results.append(self._counted(job.failure or host.run(job, time_ms)))
                 time_ms = now_ms()
                 if time_ms > end_ms or workspace.size + self._reply_bytes > SCRIPT_BATCH_BYTES:
                     break
                 if time_ms > fiber.slice_end_ms:
                     fiber.pause()
+                    time_ms = now_ms()
         except (AbortError, *_RUN_AGAIN, MemoryError, CorruptionError, OSError):
             raise
         except Exception as bug:  # as in `redraft.commands.execute`: it must not stop the node
@@ -219,7 +232,7 @@ class Batch:
         replies = []
         for command in transaction.commands:
             if isinstance(command, Call):
-                reply = command.failure or host.run(command)
+                reply = command.failure or host.run(command, self._node.now_ms())
             else:
                 words = split_request(command.request)
                 reply = self._workspace.execute(_row_of(words), words, command.proto, in_script=False)

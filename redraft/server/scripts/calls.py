@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 FIRST_KEY: Final = 3
 """After the command, the script or its name, and the number of keys."""
+READ_ONLY_CALLS: Final = frozenset((b"eval_ro", b"evalsha_ro", b"fcall_ro"))
+_FEW_KEYS: Final = {b"%d" % count: count for count in range(1, 33)}
 
 Result = list[bytes] | bytes
 """The reply to a call; the replies to a transaction, or why it was not executed."""
@@ -91,7 +93,7 @@ class Call(_Job):
         self.is_unavailable = False
         if len(words) < FIRST_KEY:
             self.refuse(error(wrong_arity(self.name)))
-        elif (count := parse_integer(words[2])) is None:
+        elif (count := _FEW_KEYS.get(words[2]) or parse_integer(words[2])) is None:
             self.refuse(error("ERR Bad number of keys provided" if self.is_function else NOT_INTEGER))
         elif count > len(words) - FIRST_KEY:
             self.refuse(error("ERR Number of keys can't be greater than number of args"))
@@ -114,7 +116,7 @@ class Call(_Job):
     @property
     def is_read_only(self) -> bool:
         """Whether it is one of the commands with _RO."""
-        return self.name.endswith(b"_ro")
+        return self.name in READ_ONLY_CALLS
 
 
 class Transaction(_Job):

@@ -72,7 +72,10 @@ class Catalog:
             if call.failure:
                 continue
             name = call.name, call.words[1]
-            if name not in found and name not in failures:
+            call.program = found.get(name)
+            if call.program is not None:
+                continue
+            if name not in failures:
                 try:
                     found[name] = self._find(fiber, call)
                     for other in (b"evalsha", b"evalsha_ro"):  # an EVAL may have brought what was missing

@@ -37,8 +37,13 @@ class _Caller:
     def __init__(self, connection: Connection) -> None:
         assert connection.user is not None
         self._connection = connection
-        self._user = user = connection.user
-        self.is_checked = not user.may_do_everything or self.is_on_replica_port or self.is_observed
+        self._user = connection.user
+        self.is_checked = bool(
+            connection.is_restricted
+            or connection.tracking is not None
+            or connection.front.monitors
+            or connection.port.role != "master"
+        )
 
     @property
     def is_on_cluster_port(self) -> bool:

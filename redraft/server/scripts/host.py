@@ -14,7 +14,7 @@ from redraft.commands.errors import OVER_MEMORY, READ_ONLY, CommandError, error,
 from redraft.commands.reply import OK, ONE, ZERO, bulk_array
 from redraft.commands.table.all_commands import COMMANDS, Command, CommandKind
 from redraft.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
-from redraft.server.scripts.calls import FIRST_KEY
+from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS
 from redraft.server.scripts.running import RunningScript
 from redraft.server.selected_database import NAMES_DATABASES, stored_words
 
@@ -47,7 +47,6 @@ _PLAIN: Final = {
 }
 """The commands to which no rule objects, unless the caller or the call is restricted."""
 _PLAIN_READS: Final = {name: row for name, row in _PLAIN.items() if row.kind is CommandKind.READ}
-_ERROR: Final = ord("-")
 
 
 class ScriptHost:
@@ -73,17 +72,20 @@ class ScriptHost:
         self._is_over_memory = is_over_memory
         self._script = RunningScript(runner.long_scripts, fiber, workspace.reads)
 
-    def run(self, call: Call) -> bytes:
+    def run(self, call: Call, now_ms: float) -> bytes:
         """Return the reply to a call that has its program; raises what the workspace does."""
-        assert call.program is not None
-        if self._interpreter is None:
-            self._interpreter = self._interpreters.take(self._fiber)
-        interpreter, script = self._interpreter, self._script
-        script.begin(call)
+        interpreter, script, program = self._interpreter, self._script, call.program
+        assert program is not None
+        if interpreter is None:
+            interpreter = self._interpreter = self._interpreters.take(self._fiber)
+            interpreter.serve(self, script.computes)
+            now_ms = self._node.now_ms()
+        script.begin(call, now_ms)
         try:
-            self._set_rules(call, call.program.flags)
-            arguments = call.words[FIRST_KEY:]
-            return interpreter.run(call.program, arguments, len(call.keys), call.proto, self, script.computes)
+            self._set_rules(call, program.flags)
+            return interpreter.run(
+                program, call.words[FIRST_KEY:], len(call.keys), call.proto, len(call.request)
+            )
         except CommandError as refused:
             return refused.reply
         finally:
@@ -103,7 +105,7 @@ class ScriptHost:
         """Raises CommandError if the program's flags forbid the call."""
         self._caller = caller = call.caller
         self._database, self._time = call.database, b""
-        self._deny_oom, self._may_write = self._is_over_memory, not call.is_read_only
+        self._deny_oom, self._may_write = self._is_over_memory, call.name not in READ_ONLY_CALLS
         if flags is not None:
             if NO_CLUSTER in flags and caller.is_on_cluster_port:
                 raise CommandError("ERR Can not run script on cluster, 'no-cluster' flag is set.")
@@ -122,24 +124,23 @@ class ScriptHost:
 
     def call(self, proto: int, words: list[bytes]) -> bytes:
         """See `Host.call`."""
-        self._script.checkpoint()
-        workspace = self._workspace
         command = self._unchecked.get(words[0].lower())
-        if command is not None and command.accepts(len(words)):
-            if self._database or MARK in b"".join(words):
-                reply = self._execute(command, words, proto)
-            else:
-                reply = workspace.execute(command, words, proto, in_script=True)
-        elif (command := find_row(words)) is None:
-            return error("ERR Unknown Redis command called from script")
-        elif complaint := self._objection(command, words):
-            workspace.calls[command.name, REJECTED] += 1
-            return error(complaint)
-        else:
+        if command is not None and not self._database:
+            reply = self._workspace.execute_at_hand(command, words, proto)
+            if reply is not None:
+                return reply
+        self._script.checkpoint()
+        if command is None or not command.accepts(len(words)):
+            command = find_row(words)
+            if command is None:
+                return error("ERR Unknown Redis command called from script")
+            if complaint := self._objection(command, words):
+                self._workspace.calls[command.name, REJECTED] += 1
+                return error(complaint)
             if self._caller.is_observed:
                 self._observe(command, words)
-            reply = self._execute(command, words, proto)
-        workspace.calls[command.name, reply[0] == _ERROR] += 1
+        reply = self._execute(command, words, proto)
+        self._workspace.calls[command.name, reply.startswith(b"-")] += 1
         return reply
 
     def _execute(self, command: Command, words: list[bytes], proto: int) -> bytes:

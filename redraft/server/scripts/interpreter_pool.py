@@ -47,6 +47,7 @@ class Interpreters:
     def give_back(self, interpreter: Interpreter) -> None:
         """Its program has ended."""
         self._taken -= 1
+        interpreter.release()
         if interpreter.is_reusable:
             self._idle.append(interpreter)
         else:

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 UNKNOWN_TIME: Final = INT64_MAX
 """The clock of a speculative view; commands in C decline any deadline then."""
 SKIPPED_BATCHES_MAX: Final = 255
+READ_AHEAD_KEYS_MAX: Final = 512
 
 
 class ReadRoundNeededError(Exception):
@@ -156,6 +157,19 @@ class ReadSet:
                 queries[group] = Records(missing, self.unlocked(missing))
         for (group, query), records in zip(queries.items(), self.fetch(queries), strict=True):
             self.views[group].records.update(zip(query.keys, records, strict=False))
+
+    def read_ahead(self, keys: Sequence[bytes]) -> Mapping[bytes, bytes | None]:
+        """Return the records of the first keys, which are all of the only group so far, and unlocked.
+
+        They count as read.  Nothing waits: without a replica, they are those that `prefetch` has brought.
+        """
+        ((group, view),) = self.views.items()
+        keyspace, keys = self._node.keyspace_of(group), keys[:READ_AHEAD_KEYS_MAX]
+        if keyspace is not None and keyspace.index >= view.index:
+            may_differ = keyspace.index > view.index or keyspace.guarded
+            found = Records(keys, keys if may_differ else ()).read(keyspace, view.index)
+            view.records.update(zip(keys, found, strict=False))
+        return view.records.copy()
 
     def view_of(self, slot: int) -> GroupView:
         """Return the view of a slot's group."""

@@ -77,10 +77,10 @@ class RunningScript:
         self.is_killed = False
         """Then no other call follows on this workspace."""
 
-    def begin(self, call: Call) -> None:
+    def begin(self, call: Call, now_ms: float) -> None:
         """The next call begins."""
         self.call = call
-        self._since_ms = self._now_ms()
+        self._since_ms = now_ms
         self._validate_ms: float = SCRIPT_SLICE_MS
         self.is_long = False
         """Whether it was ever among the `LongScripts`; only then it needs an `end`."""

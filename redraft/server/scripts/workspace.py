@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cached_property
+from itertools import starmap
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.glob import matching_texts
@@ -16,9 +17,9 @@ from redraft.accel.scan import SEVERAL, key_slot
 from redraft.accel.table import execute_on_record
 from redraft.accel.words import split_request
 from redraft.base.changes import KeyEvent
-from redraft.base.databases import name_of, prefix_of, split_database
+from redraft.base.databases import MARK, name_of, prefix_of, split_database
 from redraft.base.entry_settings import EntrySettings
-from redraft.base.limits import TRANSACTION_BYTES_MAX, VISITED_MEMBERS_MAX
+from redraft.base.limits import SCRIPT_BATCH_BYTES, TRANSACTION_BYTES_MAX, VISITED_MEMBERS_MAX
 from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError, error
@@ -38,7 +39,7 @@ from redraft.server.scripts.read_set import ReadRoundNeededError, ReadSet, shift
 from redraft.topology.slots import SLOTS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from redraft.commands.splitmix import SplitMix64
     from redraft.commands.table.command import Command
@@ -70,6 +71,9 @@ class Workspace:
         self.events: dict[int, list[KeyEvent]] = {}
         """By group."""
         self._hits = self._misses = 0
+        self._has_used_handlers = False
+        self._ahead: Mapping[bytes, bytes | None] = {}
+        self._ahead_clock_ms = 0
         self.deferred: list[Callable[[], None]] = []
         self._deferred_bytes = 0
 
@@ -106,27 +110,53 @@ class Workspace:
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(TOO_LARGE)
 
+    def read_ahead(self, keys: Sequence[bytes]) -> None:
+        """Before any command: read the declared keys of the only group together, for `execute_at_hand`."""
+        if self._native_limits:
+            self._ahead = self.reads.read_ahead(keys)
+            (view,) = self.reads.views.values()
+            self._ahead_clock_ms = view.clock_ms
+
+    def execute_at_hand(self, command: Command, words: list[bytes], proto: int) -> bytes | None:
+        """Execute a command of a script in database 0, if C can do that on a record that was read ahead.
+
+        It is the usual case, and needs no other checks: it can't fail, wait or take long.
+        """
+        engine, key = self.engine, words[1] if len(words) > 1 else MARK
+        if key not in self._ahead or key.startswith(MARK) or engine.written_bytes > SCRIPT_BATCH_BYTES:
+            return None
+        stored = self._ahead[key]
+        reply = self._execute_in_c(
+            command, words, proto, engine.written.get(key, stored), self._ahead_clock_ms
+        )
+        if reply is not None:
+            self.calls[command.name, False] += 1
+            if key not in engine.stored:
+                engine.stored[key] = stored
+        return reply
+
     def execute(self, command: Command, words: list[bytes], proto: int, *, in_script: bool) -> bytes:
         """Execute a command for groups; its number of words must be valid."""
-        first, last, _step = command.keys
-        has_one_key = first == 1 and (last == 1 or len(words) == 2)
-        reply = self._execute_in_c(command, words, proto) if has_one_key and self._native_limits else None
+        (first, last, _step), reply = command.keys, None
+        if self._native_limits and first == 1 and (last == 1 or len(words) == 2):
+            slot = key_slot(words[1])
+            record, view = self.engine.get(slot, words[1]), self.reads.view_of(slot)
+            reply = self._execute_in_c(command, words, proto, record, view.clock_ms + view.shift_ms)
         if reply is None:
             reply = self._execute_handler(command, words, proto, in_script)
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(TOO_LARGE)
         return reply
 
-    def _execute_in_c(self, command: Command, words: list[bytes], proto: int) -> bytes | None:
-        key = words[1]
-        slot = key_slot(key)
-        record, view = self.engine.get(slot, key), self.reads.view_of(slot)
-        executed = execute_on_record(words, record, proto, view.clock_ms + view.shift_ms, self._native_limits)
+    def _execute_in_c(
+        self, command: Command, words: list[bytes], proto: int, record: bytes | None, now_ms: int
+    ) -> bytes | None:
+        executed = execute_on_record(words, record, proto, now_ms, self._native_limits)
         if executed is None:
             return None
         reply, after = executed
         if after is not record:
-            self.engine.overwrite(key, record, after)
+            self.engine.overwrite(words[1], record, after)
         elif command.kind is CommandKind.READ:
             self._hits += record is not None
             self._misses += record is None
@@ -135,7 +165,7 @@ class Workspace:
     def _execute_handler(self, command: Command, words: list[bytes], proto: int, in_script: bool) -> bytes:
         if self.reads.is_speculative:  # a handler may look at the clock
             raise ReadRoundNeededError
-        ctx, keyspace = self._context, self._keyspace
+        ctx, keyspace, self._has_used_handlers = self._context, self._keyspace, True
         ctx.proto, ctx.in_script, keyspace.visits_left = proto, in_script, VISITED_MEMBERS_MAX
         first, last, _step = command.keys
         if first and first == last and len(command.key_specs) == 1:
@@ -198,6 +228,9 @@ class Workspace:
     def write_sets(self) -> dict[int, list[KeyWrite]]:
         """Return the changes by group."""
         engine, size, slot_map = self.engine, 0, self.reads.slot_map
+        if len(self.reads.views) == 1 and engine.written and not self._has_used_handlers:
+            (group,) = self.reads.views  # so it has the scripts' clock; and C writes no members
+            return {group: list(starmap(KeyWrite, engine.written.items()))}
         found: dict[int, list[KeyWrite]] = defaultdict(list, {group: [] for group in self.events})
         for key, record in engine.written.items():
             slot = key_slot(key)
