@@ -263,6 +263,8 @@ class ReplyCache:
     def flush(self) -> None:
         """Advance a build and send replies that are due; to be called at the end of each flush cycle."""
         self._view, self._sent = None, 0
+        if not (self._builds or self._due or self._stepped):
+            return
         if self._builds and not self._stepped:
             self._step(next(iter(self._builds)))
         over_memory = self._front.over_memory

@@ -208,7 +208,8 @@ def decode(buffer: Buffer, start: int = 0, end: int | None = None) -> tuple[int,
         if fixed is not None:
             if length != fixed.layout.size:
                 raise FrameError(f"a frame of type {kind:#x} has a body of {length} bytes")
-            return group, fixed.message(*fixed.layout.unpack_from(buffer, at))
+            # A named tuple's own constructor is in Python, and takes as long as the rest of this function.
+            return group, tuple.__new__(fixed.message, fixed.layout.unpack_from(buffer, at))
         decoder = _DECODERS.get(kind)
         if decoder is None:
             raise FrameError(f"frame type {kind:#x} is unknown")
