@@ -386,7 +386,7 @@ class Node:
         """Whether nothing is going on that needs frequent ticks."""
         return (
             self.requests.drained
-            and not self.work.to_free
+            and not (self.work.to_free or self.work.to_apply or self.links.has_deferred)
             and self.snapshots.idle
             and self.migrations.idle
             and self.users.idle

@@ -35,6 +35,8 @@ class Links:
         """Peers whose messages leave with the next flush."""
         self._deferred: set[int] = set()
         """Peers whose messages may wait for the next tick."""
+        self.has_deferred = False
+        """Whether messages waited for the last tick."""
 
     def add(self, peer: int, link: PeerLink) -> None:
         """A link to `peer` is established."""
@@ -64,6 +66,7 @@ class Links:
 
     def tick(self) -> None:
         """Let all deferred messages leave with the next flush."""
+        self.has_deferred = bool(self._deferred)
         self.due |= self._deferred
         self._deferred.clear()
 

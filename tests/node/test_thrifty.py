@@ -118,3 +118,17 @@ def test_thrifty_leader_sends_to_all(write: bool, delay_ms: int, phase_ms: int) 
     cluster.now += 1
     assert ask(cluster, write).replies is not None
     assert not spare(cluster)
+
+
+def test_thrifty_leader_is_not_idle_although_its_clients_are_at_another_node() -> None:
+    """An idle node ticks less often, and its spare replicas would wait longer."""
+    cluster = after_one_request(write=True)
+    leader = cluster.nodes[cluster.leader()]
+    follower = min(set(cluster.nodes) - {cluster.leader()})
+    for _ in range(3):
+        cluster.ask(follower, [b"INCR", b"a"], write=True)
+        cluster.settle()
+    leader.tick()
+    assert not leader.idle
+    cluster.run(5 * TICK_MS)
+    assert leader.idle
