@@ -126,8 +126,10 @@ def test_thrifty_leader_is_not_idle_although_its_clients_are_at_another_node() -
     leader = cluster.nodes[cluster.leader()]
     follower = min(set(cluster.nodes) - {cluster.leader()})
     for _ in range(3):
-        cluster.ask(follower, [b"INCR", b"a"], write=True)
+        cluster.now += 1
+        request = cluster.ask(follower, [b"INCR", b"a"], write=True)
         cluster.settle()
+        assert request.replies is not None
     leader.tick()
     assert not leader.idle
     cluster.run(5 * TICK_MS)
