@@ -8,7 +8,7 @@ Always true, whatever the clocks say:
 - A migrated slot's writes in the source come before those in the target.
 
 Otherwise the entry with the earlier time comes first.  None of these rules waits for something that happened
-later, so the sequence never stops for good.
+later.  So the sequence stops for good only if it needs an entry of a group that is gone; then it raises.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from redraft.backup.propagation import Committed, Effect, Handover, Propagation
 from redraft.base.errors import RedraftError
 from redraft.base.limits import MIB
 from redraft.commands.group_votes import Phase, TransactionId
+from redraft.topology.records import Topology
 from redraft.topology.slots import SLOTS
 
 AHEAD_BYTES_MAX: Final = 256 * MIB
@@ -78,6 +79,14 @@ class MergedLogs:
         """Those that are not over, and that not all groups have executed."""
         self._frozen: dict[int, int] = {}
         """By migration, the last attempt whose FREEZE the sequence has passed."""
+        self._sources: dict[int, int] = {}
+        """By migration, its source."""
+        self._topology: Topology | None = None
+
+    def follow(self, topology: Topology) -> None:
+        """Take note of the topology, after each of its entries."""
+        self._topology = topology
+        self._sources.update((each.migration_id, each.source) for each in topology.migrations)
 
     def add(self, group: int, replay: GroupReplay) -> None:
         """Begin with a group's next entry; no transaction or migration may be half done."""
@@ -115,11 +124,23 @@ class MergedLogs:
 
     def _may_pass(self, item: _Item) -> bool:
         match item.event:
-            case _Step(transaction, is_vote=False):
-                return transaction.is_over
-            case Handover(migration, attempt, is_target=True):
-                return self._frozen.get(migration) == attempt
-        return True
+            case _Step(transaction, is_vote=False) if not transaction.is_over:
+                awaited = transaction.groups
+            case Handover(migration, attempt, is_target=True) if self._frozen.get(migration) != attempt:
+                awaited = [self._sources[migration]] if migration in self._sources else []
+            case _:
+                return True
+        for group in awaited:
+            if group not in self._groups or self._head(group) is None:
+                self._expect_entries(group)
+        return False
+
+    def _expect_entries(self, group: int) -> None:
+        """The sequence needs more of a group than was read: raise if no more will come."""
+        topology = self._topology
+        assert topology is not None
+        if group < topology.next_group_id and all(each.group_id != group for each in topology.groups):
+            raise StreamError(f"Group {group} was merged away before its log was read.")
 
     def _pass(self, item: _Item) -> list[list[Effect]] | None:
         """Return what each group does at this place; None if that is not known yet."""
@@ -142,6 +163,7 @@ class MergedLogs:
                 if self._groups[group].size > AHEAD_BYTES_MAX:
                     raise StreamError(f"Too many writes of group {group} wait for a transaction to end.")
                 if not self._step(group):
+                    self._expect_entries(group)
                     return None
         transaction.is_over = True
         parts, transaction.parts = transaction.parts, {}

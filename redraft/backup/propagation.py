@@ -34,7 +34,7 @@ _UNCHANGED: Final = frozenset(
     b"copy del unlink persist rename renamenx hdel hincrby hmset hset hsetnx "
     b"linsert lmove lpop lpush lpushx lrem lset ltrim rpop rpoplpush rpush rpushx "
     b"sadd sdiffstore sinterstore smove srem sunionstore geoadd "
-    b"zadd zincrby zpopmax zpopmin zrem zremrangebylex zremrangebyrank zremrangebyscore "
+    b"zadd zincrby zpopmax zpopmin zrem zremrangebyrank zremrangebyscore "
     b"xack xdel xsetid xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy "
     b"xgroup|setid".split()
 )
@@ -191,7 +191,9 @@ class Propagation:
     def _translate(
         self, command: Command, words: Words, reply: bytes, changes: list[tuple[int, KeyDifference]]
     ) -> list[Effect]:
-        if command.name in _UNCHANGED or command.name in _REWRITES:
+        # At the edges of a type, saturating BITFIELD differs from Redis's (docs/commands-differences.md).
+        saturates = command.name == b"bitfield" and b"sat" in map(bytes.lower, words)
+        if (command.name in _UNCHANGED and not saturates) or command.name in _REWRITES:
             positions = command.key_positions(words)
             databases = {database_of(words[at]) for at in positions}
             if len(databases) == 1 and UploadedValue not in map(type, words):

@@ -116,6 +116,7 @@ class ReplicationStream:
         """By group, the last entry that is known to be committed."""
         self._messages: list[list[bytes]] = []
         """They follow the writes that were acknowledged before they were published."""
+        self._logs.follow(state.topology)
         for group, replay in state.groups.items():
             if group != TOPOLOGY_GROUP:
                 self._logs.add(group, replay)
@@ -164,7 +165,7 @@ class ReplicationStream:
         before = topology.applier.applied_index
         topology.follow(self._entries(TOPOLOGY_GROUP, before))
         while topology.step():
-            pass
+            self._logs.follow(state.topology)
         records = {record.group_id: record for record in state.topology.groups}
         for group in records.keys() - state.groups.keys():
             self._logs.add(group, state.add_group(records[group]))

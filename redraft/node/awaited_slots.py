@@ -7,7 +7,7 @@ if a message is.  A pipeline is cut once for each group, so it costs one more ro
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.scan import LOOSE, scan_args
@@ -36,19 +36,39 @@ _ADDING: Final = _PUSHES | _numbers(b"lmove rpoplpush zincrby rename renamenx co
 
 
 class _FirstPart(Request):
-    """When it is answered, the connection submits the other commands again."""
+    """When it is answered, it submits the second part.
 
-    __slots__ = ("_whole", "author")
+    The client gets the replies to both together: if it has closed its socket, sending the first ones would
+    end the connection, and drop the commands that are left.
+    """
 
-    def __init__(self, whole: Request, count: int, size: int) -> None:
+    __slots__ = ("_submit_rest", "_whole", "author")
+
+    def __init__(self, whole: Request, count: int, size: int, submit_rest: Callable[[Request], None]) -> None:
         super().__init__(whole.group, whole.data[:size], count, whole.proto, write=True)
-        self._whole, self.author = whole, whole.author
+        self._whole, self._submit_rest, self.author = whole, submit_rest, whole.author
 
     def complete(self, replies: list[bytes]) -> None:
-        self._whole.complete_part(replies)
+        self._submit_rest(_SecondPart(self._whole, replies))
 
     def complete_part(self, replies: list[bytes]) -> None:
         self._whole.complete_part(replies)
+
+
+class _SecondPart(Request):
+    __slots__ = ("_first_replies", "_whole", "author", "takes_long_replies")
+
+    def __init__(self, whole: Request, first_replies: list[bytes]) -> None:
+        super().__init__(whole.group, whole.data, whole.count, whole.proto, write=True)
+        self.leave_out(len(first_replies))
+        self._whole, self._first_replies = whole, first_replies
+        self.author, self.takes_long_replies = whole.author, whole.takes_long_replies
+
+    def complete(self, replies: list[bytes]) -> None:
+        self._whole.complete(self._first_replies + replies)
+
+    def complete_part(self, replies: list[bytes]) -> None:
+        self._whole.complete_part(self._first_replies + replies)
 
 
 class AwaitedSlots:
@@ -83,10 +103,10 @@ class AwaitedSlots:
         """A node has blocked clients."""
         self.slots.update(dict.fromkeys(message.slots, self._context.now_ms() + 3 * ANNOUNCED_MS))
 
-    def first_part(self, request: Request) -> Request:
-        """Return what to submit for a client's pipeline now: usually all of it."""
+    def first_part(self, request: Request, submit_rest: Callable[[Request], None]) -> Request:
+        """Return what to submit for a client's pipeline now: usually all.  `submit_rest` gets the rest."""
         place = self.find_cut(request.data) if request.write and request.count > 1 else None
-        return request if place is None else _FirstPart(request, *place)
+        return request if place is None else _FirstPart(request, *place, submit_rest)
 
     def find_cut(self, data: bytes) -> tuple[int, int] | None:
         """Return the number and the bytes of the commands before the first that has to wait, if any does."""

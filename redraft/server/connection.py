@@ -229,7 +229,7 @@ class Connection(ClientState):
                     self._read_ahead()
                 elif self._unfinished is not None:
                     unfinished, self._unfinished = self._unfinished, None
-                    unfinished.resume(self._submit_rest)
+                    unfinished.resume(self.front.submit_when_served)
                 return
             if self._dispatcher is not None:
                 self._dispatch(self._dispatcher)
@@ -435,12 +435,7 @@ class Connection(ClientState):
 
     def _submit_pipeline(self, request: Request) -> None:
         awaited = self.front.node.served_keys.awaited
-        self._submit(awaited.first_part(request) if awaited.slots else request)
-
-    def _submit_rest(self, request: Request) -> None:
-        """Commands of a pipeline that was answered in part wait for woken clients like new ones."""
-        served = self.front.node.served_keys
-        served.after(served.concerning(request.data) if served.rounds else [], lambda: self._submit(request))
+        self._submit(awaited.first_part(request, self.front.submit_soon) if awaited.slots else request)
 
     def _end_wait(self) -> None:
         self.busy, self._has_waited = False, True

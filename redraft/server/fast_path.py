@@ -129,8 +129,8 @@ class FastPath:
         elif (served.rounds and served.concerning(bundle.data)) or (
             served.awaited.slots and bundle.has_cuts(served.awaited)
         ):
-            for request in map(served.awaited.first_part, bundle.split()):
-                served.after(served.concerning(request.data), partial(front.node.submit, request))
+            for request in bundle.split():
+                front.submit_when_served(served.awaited.first_part(request, front.submit_soon))
         else:
             front.node.submit(bundle)
 

@@ -25,6 +25,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from redraft.accel.scan import configure
@@ -303,6 +304,17 @@ class FrontEnd:
             for connection in pushed:
                 connection.send_pushed()
         self.reply_cache.flush()
+
+    def submit_when_served(self, request: Request) -> None:
+        """Submit a request once woken clients have taken the elements of its keys."""
+        served = self.node.served_keys
+        served.after(
+            served.concerning(request.data) if served.rounds else [], partial(self.node.submit, request)
+        )
+
+    def submit_soon(self, request: Request) -> None:
+        """Do that when the node knows whom the writes that it is answering have woken."""
+        self.reactor.call_soon(partial(self.submit_when_served, request))
 
     # ---- what the node reports ----
 

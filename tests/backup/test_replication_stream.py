@@ -115,3 +115,25 @@ def test_every_write_comes_once_and_no_half_of_a_transaction(tmp_path, seed):
             follow()
         assert sorted(pushed, key=lambda each: each[0]) == sorted(sent, key=lambda each: each[0])
         assert strings == {key: admin.call("GET", key) for key in admin.call("KEYS", "*[0-9]")}
+
+
+def test_the_stream_ends_if_a_group_came_and_went_unread(site):
+    """Its target would wait for it for ever, while the replica got the writes of the other groups."""
+    admin, api = site.client(), site.cluster.nodes[1].api
+    with site.stream() as stream:
+        for change in (("SPLIT-GROUP", 1), ("MERGE-GROUPS", 4, 1)):
+            assert admin.call("REDRAFT", *change) > 0
+            assert site.cluster.run(20_000, until=lambda: not api.migrations)
+        assert site.cluster.run(20_000, until=lambda: 4 not in site.cluster.nodes[1].gateways)
+        with pytest.raises(StreamError, match="Group 4 was merged away"):
+            units_of(stream)
+
+
+def test_commands_that_differ_from_redis_are_sent_as_their_effect(site):
+    """A replica would come to another result."""
+    client = site.client()
+    client.call("ZADD", "z", *(word for number in range(200) for word in (number, f"m{number}")))
+    with site.stream() as stream:
+        assert client.call("ZREMRANGEBYLEX", "z", "-", "[m0") == 1
+        client.call("BITFIELD", "b", "OVERFLOW", "SAT", "SET", "i8", 0, 65)
+        assert [unit[-1] for unit in units_of(stream)] == ["ZREM z m0", "SET b A"]

@@ -59,3 +59,20 @@ def test_nothing_is_announced_while_a_node_is_older(site, monkeypatch):
     monkeypatch.setattr(semantics, "AWAITED_SLOTS", semantics.NEWEST + 1)
     assert site.client(1).call("BLPOP", "nothing", 0.1) is None
     assert not site.cluster.nodes[3].api.served_keys.awaited.slots
+
+
+@pytest.mark.parametrize("last", ["SET {a}n 1", "PUBLISH c m|SET {a}n 1"], ids=["plain", "dispatcher"])
+def test_a_cut_pipeline_is_executed_although_its_client_has_closed(site, last):
+    """A client that waits in the same slots must not decide whether a producer's writes happen."""
+    waiters = [site.client(1), site.client(2)]
+    for waiter, key in zip(waiters, ("{a}idle", "{b}idle"), strict=True):
+        waiter.post("BLPOP", key, 0)
+    site.run(40)
+    producer, reader = site.client(1), site.client(1)
+    lines = f"RPUSH {{a}}j 1|SET {{a}}m 1|RPUSH {{b}}j 1|SET {{b}}m 1|{last}".split("|")
+    producer.send(b"".join(request(*line.split()) for line in lines))
+    producer.sock.close()
+    site.run(200)
+    assert reader.call("DEL", "{a}j", "{a}m", "{a}n", "{b}j", "{b}m") == 5
+    for waiter in waiters:
+        waiter.sock.close()
