@@ -103,3 +103,22 @@ def test_speculation_becomes_rare_while_it_fails() -> None:
         pass
     speculation.succeeded()
     assert speculation.is_due()
+
+
+def test_long_keys_that_are_declared_but_not_used_stay_out_of_the_log(site: Site) -> None:
+    """They count towards no limit, so those of a few clients could make an entry of any size."""
+    client = site.client()
+    client.ask("SET", "{a}", "1")
+    site.node.submitted = []
+    assert client.ask("EVAL", INCREMENT, "2", "{a}", b"{a}" + bytes(2 * MIB)) == b":2\r\n"
+    assert max(len(data) for _group, data, _count, _write in site.node.submitted) < 1000
+
+
+def test_a_denial_is_logged_once_although_the_script_is_run_again(site: Site) -> None:
+    """TTL needs the group's time."""
+    admin, client = site.client(), site.client()
+    admin.ask("SET", "a", "1")
+    admin.ask("ACL", "SETUSER", "user", "on", "nopass", "~*", "+@all", "-del")
+    client.ask("AUTH", "user", "any")
+    assert ask(site, client, "redis.pcall('del', KEYS[1]) return redis.call('ttl', KEYS[1])")[0] == b":-1\r\n"
+    assert b"count\r\n:1\r\n" in admin.ask("ACL", "LOG")

@@ -14,9 +14,10 @@ read what was never so at one instant.
 from __future__ import annotations
 
 import logging
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from itertools import chain, groupby
+from itertools import accumulate, chain, groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, cast
 
@@ -136,7 +137,9 @@ class Batch:
         return reads
 
     def _declared_keys(self) -> list[bytes]:
-        return list(chain.from_iterable(map(_KEYS, self._jobs[: self._jobs_max])))
+        """Return those to read in advance.  They go into the commit unused too, so their size is limited."""
+        keys = list(chain.from_iterable(map(_KEYS, self._jobs[: self._jobs_max])))
+        return keys[: bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES)]
 
     def _new_workspace(self, reads: ReadSet) -> Workspace:
         return Workspace(reads, self._node.semantics, self._seed, self._node.config.entry_settings)

@@ -15,6 +15,7 @@ from redraft.commands.reply import OK, ONE, ZERO, bulk_array
 from redraft.commands.table.all_commands import COMMANDS, Command, CommandKind
 from redraft.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
 from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS
+from redraft.server.scripts.read_set import ReadRoundNeededError
 from redraft.server.scripts.running import RunningScript
 from redraft.server.selected_database import NAMES_DATABASES, stored_words
 
@@ -178,7 +179,10 @@ class ScriptHost:
             return "ERR Wrong number of args calling Redis command from script"
         if name not in _ALLOWED and not (name == b"debug" and self._caller.may_debug):
             return "ERR This Redis command is not allowed from script"
-        if denial := self._caller.denial(words, record=True):
+        is_speculative = self._workspace.reads.is_speculative
+        if denial := self._caller.denial(words, record=not is_speculative):
+            if is_speculative:  # ACL LOG must not count an attempt that may be repeated
+                raise ReadRoundNeededError
             return denial
         if not self._may_write and (command.kind is CommandKind.WRITE or name in _PUBLISHING):
             return "ERR Write commands are not allowed from read-only scripts."
