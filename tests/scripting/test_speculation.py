@@ -10,7 +10,8 @@ from redraft.accel.words import split_request
 from redraft.base.limits import MIB
 from redraft.commands.keyspace import Keyspace
 from redraft.engine.hash_engine import HashEngine
-from redraft.server.scripts.read_set import SKIPPED_BATCHES_MAX, Speculation
+from redraft.scripting.programs import parse_script
+from redraft.server.scripts.speculation import SKIPPED_BATCHES_MAX, Speculation
 from tests.server.harness import Client, Site
 
 INCREMENT = "return redis.call('incr', KEYS[1])"
@@ -91,18 +92,20 @@ def test_deadlines_are_by_the_time_of_a_read_round(site: Site, script: str, repl
     assert (found, requests[0]) == (reply, b"FETCH")
 
 
-def test_speculation_becomes_rare_while_it_fails() -> None:
-    """And is the rule again once it succeeds."""
-    speculation, tries = Speculation(1), 0
+def test_speculation_becomes_rare_for_a_program_with_which_it_fails() -> None:
+    """Not for others; and it is the rule again once it succeeds."""
+    speculation, tries = Speculation(), 0
+    failing, other = [parse_script(b"return 1")], [parse_script(b"return 2")]
     for _ in range(10 * SKIPPED_BATCHES_MAX):
-        if speculation.is_due():
+        if speculation.is_due(failing):
             tries += 1
-            speculation.failed()
+            speculation.failed(failing)
     assert 10 <= tries < 20
-    while not speculation.is_due():
+    assert speculation.is_due(other)
+    while not speculation.is_due(failing + other):
         pass
-    speculation.succeeded()
-    assert speculation.is_due()
+    speculation.succeeded(failing)
+    assert speculation.is_due(failing)
 
 
 def test_long_keys_that_are_declared_but_not_used_stay_out_of_the_log(site: Site) -> None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from itertools import accumulate, chain, groupby
 from operator import attrgetter
@@ -39,10 +39,11 @@ from redraft.server.key_division import ClientCommand
 from redraft.server.scripts.attempt import Attempt
 from redraft.server.scripts.calls import Call, Job, Result, Transaction
 from redraft.server.scripts.host import ScriptHost
-from redraft.server.scripts.read_set import ReadRoundNeededError, ReadSet, Speculation
+from redraft.server.scripts.read_set import ReadRoundNeededError, ReadSet
 from redraft.server.scripts.workspace import TOO_LARGE, AllKeysNeededError, Workspace
 
 if TYPE_CHECKING:
+    from redraft.scripting.programs import Program
     from redraft.server.scripts.runner import ScriptRunner
 
 log = logging.getLogger("redraft.scripts")
@@ -58,10 +59,10 @@ class Batch:
     _workspace: Workspace
 
     def __init__(
-        self, runner: ScriptRunner, jobs: list[Job], speculation: Speculation | None, done: Callable[[], None]
+        self, runner: ScriptRunner, jobs: list[Job], groups: Collection[int], done: Callable[[], None]
     ) -> None:
-        self._speculation = speculation
-        """For the first attempt."""
+        """`groups` are those of the declared keys."""
+        self._groups = groups
         self._runner = runner
         self._node = runner.node
         self._jobs = jobs
@@ -91,13 +92,13 @@ class Batch:
             calls = [
                 call for job in self._jobs for call in (job.calls if isinstance(job, Transaction) else (job,))
             ]
-        self._runner.catalog.resolve(self._fiber, calls)
+        programs = self._runner.catalog.resolve(self._fiber, calls)
+        if len(self._groups) == 1 and self._runner.speculation.is_due(programs):
+            self._speculate(programs)
         while self._jobs:
             attempt = Attempt(self._node, self._fiber)
-            speculation, self._speculation = self._speculation, None
             try:
-                if speculation is None or not self._speculate(attempt, speculation):
-                    self._try(attempt, self._read(attempt))
+                self._try(attempt, self._read(attempt))
             except AllKeysNeededError:
                 self._to_lock = None
             except ConflictError:
@@ -108,20 +109,20 @@ class Batch:
         del self._workspace
         self._runner.give_back(self._fiber)
 
-    def _speculate(self, attempt: Attempt, speculation: Speculation) -> bool:
-        """Try without a read round, if that is promising; return whether it has come to a result."""
+    def _speculate(self, programs: Collection[Program]) -> None:
+        """Try without a read round; the jobs that this does not answer are left as they were."""
+        attempt, (group,) = Attempt(self._node, self._fiber), self._groups
         reads = ReadSet(self._node, self._fiber, attempt.slot_map, {}, self._failures)
-        if not (speculation.is_due() and reads.speculate(speculation.group)):
-            return False
+        if not reads.speculate(group):
+            return
         self._workspace = self._new_workspace(reads)
         try:
             self._workspace.read_ahead(self._declared_keys())
             self._try(attempt, reads)
         except _RUN_AGAIN:
-            speculation.failed()
-            return False
-        speculation.succeeded()
-        return True
+            self._runner.speculation.failed(programs)
+        else:
+            self._runner.speculation.succeeded(programs)
 
     def _read(self, attempt: Attempt) -> ReadSet:
         """Lock the keys if there was a conflict, and ask the groups of those that are known."""

@@ -8,7 +8,7 @@ Methods run in a fiber, and raise CommandError.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -62,8 +62,11 @@ class Catalog:
         self._flushes: bytes | None = None
         self._libraries = Libraries(0, {}, {})
 
-    def resolve(self, fiber: Fiber, calls: Sequence[Call]) -> None:
-        """Give each call its program, or its failure; `is_unavailable` if the group did not answer."""
+    def resolve(self, fiber: Fiber, calls: Sequence[Call]) -> Collection[Program]:
+        """Give each call its program, or its failure; return the programs.
+
+        A call `is_unavailable` if the group did not answer.
+        """
         if (flushes := self._local_record(FLUSHES)) != self._flushes:
             self._scripts, self._flushes = {}, flushes
         found: dict[tuple[bytes, bytes], Program] = {}
@@ -87,6 +90,7 @@ class Catalog:
             else:
                 call.failure = failures[name].reply
                 call.is_unavailable = isinstance(failures[name], _GroupError)
+        return found.values()
 
     def _find(self, fiber: Fiber, call: Call) -> Program:
         name = call.words[1]

@@ -49,36 +49,11 @@ if TYPE_CHECKING:
 
 UNKNOWN_TIME: Final = INT64_MAX
 """The clock of a speculative view; commands in C decline any deadline then."""
-SKIPPED_BATCHES_MAX: Final = 255
 READ_AHEAD_KEYS_MAX: Final = 512
 
 
 class ReadRoundNeededError(Exception):
     """A speculative read set is not enough."""
-
-
-class Speculation:
-    """Decides which batches for a group speculate: the more often it fails, the more of them do not."""
-
-    __slots__ = ("_backoff", "_to_skip", "group")
-
-    def __init__(self, group: int) -> None:
-        self.group = group
-        self._backoff = self._to_skip = 0
-
-    def is_due(self) -> bool:
-        """Return whether the next batch should."""
-        self._to_skip -= 1
-        return self._to_skip < 0
-
-    def failed(self) -> None:
-        """A batch had to be run again."""
-        self._to_skip = self._backoff
-        self._backoff = min(2 * self._backoff + 1, SKIPPED_BATCHES_MAX)
-
-    def succeeded(self) -> None:
-        """A batch has saved its read round."""
-        self._backoff //= 2
 
 
 @dataclass(slots=True)

@@ -13,8 +13,8 @@ from redraft.server.scripts.calls import Answer, Job
 from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.fiber import Fiber
 from redraft.server.scripts.interpreter_pool import Interpreters
-from redraft.server.scripts.read_set import Speculation
 from redraft.server.scripts.running import LongScripts
+from redraft.server.scripts.speculation import Speculation
 from redraft.server.scripts.workspace import Workspace
 
 if TYPE_CHECKING:
@@ -45,8 +45,7 @@ class ScriptRunner:
         """Clients that were answered, and are probably about to send the next script."""
         self.conflicts = 0
         """How often a batch had to be run again."""
-        self._speculations: dict[int, Speculation] = {}
-        """By group."""
+        self.speculation = Speculation()
         self._idle_fibers: deque[Fiber] = deque(maxlen=IDLE_FIBERS_MAX)
 
     def take_fiber(self) -> Fiber:
@@ -114,12 +113,4 @@ class ScriptRunner:
                 ended()
 
         jobs = [job for own, _ in submitted for jobs in own for job in jobs]
-        Batch(self, jobs, self._speculation_for(groups), all_answered).begin()
-
-    def _speculation_for(self, groups: frozenset[int]) -> Speculation | None:
-        if len(groups) != 1:
-            return None
-        (group,) = groups
-        if group not in self._speculations:
-            self._speculations[group] = Speculation(group)
-        return self._speculations[group]
+        Batch(self, jobs, groups, all_answered).begin()
