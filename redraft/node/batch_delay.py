@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
 CLIENTS_MIN: Final = 4
 """Fewer clients are not worth waiting for their answers."""
-CLIENTS_MAX: Final = 128
-"""A batch of so many clients is large."""
+WRITE_CLIENTS_MAX: Final = 128
+READ_CLIENTS_MAX: Final = 20
+"""A batch of so many clients is large.  A read round is cheap, and passes while the last one is answered."""
 STEP_MS_MAX: Final = 8.0
 """The longest that batches wait for those of other groups.  A group that took longer last time is slow."""
 DELAY_MS_PER_CLIENT: Final = 0.02
@@ -47,12 +48,13 @@ class BatchDelay:
     """Decides when a node's next batches of one kind go: its writes, or its reads."""
 
     __slots__ = (
-        "_awaited", "_decision", "_delay_until_ms", "_expected", "_gather_until_ms", "_has_arrivals", "_held",
-        "_now_ms", "_sent_ms", "_slow", "_step_clients", "_step_until_ms", "_work",
+        "_awaited", "_clients_max", "_decision", "_delay_until_ms", "_expected", "_gather_until_ms",
+        "_has_arrivals", "_held", "_now_ms", "_sent_ms", "_slow", "_step_clients", "_step_until_ms", "_work",
     )  # fmt: skip
 
-    def __init__(self, work: PendingWork, now_ms: Callable[[], float]) -> None:
+    def __init__(self, work: PendingWork, now_ms: Callable[[], float], clients_max: int) -> None:
         self._work = work
+        self._clients_max = clients_max
         self._now_ms = now_ms
         self._decision: _Decision | None = None
         self._sent_ms: dict[int, float] = {}
@@ -83,7 +85,7 @@ class BatchDelay:
 
         Without `in_step` it does not wait for the answers of other groups.
         """
-        if clients >= CLIENTS_MAX:
+        if clients >= self._clients_max:
             return True
         if self._decision is None:
             self._decision = self._decide(self._now_ms())

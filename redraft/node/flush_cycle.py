@@ -4,8 +4,8 @@
 2. *Collect*: what the cores decided leaves.  Liveness first, so that a peer knows whom it supports before it
    is asked for a vote; then messages, and entries go to the followers before the own log is synced (Raft
    thesis §10.2.1); then the log.  What claims that something is durable waits until it is.
-3. *Apply*: committed entries change the state and answer clients, which may bring the next requests; so it
-   is pumped and collected once more.
+3. *Apply*: confirmed reads are executed, while the next round is already under way.  Committed entries change
+   the state.  Both answer clients, which may bring the next requests; so it is pumped and collected again.
 """
 
 from __future__ import annotations
@@ -111,13 +111,15 @@ class FlushCycle:
         work = self._work
         if work.timers.due_ms < inf:
             work.timers.run(self._now_ms())
+        self._read_rounds.confirm()
         if work.to_pump_soon:
             self._pump()
         self._send()
+        if self._read_rounds.confirmed:
+            self._read_rounds.execute()
         if work.to_apply:
             self._apply_entries()
         self._blocked_keys.wake()
-        self._read_rounds.confirm()
         more = self._long_reads.run()
         self._send()
         if more or work.to_apply or work.to_pump:

@@ -13,7 +13,7 @@ import random
 
 from redraft.base.config import Config
 from redraft.base.limits import TICK_MS
-from redraft.node.batch_delay import BatchDelay
+from redraft.node.batch_delay import READ_CLIENTS_MAX, WRITE_CLIENTS_MAX, BatchDelay
 from redraft.node.blocked_keys import BlockedKeys
 from redraft.node.change_feed import ChangeFeed
 from redraft.node.clock import Clock
@@ -157,8 +157,8 @@ class Node:
             heartbeat=heartbeat,
             health=health,
             work=work,
-            write_delay=BatchDelay(work, context.now_ms),
-            read_delay=BatchDelay(work, context.now_ms),
+            write_delay=BatchDelay(work, context.now_ms, WRITE_CLIENTS_MAX),
+            read_delay=BatchDelay(work, context.now_ms, READ_CLIENTS_MAX),
             read_rounds=self.read_rounds,
             long_reads=long_reads,
             leader_balance=self.leader_balance,

@@ -165,7 +165,7 @@ class ReadPath:
         self._heartbeat.open_round()  # its answers confirm the rounds before it
 
     def on_round_answered(self) -> bool:
-        """A peer answered a round: execute the reads that a quorum has confirmed; True while others wait."""
+        """A peer answered a round: find the reads that a quorum has confirmed; True while others wait."""
         queue, replica = self.queue, self._gateway.replica
         if queue.unconfirmed and replica is not None and replica.leads:
             self._confirmed_round = self._heartbeat.confirmed_round(replica)
@@ -174,7 +174,7 @@ class ReadPath:
                 self._thrifty.quorum_answered()
             if confirmed:
                 self._answer_followers(replica, confirmed)
-            self.execute(replica)
+            self._rounds.confirmed.add(self._gateway)
             if confirmed or queue.can_begin:
                 self._work.touch(self._gateway)
         return bool(queue.unconfirmed)
@@ -275,13 +275,12 @@ class ReadPath:
 
     def on_read_index_reply(self, message: ReadIndexReply) -> None:
         """The leader's read index for a batch of this follower; after a refusal the next tick asks again."""
-        replica = self._gateway.replica
-        if replica is None:
+        if self._gateway.replica is None:
             return  # it was dropped meanwhile: its reads take another way
         if message.ok:
             self.queue.set_read_index(message.request_id, message.read_index, message.clock_ms)
-            self.execute(replica)
-            if self.queue.pending or self.queue.ready:
+            self._rounds.confirmed.add(self._gateway)
+            if self.queue.pending:
                 self._work.touch(self._gateway)
         else:
             self._was_refused = True

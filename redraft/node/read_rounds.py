@@ -18,13 +18,15 @@ if TYPE_CHECKING:
 class ReadRounds:
     """One node's; knows which gateways wait for the answers of peers."""
 
-    __slots__ = ("_answered", "_heartbeat", "_round", "_waiting")
+    __slots__ = ("_answered", "_heartbeat", "_round", "_waiting", "confirmed")
 
     def __init__(self, heartbeat: Heartbeat) -> None:
         self._heartbeat = heartbeat
         self._round = 0
         self._waiting: set[GroupGateway] = set()
         self._answered: set[GroupGateway] = set()
+        self.confirmed: set[GroupGateway] = set()
+        """Gateways whose reads have just got their read index, from a round or from their leader."""
 
     def join(self, gateway: GroupGateway, peers: Iterable[int]) -> int:
         """Let a gateway's reads wait for the next round, and ask these peers; returns its number."""
@@ -43,7 +45,7 @@ class ReadRounds:
         self._answered |= self._waiting
 
     def confirm(self) -> None:
-        """Let gateways serve the reads that a quorum has confirmed."""
+        """Find the reads that a quorum has confirmed."""
         if not self._answered:
             return
         answered, self._answered = self._answered, set()
@@ -51,7 +53,15 @@ class ReadRounds:
             if not gateway.reads.on_round_answered():
                 self._waiting.discard(gateway)
 
+    def execute(self) -> None:
+        """Let gateways execute the reads that have their read index."""
+        while self.confirmed:
+            gateway = self.confirmed.pop()
+            if gateway.replica is not None:
+                gateway.reads.execute(gateway.replica)
+
     def discard(self, gateway: GroupGateway) -> None:
         """A group is gone, and its gateway with it."""
         self._waiting.discard(gateway)
         self._answered.discard(gateway)
+        self.confirmed.discard(gateway)

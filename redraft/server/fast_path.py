@@ -31,6 +31,7 @@ from redraft.base.limits import (
 from redraft.commands.errors import error, not_upgraded
 from redraft.commands.semantics import SCRIPTS
 from redraft.commands.table.all_commands import CONTAINERS, scan_table
+from redraft.node.batch_delay import READ_CLIENTS_MAX
 from redraft.replica.request import Request
 from redraft.server.diagnostics import monitor
 from redraft.server.diagnostics.command_stats import Calls
@@ -197,7 +198,8 @@ class FastPath:
         """Send the clients of a bundle their replies."""
         front = self._front
         answered, sent, left = self._multiplexer.reply(bundle.group, bundle.members, replies)
-        self._expected += answered
+        is_read = not bundle.write and bundle.group != UNROUTED
+        self._expected += min(answered, READ_CLIENTS_MAX) if is_read else answered
         front.bytes_out += sent
         if not left:
             return

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.batch_delay import CLIENTS_MAX, CLIENTS_MIN, DELAY_MS_MAX, GATHER_MS_MAX, STEP_MS_MAX
+from redraft.node.batch_delay import (
+    CLIENTS_MIN,
+    DELAY_MS_MAX,
+    GATHER_MS_MAX,
+    READ_CLIENTS_MAX,
+    STEP_MS_MAX,
+    WRITE_CLIENTS_MAX,
+)
 from redraft.node.flush_cycle import NextFlush
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 
@@ -95,9 +102,10 @@ def test_batch_waits_for_a_slow_group_once(write: bool) -> None:
     assert clients.are_answered(clients.send(clients.own, 1))
 
 
-@pytest.mark.parametrize(("under_way", "waiting"), [(CLIENTS_MIN - 1, 1), (CLIENTS_MIN, CLIENTS_MAX)])
-def test_batch_does_not_wait_where_little_is_saved(write: bool, under_way: int, waiting: int) -> None:
+@pytest.mark.parametrize("is_large", [False, True])
+def test_batch_does_not_wait_where_little_is_saved(write: bool, is_large: bool) -> None:
     """Not for a few clients, and not if it is large."""
     clients = Clients(write)
-    clients.stall_other_group(under_way)
-    assert clients.are_answered(clients.send(clients.own, waiting))
+    clients.stall_other_group(CLIENTS_MIN if is_large else CLIENTS_MIN - 1)
+    large = WRITE_CLIENTS_MAX if write else READ_CLIENTS_MAX
+    assert clients.are_answered(clients.send(clients.own, large if is_large else 1))

@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 
 from redraft.base.limits import TICK_MS
+from redraft.node.batch_delay import READ_CLIENTS_MAX
 from redraft.node.thrifty import RACE_EVERY_MS
+from redraft.raft.messages import Ping
 from tests.node import cluster_in_memory
 from tests.node.cluster_in_memory import Cluster, Link, RecordedRequest
 
@@ -134,3 +136,23 @@ def test_thrifty_leader_is_not_idle_although_its_clients_are_at_another_node() -
     assert not leader.idle
     cluster.run(5 * TICK_MS)
     assert leader.idle
+
+
+def test_the_next_round_leaves_before_the_last_reads_are_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So a follower answers it while the leader answers its clients."""
+    cluster = after_one_request(write=False)
+    leader = cluster.leader()
+    first = cluster.ask(leader, [b"GET", b"a"], write=False)
+    cluster.nodes[leader].flush()
+    for _ in range(READ_CLIENTS_MAX):
+        cluster.ask(leader, [b"GET", b"a"], write=False)
+    sent = []
+
+    def complete(request: RecordedRequest, _replies: list[bytes]) -> None:
+        if request is first:
+            links = (link for (sender, _), link in cluster.links.items() if sender == leader)
+            sent.extend(type(message) for link in links for _, message in link.queue)
+
+    monkeypatch.setattr(RecordedRequest, "complete", complete)
+    cluster.settle()
+    assert sent == [Ping]
