@@ -37,7 +37,8 @@ _INTERNAL: Final = b"\nREDRAFT\r"
 SLOW_BYTES_MIN: Final = 1024 * 1024
 """An entry of this size takes a while to apply."""
 SEARCHED_BYTES_MAX: Final = 4096
-"""Larger entries are not searched for slow commands: they have many fast ones."""
+SEARCHED_LINES_MAX: Final = 256
+"""A larger entry is searched for slow commands only if it is small, and has few commands."""
 _SLOW: Final = re.compile(
     rb"\n(?=[a-z]+\r)(?:uploaded|%b)\r"
     % b"|".join(re.escape(command.name) for command in COMMANDS if command.may_be_slow),
@@ -260,6 +261,7 @@ class Replica:
 
 def _is_slow(data: bytes) -> bool:
     """Whether an entry may take long to apply, by its size or by its commands."""
-    return len(data) >= SLOW_BYTES_MIN or (
-        len(data) <= SEARCHED_BYTES_MAX and _SLOW.search(data.lower()) is not None
-    )
+    size = len(data)
+    if size > SEARCHED_BYTES_MAX and (size > SMALL_ENTRY_BYTES or data.count(b"\n") > SEARCHED_LINES_MAX):
+        return size >= SLOW_BYTES_MIN
+    return _SLOW.search(data.lower()) is not None

@@ -160,8 +160,9 @@ def test_node_that_loses_its_group_again_and_again_is_offered_it_less_often() ->
     [
         [b"SUNIONSTORE", b"b" * 1100, b"c"],
         encode_uploaded(key_slot(b"b" * 1100), [], [b"APPEND", b"b" * 1100, b"its value was uploaded"]),
+        [b"SUNIONSTORE", b"b" * 5000, b"c"],
     ],
-    ids=["SUNIONSTORE", "UPLOADED"],
+    ids=["SUNIONSTORE", "UPLOADED", "long words"],
 )
 def test_slow_entry_is_announced_behind_a_fast_one(
     monkeypatch: pytest.MonkeyPatch, slow: list[bytes]
