@@ -4,8 +4,8 @@
 2. *Collect*: what the cores decided leaves.  Liveness first, so that a peer knows whom it supports before it
    is asked for a vote; then messages, and entries go to the followers before the own log is synced (Raft
    thesis §10.2.1); then the log.  What claims that something is durable waits until it is.
-3. *Apply*: confirmed reads are executed, while the next round is already under way.  Committed entries change
-   the state.  Both answer clients, which may bring the next requests; so it is pumped and collected again.
+3. *Apply*: committed entries change the state; confirmed reads are executed, while the next round is under
+   way.  Both answer clients, which may bring the next requests; so it is pumped and collected again.
 """
 
 from __future__ import annotations
@@ -115,10 +115,10 @@ class FlushCycle:
         if work.to_pump_soon:
             self._pump()
         self._send()
-        if self._read_rounds.confirmed:
-            self._read_rounds.execute()
         if work.to_apply:
             self._apply_entries()
+        if self._read_rounds.confirmed:
+            self._read_rounds.execute()
         self._blocked_keys.wake()
         more = self._long_reads.run()
         self._send()
