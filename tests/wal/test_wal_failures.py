@@ -257,6 +257,9 @@ def test_threads_retry_on_a_full_disk(tmp_path: Path) -> None:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             super().reserve(fd, size)
 
+        def free_bytes(self, directory: Path) -> int:
+            return 0 if self.full else super().free_bytes(directory)
+
     files = Filling()
     options = type(SMALL)(
         segment_bytes=64 << 10, first_segment_bytes=32 << 10, reserve_bytes=8 << 10, retry_s=0.001
