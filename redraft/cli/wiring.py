@@ -38,6 +38,7 @@ from redraft.node.joining import JoinHandler, join_cluster
 from redraft.node.node import Node
 from redraft.node.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.startup_state import AccessSettings, StartupState
+from redraft.server.blocked_clients import LAST_REPORTS_MS
 from redraft.server.frontend import FrontEnd
 from redraft.snapshot.store import SnapshotStore
 from redraft.snapshot.worker import Worker
@@ -310,6 +311,8 @@ async def _run(
                 nursery.start_soon(node.archiver.ship, writer, reactor.wake)
             _log_ports(node.context.config)
             await stop.wait()
+            if front.blocked_clients.stop_popping(node.context.now_ms()):
+                await trio.sleep(LAST_REPORTS_MS / 1000)
             await driver.hand_over()
     finally:
         front.close()

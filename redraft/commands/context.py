@@ -55,6 +55,7 @@ class Context:
         "keyspace",
         "long_replies",
         "now_ms",
+        "overtakes",
         "proto",
         "reply_bytes_left",
         "requested_slots",
@@ -74,6 +75,8 @@ class Context:
         self.copied_keys: Collection[bytes] | None = None
         """The keys that there are copies of; None: the keyspace has the keys themselves."""
         self.in_script = False
+        self.overtakes = False
+        """Whether the step of a transaction may lock keys that are reserved for blocked clients."""
         self.is_decided = False
         """Whether other groups execute their parts of the command in any case, so that it must not fail."""
         self.bugs: list[BaseException] = []

@@ -75,8 +75,7 @@ def _unsettled(ctx: Context, keys: list[bytes], index: int) -> list[int]:
     return [
         at
         for at, (slot, key) in enumerate(zip(ctx.slots_of(keys), keys, strict=True))
-        if keyspace.has_changed(slot, key, index)
-        or (slot in guarded and (slot in keyspace.foreign or keyspace.transactions.locks((slot,), (key,))))
+        if keyspace.has_changed(slot, key, index) or (slot in guarded and keyspace.is_withheld(slot, key))
     ]
 
 

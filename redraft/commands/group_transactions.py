@@ -13,6 +13,8 @@ all its groups have voted yes (Gray and Lamport, "Consensus on Transaction Commi
 MessagePack, like the replies.  PREPARE checks the parts' conditions, then locks their keys: until COMMIT or
 ABORT no command on them is executed, so nobody sees or changes them in between, and none expires.
 
+Transactions that commute may lock a key together (`redraft.commands.shared_locks`).
+
 In the mode ALL a group refuses unless it can lock all parts.  In the mode SOME it leaves out those that it
 can't lock, and names their positions: for these its vote is no.  COMMIT executes the parts that no group has
 left out.
@@ -33,6 +35,9 @@ Who waits for locked keys has a place in a queue, so that nobody waits for ever:
 
 CLAIM takes the last place, or renews the one that the transaction has.  Without keys it is about all of the
 slots.
+
+A key that has an element for a blocked client can't be locked (`redraft.commands.blocking.reserved_keys`).
+The reply is RESERVED then: the transaction must not wait with its other locks, which that client may need.
 
 Why all groups end a transaction in the same way:
 
@@ -56,12 +61,13 @@ from msgspec.structs import replace
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX, VISITED_MEMBERS_MAX
-from redraft.commands import transaction
+from redraft.commands import semantics, transaction
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY, error
 from redraft.commands.generic.database_commands import check_size
 from redraft.commands.group_votes import Part, Phase, TransactionId, Vote, locks_of
 from redraft.commands.reply import OK, REFUSED, bulk, simple
+from redraft.commands.shared_locks import SharedLocks
 from redraft.commands.transaction import Execute
 from redraft.topology.slots import decode_slots
 
@@ -81,6 +87,8 @@ CHANGED: Final = simple(b"CHANGED")
 """To PREPARE: a watched key has changed."""
 UNMET: Final = simple(b"UNMET")
 """To PREPARE: a key exists that must not."""
+RESERVED: Final = simple(b"RESERVED")
+"""To PREPARE and LOCK: a blocked client goes first."""
 
 KEPT_FREE_MS: Final = 50
 """How long slots stay free for commands that have waited: most locks are shorter."""
@@ -103,6 +111,11 @@ def encode_step(step: bytes, *words: bytes) -> list[bytes]:
 def encode_parts(parts: Sequence[Part]) -> bytes:
     """Return the last word of PREPARE and LOCK."""
     return msgspec.msgpack.encode(parts)
+
+
+def slots_of_step(words: Sequence[bytes]) -> list[int]:
+    """Return the slots in which a step may lock keys."""
+    return locks_of(_decode_parts(words[-1]))[0] if words[2] in {b"PREPARE", b"LOCK"} else []
 
 
 def decode_replies(reply: bytes) -> list[bytes]:
@@ -180,6 +193,8 @@ def _prepare(
             more_slots = list(map(key_slot, more))
             if not _may_lock(ctx, transaction_id, more_slots, more):
                 return REFUSED
+            if _is_reserved(ctx, more):
+                return RESERVED
             if objection := _check(ctx, parts):
                 return objection
             slots, keys = slots + more_slots, keys + more
@@ -188,15 +203,16 @@ def _prepare(
     else:
         (slots, keys), clock_ms = locks_of(parts), ctx.now_ms
         taken = parts
-        if not _may_lock(ctx, transaction_id, slots, keys):
+        shared = SharedLocks(ctx.keyspace) if ctx.semantics >= semantics.SHARED_LOCKS else None
+        if refusal := _refusal(ctx, transaction_id, parts, (slots, keys), shared):
             if mode == ALL:
-                return REFUSED
-            free = [_may_lock(ctx, transaction_id, *locks_of([part])) for part in parts]
+                return refusal
+            free = [not _refusal(ctx, transaction_id, [part], locks_of([part]), shared) for part in parts]
             left_out = [at for at, is_free in enumerate(free) if not is_free]
             taken = [part for part, is_free in zip(parts, free, strict=True) if is_free]
             slots, keys = locks_of(taken)
             if not slots:  # only locked slots keep a group from being merged away with its vote
-                return REFUSED
+                return refusal
         if objection := _check(ctx, taken):
             return objection
     vote = Vote(Phase.PREPARED, slots, keys, groups, parts, left_out, clock_ms)
@@ -209,9 +225,7 @@ def _lock(ctx: Context, transaction_id: TransactionId, parts: list[Part], execut
     if transaction_id in ctx.keyspace.transactions.votes:
         return NO
     slots, keys = locks_of(parts)
-    if not _may_lock(ctx, transaction_id, slots, keys):
-        return REFUSED
-    if objection := _check(ctx, parts):
+    if objection := _refusal(ctx, transaction_id, parts, (slots, keys)) or _check(ctx, parts):
         return objection
     reply = _execute_parts(ctx, parts, ctx.now_ms, execute)
     _keep_locked(ctx, transaction_id, Vote(Phase.LOCKED, slots, keys, clock_ms=ctx.now_ms))
@@ -271,6 +285,29 @@ def _may_lock(
         or keyspace.transactions.locks(slots, keys)
         or keyspace.transactions.has_to_wait(transaction_id, slots, keys, ctx.now_ms)
     )
+
+
+def _is_reserved(ctx: Context, keys: Iterable[bytes]) -> bool:
+    return not ctx.overtakes and ctx.keyspace.is_reserved(keys)
+
+
+def _refusal(
+    ctx: Context,
+    transaction_id: TransactionId,
+    parts: list[Part],
+    locks: tuple[list[int], list[bytes] | None],
+    shared: SharedLocks | None = None,
+) -> bytes | None:
+    """Return why parts can't have their locks now."""
+    if not _may_lock(ctx, transaction_id, *locks):
+        slots, keys = locks
+        if shared is None or keys is None or not _may_lock(ctx, transaction_id, slots, []):
+            return REFUSED
+        if ctx.keyspace.transactions.has_to_wait(transaction_id, slots, keys, ctx.now_ms) or not all(
+            map(shared.admit, parts)
+        ):
+            return REFUSED
+    return RESERVED if _is_reserved(ctx, (key for part in parts for key in part.keys)) else None
 
 
 def _check(ctx: Context, parts: Sequence[Part]) -> bytes | None:

@@ -32,7 +32,7 @@ class Phase(IntEnum):
 
 
 LOCKING: Final = (Phase.PREPARED, Phase.LOCKED)
-"""From here until its end a transaction has its keys for itself."""
+"""From here until its end a transaction has its keys locked."""
 
 
 class Part(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
@@ -120,6 +120,7 @@ class GroupVotes:
         "_locked_keys",
         "_locked_whole",
         "_shared",
+        "_shared_keys",
         "claims",
         "commits",
         "has_ended",
@@ -135,11 +136,13 @@ class GroupVotes:
         self.commits = 0
         """How many transactions the group has executed."""
         self.releases = 0
-        """How often keys were unlocked here.  Not part of the replicated state."""
+        """How often keys were unlocked here, or a queue has moved on.  Not part of the replicated state."""
         self.locked: set[int] = set()
         """The slots with locked keys."""
         self._shared: dict[int, int] = {}
         """By slot, the transactions with locks in it besides the first one."""
+        self._shared_keys: dict[bytes, int] = {}
+        """The same by key (`redraft.commands.shared_locks`)."""
         self.has_ended: Callable[[int, int], bool] = lambda _origin, _incarnation: False
         """Whether a node's process has ended, as far as the group knows: its steps are not executed."""
         self._locked_keys: set[bytes] = set()
@@ -161,7 +164,7 @@ class GroupVotes:
         self.remove(transaction_id)
         self.votes[transaction_id] = vote
         if vote.phase in LOCKING:
-            self.claims.pop(transaction_id, None)
+            self.releases += self.claims.pop(transaction_id, None) is not None  # the next may share its keys
             self._lock(vote)
 
     def remove(self, transaction_id: TransactionId) -> None:
@@ -177,6 +180,8 @@ class GroupVotes:
         if vote.keys is None:
             self._locked_whole.update(vote.slots)
         else:
+            for key in self._locked_keys.intersection(vote.keys):
+                self._shared_keys[key] = self._shared_keys.get(key, 0) + 1
             self._locked_keys.update(vote.keys)
 
     def _unlock(self, vote: Vote) -> None:
@@ -190,6 +195,10 @@ class GroupVotes:
             self._locked_whole.difference_update(vote.slots)
         else:
             self._locked_keys.difference_update(vote.keys)
+            for key in self._shared_keys.keys() & vote.keys if self._shared_keys else ():
+                self._locked_keys.add(key)
+                if others := self._shared_keys.pop(key) - 1:
+                    self._shared_keys[key] = others
 
     # ---- the queue ----
 

@@ -50,6 +50,7 @@ from redraft.engine.value_record import (
 from redraft.topology.slots import SLOTS
 
 if TYPE_CHECKING:
+    from redraft.commands.blocking.reserved_keys import ReservedKeys
     from redraft.commands.change_recorder import ChangeRecorder
     from redraft.commands.context import Context
     from redraft.commands.table.command import Command
@@ -131,8 +132,8 @@ class Keyspace:
         "changes", "collections_made", "data_bytes", "databases", "digest_requested", "dropped", "engine",
         "expiring_count", "expiry_queue", "foreign", "guarded", "hits", "importing", "index",
         "interceptor", "journal", "key_count", "misses", "modified", "modified_keys", "modified_unnamed",
-        "now_ms", "open_collections", "ownership", "readers", "settings", "slots", "tracker", "tracks_keys",
-        "transactions", "visits_left", "writing",
+        "now_ms", "open_collections", "ownership", "readers", "reserved", "settings", "slots", "tracker",
+        "tracks_keys", "transactions", "visits_left", "writing",
     )  # fmt: skip
 
     def __init__(self, engine: Engine, slots: Iterable[int], counts: Counts | None = None) -> None:
@@ -147,7 +148,9 @@ class Keyspace:
         """Slots that are not owned, or frozen.  Empty without `ownership`: requests are for owned slots."""
         self.guarded: set[int] | None = None
         """A batch with a request for one of these slots goes through `slot_guard`: `foreign` ones, those with
-        locked keys, and `NO_SINGLE_SLOT`.  None if there are none."""
+        locked or reserved keys, and `NO_SINGLE_SLOT`.  None if there are none."""
+        self.reserved: ReservedKeys | None = None
+        """Those of the last entry with commands; set by `reserve`."""
         self.importing: frozenset[int] = frozenset()
         """Slots whose keys a migration is importing."""
         self.tracker: WriteObserver | None = None
@@ -227,7 +230,7 @@ class Keyspace:
         self.slots = ownership.owned
         self.foreign = ownership.unserved
         self.importing = ownership.importing
-        self.guarded = {*self.foreign, *self.transactions.locked, *NO_SINGLE_SLOT}
+        self.guarded = {*self.foreign, *self.transactions.locked, *self._reserved_slots, *NO_SINGLE_SLOT}
         self.expiry_queue.pause_slots({*self.importing, *ownership.frozen, *self.transactions.locked})
 
     def keys_locked(self, slots: Collection[int]) -> None:
@@ -241,11 +244,37 @@ class Keyspace:
         """A transaction has unlocked keys of these slots; others may have locked keys there, too."""
         locked = self.transactions.locked
         free = [slot for slot in slots if slot not in locked]
-        if self.ownership is None and not locked:
+        self._stop_guarding(free)
+        self.expiry_queue.resume(free)
+
+    def reserve(self, reserved: ReservedKeys | None) -> None:
+        """Replace the keys that are reserved for blocked clients."""
+        before, self.reserved = self._reserved_slots, reserved
+        self._stop_guarding(before - self.transactions.locked - self.foreign)
+        if reserved is not None:
+            if self.guarded is None:
+                self.guarded = set(NO_SINGLE_SLOT)
+            self.guarded.update(reserved.slots)
+
+    def is_reserved(self, keys: Iterable[bytes]) -> bool:
+        """Whether one of these keys has an element that is kept for a blocked client."""
+        return self.reserved is not None and self.reserved.holds_any(keys)
+
+    @property
+    def _reserved_slots(self) -> frozenset[int]:
+        return self.reserved.slots if self.reserved is not None else frozenset()
+
+    def _stop_guarding(self, slots: Collection[int]) -> None:
+        """These slots are served, and have no locked keys."""
+        if self.ownership is None and not self.transactions.locked and self.reserved is None:
             self.guarded = None
         elif self.guarded is not None:
-            self.guarded.difference_update(free)
-        self.expiry_queue.resume(free)
+            self.guarded.difference_update(slots)
+            self.guarded.update(self._reserved_slots)
+
+    def is_withheld(self, slot: int, key: bytes) -> bool:
+        """Whether a key is not served, locked or reserved."""
+        return slot in self.foreign or self.transactions.locks((slot,), (key,)) or self.is_reserved((key,))
 
     def serves(self, slot: int) -> bool:
         """Whether commands on a slot may be executed, unless a transaction has locked their keys."""

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
+from redraft.commands import group_transactions, write_sets
 from redraft.commands.errors import CommandError
 from redraft.commands.generic.keyspace_commands import COMMITS, parse_cursor
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, MOVABLE_KEY_COMMANDS
@@ -107,6 +108,26 @@ def slots_of_requests(requests: bytes) -> set[int]:
             words = [requests[spans[i] : spans[i + 1]] for i in range(at, following, 2)]
             found.update(slots_of_request(number, slot, words))
         at = following
+    return found
+
+
+def slots_in_batch(requests: bytes) -> set[int]:
+    """Return the slots of a request batch, with those that its write sets and transactions name."""
+    commands, spans = scan_args(requests)
+    found = set(commands[1::3])
+    if not found or min(found) >= 0:
+        return found
+    at = 0
+    for number, slot, argc in zip(commands[0::3], commands[1::3], commands[2::3], strict=True):
+        first, at = at, at + 2 * argc
+        if slot < 0:
+            words = [requests[spans[i] : spans[i + 1]] for i in range(first, at, 2)]
+            if number == _REDRAFT and words[1] == group_transactions.NAME:
+                found.update(group_transactions.slots_of_step(words))
+            elif number == _REDRAFT and words[1] == write_sets.NAME:
+                found.update(map(key_slot, write_sets.keys_of_write_set(words)))
+            else:
+                found.update(slots_of_request(number, slot, words))
     return found
 
 

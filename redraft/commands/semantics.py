@@ -9,7 +9,7 @@ The code for older versions stays as long as such entries may stand in a log.  A
 version when all its nodes know it (`redraft.node.semantics_upgrade`).
 
 1: release 3bb590a.
-2 to 4: the names below with these values.
+2 to 5: the names below with these values.
 """
 
 from __future__ import annotations
@@ -17,8 +17,12 @@ from __future__ import annotations
 from typing import Final
 
 OLDEST: Final = 1
-NEWEST: Final = 4
+NEWEST: Final = 5
 
+RESERVED_KEYS: Final = 5
+"""Entries reserve keys for blocked clients (`redraft.commands.blocking.reserved_keys`)."""
+SHARED_LOCKS: Final = 5
+"""Transactions on different members of a key may lock it together (`redraft.commands.shared_locks`)."""
 NODE_SIZES: Final = 3
 """The settings `active_expire`, `list_max_listpack_size` and `stream_node_max_bytes`."""
 AWAITED_SLOTS: Final = 4

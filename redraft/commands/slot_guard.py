@@ -2,7 +2,7 @@
 
 Only the group's own state, at the point of execution, says which slots it serves.  A slot is not served if it
 belongs to another group or is frozen by a migration.  Keys that a transaction over several groups has locked
-are not served either.
+are not served either, nor those that are reserved for blocked clients.
 `execute_batch` sends a batch here if there are such slots and the batch has a request for one, or one for
 which the native scan reports no single slot; or if the batch has a step that may lock slots.
 
@@ -17,12 +17,14 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from redraft.accel.scan import scan_args
+from redraft.accel.scan import LOOSE, scan_args
 from redraft.commands import group_transactions
+from redraft.commands.blocking.reserved_keys import OVERTAKE, observed_keys
 from redraft.commands.context import Context
 from redraft.commands.reply import REFUSED
 from redraft.commands.request_slots import keys_of_request, slots_of_request
-from redraft.commands.table.all_commands import COMMAND_IDS
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
+from redraft.commands.transaction import segments_of, watched_keys
 
 Runs = Sequence[tuple[int, int]]
 Execute = Callable[[Context, bytes, Runs], list[bytes]]
@@ -30,7 +32,7 @@ Execute = Callable[[Context, bytes, Runs], list[bytes]]
 ExecuteStep = Callable[[Context, list[bytes]], bytes]
 """Executes a step of a transaction over several groups."""
 
-_REDRAFT = COMMAND_IDS[b"redraft"]
+_EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
 _CRLF_BYTES: Final = 2
 
 
@@ -77,11 +79,11 @@ def execute_guarded(
     keyspace = ctx.keyspace
     commands, spans = scan_args(data)
     requests = zip(commands[0::3], commands[1::3], commands[2::3], strict=True)
-    at = 0
+    at = overtaking = 0
     for count, proto in runs:
         refusing = False
         for number, slot, argc in islice(requests, count):
-            first, at = at, at + 2 * argc
+            first, at, overtaking = at, at + 2 * argc, overtaking - 1
             if slot >= 0 and not refusing and slot not in (keyspace.guarded or ()):  # as most are
                 end = spans[at - 1] + _CRLF_BYTES
                 pending.append((1, proto))
@@ -91,14 +93,20 @@ def execute_guarded(
             if ctx.write and request.number == _REDRAFT and request.words[1] == group_transactions.NAME:
                 if not execute_pending():  # earlier requests see the locks as before the step
                     return replies
+                ctx.overtakes = overtaking >= 0
                 replies.append(REFUSED if refusing else execute_step(ctx, words))
                 refusing = replies[-1] == REFUSED
                 begin = end = request.end
                 continue
+            if number == _REDRAFT and words[1] == OVERTAKE:
+                overtaking = int(words[2])
             is_step = changes_ownership(request)
-            if is_step and not execute_pending():  # earlier requests see the slots as before the step
+            awaited = _awaited_keys(ctx, request) if overtaking < 0 and not refusing else ()
+            if (
+                is_step or awaited
+            ) and not execute_pending():  # it depends on earlier requests, or they on it
                 return replies
-            refusing = refusing or _is_refused(ctx, request)
+            refusing = refusing or _is_refused(ctx, request) or keyspace.is_reserved(awaited)
             if refusing:
                 if not execute_pending():
                     return replies
@@ -122,6 +130,26 @@ def _is_refused(ctx: Context, request: ScannedRequest) -> bool:
     if transactions.locked.isdisjoint(slots):
         return False
     return transactions.locks(slots, keys_of_request(request.number, request.words))
+
+
+def _awaited_keys(ctx: Context, request: ScannedRequest) -> list[bytes]:
+    """Return the keys in which a request could see an element for which a client waits."""
+    reserved = ctx.keyspace.reserved
+    return [] if reserved is None else [key for key in _observed_by(request) if key in reserved]
+
+
+def _observed_by(request: ScannedRequest) -> Iterator[bytes]:
+    if request.number == _EXEC and len(request.words) > 1:
+        yield from watched_keys(request.words)
+        for _count, _proto, requests in segments_of(request.words):
+            for each in requests_of(requests):
+                yield from _observed_by(each)
+    elif request.number >= 0:
+        command = COMMANDS[request.number & (LOOSE - 1)]
+        for subcommand in command.subcommands if len(request.words) > 1 else ():
+            if subcommand.name.partition(b"|")[2] == request.words[1].lower():
+                command = subcommand
+        yield from observed_keys(command, request.words)
 
 
 def changes_ownership(request: ScannedRequest) -> bool:

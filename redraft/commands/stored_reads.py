@@ -36,14 +36,12 @@ ALL_KEYS: Final = b"allkeys"
 
 
 class ConflictError(Exception):
-    """A key has changed, is locked by another transaction, or is not served by the group any more."""
+    """A key has changed, is locked by another transaction or reserved, or is not served any more."""
 
 
 def check_key(keyspace: Keyspace, slot: int, key: bytes, index: int) -> None:
     """Raise ConflictError unless a key is as it was at `index`, and free."""
-    if keyspace.has_changed(slot, key, index) or (
-        keyspace.guarded and (slot in keyspace.foreign or keyspace.transactions.locks((slot,), (key,)))
-    ):
+    if keyspace.has_changed(slot, key, index) or (keyspace.guarded and keyspace.is_withheld(slot, key)):
         raise ConflictError
 
 

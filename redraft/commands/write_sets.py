@@ -54,6 +54,11 @@ def encode_write_set(
     return encode_request([b"REDRAFT", NAME, b"%d" % index, *map(encode, lists)])
 
 
+def keys_of_write_set(words: Sequence[bytes]) -> list[bytes]:
+    """Return the keys that the request checks."""
+    return _decode_keys(words[3])
+
+
 def write_set(ctx: Context, words: list[bytes]) -> bytes:
     """Execute the request."""
     keyspace, index = ctx.keyspace, int(words[2])

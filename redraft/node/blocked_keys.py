@@ -3,7 +3,7 @@
 A command like BLPOP that found nothing waits here for its client, and in the wait queue of each group's
 leader (`redraft.replica.wait_queue`).  A leader looks at its queue whenever it has applied something.  A
 request that it wakes is carried out again, like any other: only the log takes something from a group, and a
-node that dies takes nothing with it.
+node that dies takes nothing with it.  Until then the leader's entries reserve the element for it.
 
 Always true: a request that waits here is in the queue of the leader that this node knows, or will be with the
 next tick; after any change of leader or link all requests are sent again, with the time that they have
@@ -14,17 +14,21 @@ Must not know: commands and clients.  A request that was woken for nothing waits
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
-from redraft.commands.blocking.wait_conditions import DESTINATION, conditions_of
+from redraft.commands import semantics
+from redraft.commands.blocking.reserved_keys import encode_overtake
+from redraft.commands.blocking.wait_conditions import WaitCondition, conditions_of, effects_of
 from redraft.commands.request_slots import slots_of_requests
-from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.commands.table.command import CommandKind
 from redraft.node.served_keys import ServedKeys
-from redraft.replica.wait_queue import WaitQueue
+from redraft.replica.request import Request
+from redraft.replica.request_batch import commands_of
+from redraft.replica.wait_queue import Ticket, WaitQueue
+from redraft.transport.keyspace_messages import Reserved
 from redraft.transport.node_messages import CancelWait, Wait, Wake
 
 if TYPE_CHECKING:
@@ -41,10 +45,11 @@ INCARNATION_SHIFT: Final = 32
 class BlockedRequest:
     """A request that waits; `wake` is called when there may be something for it.
 
-    `woken` says that it was, and that it has not waited again since.
+    `woken` says that it was, and that it has not waited again since.  Then `reserved_key` is the key of
+    which an element is kept for it, if any.
     """
 
-    __slots__ = ("group", "request", "since_ms", "ticket", "wake", "woken", "written_slots")
+    __slots__ = ("group", "request", "reserved_key", "since_ms", "ticket", "wake", "woken", "written_slots")
 
     def __init__(
         self, ticket: int, group: int, request: bytes, since_ms: float, wake: Callable[[], None]
@@ -55,15 +60,26 @@ class BlockedRequest:
         self.since_ms = since_ms
         self.wake = wake
         self.woken = False
-        self.written_slots = set(map(key_slot, _written_keys(split_request(request))))
+        self.reserved_key: bytes | None = None
+        self.written_slots = set(map(key_slot, effects_of(split_request(request)).keys))
+
+
+class _Release(Request):
+    """Does nothing: its entry tells the replicas that keys are not reserved any more."""
+
+    __slots__ = ()
+    reroutes = False
+
+    def complete(self, replies: list[bytes]) -> None:
+        """Nobody waits for it."""
 
 
 class BlockedKeys:
     """Registers this node's blocked clients, and wakes those of the groups that it leads."""
 
     __slots__ = (
-        "_by_group", "_by_ticket", "_context", "_due", "_gateways", "_last_ticket", "_leaders", "_links",
-        "_replicas", "_routes", "served", "wait_queues",
+        "_by_group", "_by_ticket", "_cancelled", "_context", "_due", "_gateways", "_last_ticket", "_leaders",
+        "_links", "_replicas", "_routes", "served", "wait_queues",
     )  # fmt: skip
 
     def __init__(
@@ -90,6 +106,8 @@ class BlockedKeys:
         """Of the groups that this node leads, where requests wait."""
         self._due: dict[int, None] = {}
         """Groups whose queue has to be looked at."""
+        self._cancelled: list[Ticket] = []
+        """Their rounds end after the next look: they may have moved an element to a blocked client."""
 
     # ---- for this node's clients ----
 
@@ -161,11 +179,12 @@ class BlockedKeys:
         else:
             self._links.send(node_id, group, message)
 
-    def on_wake(self, peer: int, group: int, message: Wake) -> None:
+    def on_wake(self, peer: int, group: int, message: Wake | Reserved) -> None:
         """There may be something for a request that waits here; a node that stops carries out no more."""
         blocked = self._by_ticket.get(message.ticket)
         if blocked is not None and not self._context.stopping:
             blocked.woken = True
+            blocked.reserved_key = message.key if isinstance(message, Reserved) else None
             blocked.wake()
         else:
             self._cancel(peer, group, message.ticket)
@@ -177,16 +196,17 @@ class BlockedKeys:
         if not self._leaders.leads(group):
             return  # its node will know the leader soon
         queue = self.wait_queues.setdefault(group, WaitQueue())
+        self._replicas[group].reserve = partial(self._reserve, group)
         since_ms = self._context.now_ms() - message.waited_ms
         slots = frozenset(slots_of_requests(message.request))
         words = split_request(message.request)
-        queue.add((peer, message.ticket), since_ms, conditions_of(words), slots, _written_keys(words))
+        queue.add((peer, message.ticket), since_ms, conditions_of(words), slots, effects_of(words))
         self.served.end((peer, message.ticket))
         self._due[group] = None
 
     def on_cancel_wait(self, peer: int, group: int, message: CancelWait) -> None:
         """A request does not wait any more."""
-        self.served.end((peer, message.ticket))
+        self._cancelled.append((peer, message.ticket))
         if group in self.wait_queues:
             self.wait_queues[group].drop((peer, message.ticket))
             self._due[group] = None
@@ -197,22 +217,56 @@ class BlockedKeys:
 
     def wake(self) -> None:
         """Wake the requests for which there is something now."""
-        while self._due:
+        while self._due or self._cancelled:
             due, self._due = self._due, {}
+            cancelled, self._cancelled = self._cancelled, []
             for group in due:
                 queue = self.wait_queues.get(group)
                 if queue is None or not self._leaders.leads(group):
                     continue
-                woken = queue.take_woken(self._replicas[group].applier)
-                if woken:
-                    self.served.begin(queue.written_by(woken))
-                for node_id, ticket in woken:
-                    if node_id == self._context.node_id:
-                        self.on_wake(node_id, group, Wake(ticket))
-                    else:
-                        self._links.send(node_id, group, Wake(ticket))
-                if not queue:
-                    del self.wait_queues[group]
+                replica = self._replicas[group]
+                self._wake_in(group, queue, replica)
+                if replica.applier.applied_index == replica.raft.last_index:  # else it is due again
+                    self._release(group, queue, replica)
+                    if not queue:
+                        del self.wait_queues[group]
+                        replica.reserve = None
+            for ticket in cancelled:
+                self.served.end(ticket)
+
+    def _wake_in(self, group: int, queue: WaitQueue, replica: Replica) -> None:
+        woken = queue.take_woken(replica.applier, self._context.now_ms())
+        if woken:
+            self.served.begin(queue.effects_of(woken))
+        for node_id, ticket in woken:
+            key = queue.claimed_key((node_id, ticket))
+            reserves = self._context.semantics >= semantics.RESERVED_KEYS
+            message = Reserved(ticket, key) if key is not None and reserves else Wake(ticket)
+            if node_id == self._context.node_id:
+                self.on_wake(node_id, group, message)
+            else:
+                self._links.send(node_id, group, message)
+
+    def _reserve(self, group: int, batches: Sequence[bytes]) -> Sequence[WaitCondition]:
+        """Return what the next entry of a group reserves."""
+        queue, replica = self.wait_queues.get(group), self._replicas[group]
+        if queue is None:
+            return ()
+        overlaps = replica.applier.applied_index < replica.raft.last_index
+        commands = list(map(commands_of, batches))
+        return queue.reserve(replica.applier, commands, self._context.now_ms(), overlaps=overlaps)
+
+    def _release(self, group: int, queue: WaitQueue, replica: Replica) -> None:
+        """See to another entry if the last one reserves elements that nobody claims: reads wait for that."""
+        reserved, gateway, now_ms = (
+            replica.applier.keyspace.reserved,
+            self._gateways[group],
+            self._context.now_ms(),
+        )
+        if reserved is None or replica.batches or gateway.writes.proposals.pending:
+            return
+        if any(not queue.is_claimed(each, now_ms) and reserved.is_met(each) for each in reserved.conditions):
+            gateway.submit(_Release(group, encode_overtake(0), 1, 2, write=True))
 
     def link_down(self, peer: int) -> None:
         """Forget a peer's requests: it sends them again on its next link."""
@@ -231,9 +285,3 @@ class BlockedKeys:
             route = self._route(group)
             if route != known:
                 self._send_all(group, route)
-
-
-def _written_keys(words: list[bytes]) -> list[bytes]:
-    command = COMMANDS_BY_NAME[words[0].lower()]
-    keys = [words[at] for at in command.key_positions(words)] if command.kind is CommandKind.WRITE else []
-    return [*keys, words[-1].removeprefix(DESTINATION)] if words[-1].startswith(DESTINATION) else keys

@@ -28,6 +28,7 @@ from redraft.transport.keyspace_messages import (
     Listen,
     ProgressReply,
     ProgressRequest,
+    Reserved,
     Serving,
 )
 from redraft.transport.node_messages import (
@@ -87,6 +88,7 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         ExpireRequest: lambda _peer, group, _message: gateways[group].on_expire_request(),
         Wait: blocked_keys.on_wait,
         Wake: blocked_keys.on_wake,
+        Reserved: blocked_keys.on_wake,
         CancelWait: blocked_keys.on_cancel_wait,
         Serving: blocked_keys.served.on_serving,
         Awaited: blocked_keys.served.awaited.on_awaited,

@@ -1,17 +1,24 @@
 """Keys from which woken clients are about to take elements: new commands on them wait for that, at all nodes.
 
 A leader that wakes BLPOP, BLMOVE or the like tells all nodes the keys, together with the reply to the push.
-So whoever knows of the push finds the element taken or moved, as in Redis.  This only orders commands:
-nothing is lost if a message is, and nobody waits for more than SERVING_MS_MAX.
+So whoever knows of the push finds the element at the destination of a BLMOVE, which no entry reserves; and
+commands on its source need not be refused first (`redraft.commands.blocking.reserved_keys`).  This only
+orders commands: nothing is lost if a message is, and nobody waits for more than RESERVED_MS_MAX.
+
+A push to the other end of a list does not change what is taken.  It waits only if other commands do.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from redraft.accel.scan import scan_args
 from redraft.base.databases import name_of
 from redraft.commands import semantics
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
+from redraft.commands.blocking.wait_conditions import Effects
+from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.node.awaited_slots import AwaitedSlots
 from redraft.replica.wait_queue import Ticket
 from redraft.transport.keyspace_messages import Serving
@@ -21,11 +28,18 @@ if TYPE_CHECKING:
     from redraft.node.context import NodeContext
     from redraft.node.peer_links import Links
 
-SERVING_MS_MAX: Final = 250.0
 SEARCHED_BYTES_MAX: Final = 256 * 1024
 
 _Round = tuple[int, int]
 """The leader that has woken clients, and its number for them."""
+
+
+class _Serving(NamedTuple):
+    since_ms: float
+    lines: frozenset[bytes]
+    """The first line of each key."""
+    push: int | None
+    """The command that need not wait, by its index in the command table."""
 
 
 class ServedKeys:
@@ -34,28 +48,34 @@ class ServedKeys:
     def __init__(self, context: NodeContext, links: Links) -> None:
         self._context = context
         self._links = links
-        self.rounds: dict[_Round, tuple[float, frozenset[bytes]]] = {}
-        """Since when, and the first line of each key."""
+        self.rounds: dict[_Round, _Serving] = {}
         self._waiting: list[tuple[list[_Round], Callable[[], None]]] = []
-        self._woken: dict[int, set[Ticket]] = {}
+        self._woken: dict[int, dict[Ticket, Effects]] = {}
         """The requests of this node's rounds that are not served yet."""
         self._last_number = 0
         self.awaited = AwaitedSlots(context, links)
 
     # ---- at a leader ----
 
-    def begin(self, requests: Mapping[Ticket, Sequence[bytes]]) -> None:
-        """Requests are woken that will write these keys."""
-        keys = {key[:SEARCHED_BYTES_MAX] for own in requests.values() for key in own}
+    def begin(self, requests: Mapping[Ticket, Effects]) -> None:
+        """Requests are woken.  One that takes what another has moved belongs to that one's round too."""
+        keys = {key[:SEARCHED_BYTES_MAX] for effects in requests.values() for key in effects.keys}
         if keys and self._context.semantics >= semantics.CACHING:
+            for earlier in self._woken.values():
+                if moved_to := {effects.destination for effects in earlier.values()} - {None}:
+                    earlier.update(
+                        {t: each for t, each in requests.items() if not moved_to.isdisjoint(each.sources)}
+                    )
+            pushes = {effects.push_behind for effects in requests.values()}
+            push = pushes.pop() if len(pushes) == 1 else b""
             self._last_number += 1
-            self._woken[self._last_number] = set(requests)
-            self._tell_all(Serving(self._last_number, sorted(keys)))
+            self._woken[self._last_number] = dict(requests)
+            self._tell_all(Serving(self._last_number, sorted(keys), push))
 
     def end(self, ticket: Ticket) -> None:
         """A request was served, waits again, or is gone."""
         for number, tickets in list(self._woken.items()):
-            tickets.discard(ticket)
+            tickets.pop(ticket, None)
             if not tickets and self._woken.pop(number, None) is not None:
                 self._tell_all(Serving(number, []))
 
@@ -68,8 +88,16 @@ class ServedKeys:
 
     def concerning(self, data: bytes) -> list[_Round]:
         """Return the rounds for which requests have to wait; any word that equals a key counts."""
-        lines = set(data[:SEARCHED_BYTES_MAX].split(b"\r\n"))
-        return [each for each, (_, keys) in self.rounds.items() if not keys.isdisjoint(lines)]
+        searched = bytes(data[:SEARCHED_BYTES_MAX])  # a long request is a bytearray
+        lines = set(searched.split(b"\r\n"))
+        found = [each for each, serving in self.rounds.items() if not serving.lines.isdisjoint(lines)]
+        if not found or self._waiting or len(searched) < len(data):
+            return found
+        try:
+            commands = set(scan_args(searched)[0][::3])
+        except ValueError:  # a client's input may be incomplete, or anything else
+            return found
+        return [each for each in found if commands != {self.rounds[each].push}]
 
     def after(self, rounds: list[_Round], then: Callable[[], None]) -> None:
         """Call `then` when these rounds have ended; later ones do not count, so nobody starves."""
@@ -83,7 +111,9 @@ class ServedKeys:
         if message.keys:
             names = (*message.keys, *map(name_of, message.keys))
             lines = frozenset([name.partition(b"\r\n")[0] for name in names])
-            self.rounds[peer, message.number] = self._context.now_ms(), lines
+            self.rounds[peer, message.number] = _Serving(
+                self._context.now_ms(), lines, COMMAND_IDS.get(message.push)
+            )
             return
         self.rounds.pop((peer, message.number), None)
         waiting, self._waiting = self._waiting, []
@@ -92,8 +122,8 @@ class ServedKeys:
 
     def tick(self, now_ms: float) -> None:
         """End the rounds that take too long."""
-        for (leader, number), (since_ms, _) in list(self.rounds.items()):
-            if now_ms - since_ms > SERVING_MS_MAX:
+        for (leader, number), (since_ms, *_) in list(self.rounds.items()):
+            if now_ms - since_ms > RESERVED_MS_MAX:
                 if leader == self._context.node_id:
                     self._woken.pop(number, None)
                 self.on_serving(leader, NO_GROUP, Serving(number, []))

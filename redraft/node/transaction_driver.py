@@ -33,11 +33,13 @@ from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.base.resp import encode_request
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LARGE, error
 from redraft.commands.group_transactions import (
     ALL,
     LOCKED,
     NO,
+    RESERVED,
     SOME,
     YES,
     decode_replies,
@@ -48,10 +50,11 @@ from redraft.commands.group_transactions import (
 )
 from redraft.commands.group_votes import Part, Phase, TransactionId, locks_of
 from redraft.commands.reply import OK, REFUSED
-from redraft.commands.semantics import GROUP_TRANSACTIONS
+from redraft.commands.semantics import GROUP_TRANSACTIONS, SHARED_LOCKS
+from redraft.commands.shared_locks import may_share
 from redraft.node.lanes import Lanes
 from redraft.replica.proposals import MISCONF
-from redraft.replica.request import Request
+from redraft.replica.request import Overtaking, Request
 from redraft.topology.slots import encode_ranges, ranges_of
 
 if TYPE_CHECKING:
@@ -76,6 +79,8 @@ RENEW_MS: Final = 300.0
 """How often a transaction renews its place in the queue for locked keys, or its locks."""
 ASK_MS: Final = 40.0
 """The same at a node without a replica of the group, which learns in this way that its turn has come."""
+QUICK_TRIES_MAX: Final = 3
+"""So often a transaction that has met reserved keys is tried again at once; then once in a tick."""
 SEARCH_MS: Final = 250.0
 """How often a leader looks for transactions that nobody ends."""
 LEFT_MS: Final = 1000.0
@@ -135,6 +140,8 @@ class _Waiting(NamedTuple):
     since_ms: float
     then: Callable[[bool], None]
     """Gets whether its turn has come; if not, it may go on to wait."""
+    may_share: bool
+    """Whether it tries as soon as it is the next one, as it may get its keys while they are locked."""
 
 
 class Transactions:
@@ -188,12 +195,16 @@ class Transactions:
         *,
         decided: Decided | None = None,
         in_order: bool = False,
+        overtakes: bool = False,
     ) -> None:
         """Carry out a transaction.  `make_parts` is called for each try, for slots may have migrated; it may
         return the result instead.  With `choose`, the parts only read, and it says what to write.
-        `in_order` skips the first try, as the keys are known to be busy.
+        `in_order` skips the first try, as the keys are known to be busy.  With `overtakes` it may lock keys
+        that are reserved for blocked clients.
         """
-        _Transaction(self, self._context, make_parts, then, choose, decided, in_order=in_order).begin()
+        _Transaction(
+            self, self._context, make_parts, then, choose, decided, in_order=in_order, overtakes=overtakes
+        ).begin()
 
     def lane_of(self, groups: Iterable[int]) -> frozenset[int] | None:
         """Return what commands have in common that may share a batch with one that needs these groups.
@@ -233,7 +244,15 @@ class Transactions:
         """Return an id that no transaction ever had."""
         return TransactionId(self._context.node_id, self._context.incarnation, next(self._numbers))
 
-    def send(self, group: int, step: bytes, words: Sequence[bytes], then: Callable[[bytes], None]) -> None:
+    def send(
+        self,
+        group: int,
+        step: bytes,
+        words: Sequence[bytes],
+        then: Callable[[bytes], None],
+        *,
+        overtakes: bool = False,
+    ) -> None:
         """Send a step to a group's log."""
 
         def unless_full(reply: bytes) -> None:
@@ -242,7 +261,8 @@ class Transactions:
             else:
                 then(reply)
 
-        self._submit(_Step(group, step, words, unless_full if step in _ENDING_STEPS else then))
+        request = _Step(group, step, words, unless_full if step in _ENDING_STEPS else then)
+        self._submit(Overtaking(request) if overtakes else request)
 
     def in_next_tick(self, action: Callable[[], None]) -> None:
         """Do something a moment later."""
@@ -254,12 +274,16 @@ class Transactions:
         parts: Sequence[Part],
         transaction_id: TransactionId,
         then: Callable[[bool], None],
+        *,
+        shares: bool = False,
     ) -> None:
         """Let a transaction wait for the keys of its parts; `then` gets whether its turn has come."""
         slots, keys = locks_of(parts)
-        waiting = _Waiting(transaction_id, slots, keys, self._context.now_ms(), then)
+        shares = shares and self._context.semantics >= SHARED_LOCKS and all(map(may_share, parts))
+        waiting = _Waiting(transaction_id, slots, keys, self._context.now_ms(), then, shares)
         self._waiting.setdefault(group, []).append(waiting)
-        self.busy_keys, self._busy_ms = frozenset(keys or ()), waiting.since_ms
+        if not shares:
+            self.busy_keys, self._busy_ms = frozenset(keys or ()), waiting.since_ms
 
         def claimed(reply: bytes) -> None:
             if reply == YES and waiting in self._waiting.get(group, ()):
@@ -313,7 +337,7 @@ class Transactions:
             if (
                 each.transaction_id in following
                 and foreign.isdisjoint(each.slots)
-                and not self.is_locked(group, each.slots, each.keys)
+                and (each.may_share or not self.is_locked(group, each.slots, each.keys))
             ):
                 each.then(True)
             elif now_ms - each.since_ms >= (RENEW_MS if replica is not None else ASK_MS) or not self.owns(
@@ -389,8 +413,8 @@ class _Transaction:
 
     __slots__ = (
         "_choose", "_claimed", "_context", "_decided", "_id", "_in_order", "_is_lost", "_is_reading",
-        "_make_parts", "_parts", "_patient_until_ms", "_replies", "_since_ms", "_then", "_transactions",
-        "_votes",
+        "_make_parts", "_overtakes", "_parts", "_patient_until_ms", "_replies", "_reserved_tries",
+        "_since_ms", "_then", "_transactions", "_votes",
     )  # fmt: skip
 
     def __init__(
@@ -403,6 +427,7 @@ class _Transaction:
         decided: Decided | None,
         *,
         in_order: bool,
+        overtakes: bool,
     ) -> None:
         self._transactions = transactions
         self._context = context
@@ -415,6 +440,9 @@ class _Transaction:
         """When all locks are released if one is still missing."""
         self._in_order = in_order
         """Whether the groups are asked one after the other."""
+        self._overtakes = overtakes
+        self._reserved_tries = 0
+        """How many tries have met keys that are reserved for blocked clients."""
         self._is_reading = False
         """Whether the groups are asked for LOCK, not for their votes."""
         self._claimed: set[int] = set()
@@ -453,7 +481,11 @@ class _Transaction:
             mode = LOCKED if is_locked else ALL if self._in_order or self._choose is not None else SOME
             step, words = b"PREPARE", [mode, b",".join([b"%d" % each for each in self._parts]), parts]
         self._transactions.send(
-            group, step, [self._id.encode(), *words], lambda reply: self._voted(group, reply)
+            group,
+            step,
+            [self._id.encode(), *words],
+            lambda reply: self._voted(group, reply),
+            overtakes=self._overtakes,
         )
 
     def _voted(self, group: int, reply: bytes) -> None:
@@ -485,8 +517,11 @@ class _Transaction:
             else:
                 self._voted(group, REFUSED)
 
+        is_first = group not in self._claimed  # else it has tried to share them in its turn, perhaps
         self._claimed.add(group)
-        self._transactions.wait(group, self._parts[group], self._id, then)
+        self._transactions.wait(
+            group, self._parts[group], self._id, then, shares=is_first and not self._is_reading
+        )
 
     def _may_wait(self, group: int) -> bool:
         """Whether to wait for a group's keys with the locks that this transaction has."""
@@ -537,18 +572,28 @@ class _Transaction:
         if NO in self._votes.values() and not self._is_lost:
             self._transactions.forget(self._id, self._parts)  # no PREPARE is under way
         self._transactions.active.discard(self._id)
-        lasting = [reply for reply in refusals if reply not in {REFUSED, NO, _NO_OR_FORGOTTEN}]
+        lasting = [reply for reply in refusals if reply not in {REFUSED, RESERVED, NO, _NO_OR_FORGOTTEN}]
         if lasting:
             self._end(lasting[0])
         elif self._then is None or self._may_be_committed():
             self._end(error(NO_QUORUM))
         elif self._context.request_clock.now_ms() - self._since_ms > self._context.config.leader_wait_ms:
             self._end(error(KEYS_KEPT_LOCKED))
+        elif self._in_order and RESERVED in refusals:
+            self._let_blocked_clients_go_first()
         elif self._in_order:
             self._transactions.in_next_tick(self.begin)
         else:
             self._in_order = True
             self.begin()
+
+    def _let_blocked_clients_go_first(self) -> None:
+        self._reserved_tries += 1
+        self._overtakes = self._context.request_clock.now_ms() - self._since_ms > RESERVED_MS_MAX
+        if self._reserved_tries <= QUICK_TRIES_MAX:
+            self.begin()
+        else:
+            self._transactions.in_next_tick(self.begin)
 
     def _may_be_committed(self) -> bool:
         """Whether all groups may have voted yes, so that another try could execute the commands twice."""

@@ -17,6 +17,7 @@ import msgspec
 from redraft.accel.scan import scan_args
 from redraft.base.limits import ENTRY_REPLIES_BYTES_MAX, EXPIRE_KEYS_MAX, REPLIES_BYTES_MAX
 from redraft.commands import semantics
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context, Usage
@@ -55,6 +56,8 @@ class Applier:
     __slots__ = (
         "_context",
         "_log",
+        "_reader",
+        "_reserved_until_ms",
         "applied_index",
         "clock_ms",
         "clock_offset_ms",
@@ -85,6 +88,9 @@ class Applier:
         self.reads = self.writes = 0
         """Commands executed on this state: reads of this node's clients, and all writes."""
         self._context = Context(keyspace)
+        self._reader = Context(keyspace)
+        self._reserved_until_ms = 0.0
+        """When reads stop waiting for the last entry's reservations, should no other entry follow."""
 
     def apply_slice(self, commit_index: int, bytes_max: int) -> list[BatchResult]:
         """Apply entries after `applied_index` up to `commit_index`, about `bytes_max` bytes of them."""
@@ -141,6 +147,8 @@ class Applier:
             reply_bytes_max=reply_bytes_max,
         )
         context.usage, keyspace = self.usage, self.keyspace
+        if keyspace.reserved is not None and clock_ms > self._reserved_until_ms:
+            keyspace.reserve(None)
         lookups = keyspace.hits, keyspace.misses
         if in_pieces:
             context.long_replies, context.allows_long_reads = 0, True
@@ -180,6 +188,9 @@ class Applier:
         header = decode_header(payload)
         self._advance(header)
         self.keyspace.settings = header.settings
+        if header.reserved or self.keyspace.reserved is not None:
+            self.keyspace.reserve(ReservedKeys(self._reader, header.reserved) if header.reserved else None)
+            self._reserved_until_ms = self.clock_ms + RESERVED_MS_MAX
         context = self._context
         context.begin(
             now_ms=self.clock_ms,

@@ -14,6 +14,7 @@ from typing import Final
 
 from redraft.base.entry_settings import EntrySettings
 from redraft.commands import semantics
+from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.raft.core import Raft, Role
 from redraft.raft.entry import Entry, EntryKind
@@ -68,6 +69,7 @@ class Replica:
         "proposed",
         "quorum_checked",
         "raft",
+        "reserve",
         "synced",
         "wake_ms",
     )  # fmt: skip
@@ -94,6 +96,8 @@ class Replica:
         """The index and term of the last entry on this node's disk."""
         self.holds_writes = False
         """Whether request batches wait for eviction to make room (`redraft.node.eviction`)."""
+        self.reserve: Callable[[Sequence[bytes]], Sequence[WaitCondition]] | None = None
+        """While clients are blocked: returns what the entry with these batches reserves for them."""
         self.batches: deque[bytes] = deque()
         self.batches_bytes = 0
         self.proposed: deque[tuple[int, float]] = deque()
@@ -187,7 +191,9 @@ class Replica:
             taken.append(batch)
             size += len(batch)
         self.batches_bytes -= size
-        payload = encode_payload(clock_ms, self._random_seed(), deny_oom, taken, self._semantics(), settings)
+        version = self._semantics()
+        reserved = self.reserve(taken) if self.reserve and version >= semantics.RESERVED_KEYS else ()
+        payload = encode_payload(clock_ms, self._random_seed(), deny_oom, taken, version, settings, reserved)
         self.raft.propose(EntryKind.BATCHES, payload)
 
     def propose_expiry(self, clock_ms: int, version: int = 0) -> None:

@@ -16,6 +16,7 @@ from operator import attrgetter
 
 from redraft.accel.scan import LOOSE, scan_buffer_args
 from redraft.base.long_reply import LongReply, whole
+from redraft.commands.blocking.reserved_keys import encode_overtake
 from redraft.commands.errors import SLOT_MIGRATING, error
 from redraft.commands.reply import PLACEHOLDER, POSTPONED, REFUSED
 from redraft.commands.table.all_commands import COMMANDS
@@ -186,3 +187,23 @@ def refuse_all(requests: Iterable[Request], refuse: Refuse) -> None:
 def not_executed(request: Request, replies: list[bytes]) -> None:
     """Complete a request whose refused commands nobody sends to another group."""
     request.complete([TRYAGAIN if reply == REFUSED else reply for reply in replies])
+
+
+class Overtaking(Request):
+    """Carries a request that may use keys which are reserved for blocked clients."""
+
+    __slots__ = ("_refuse", "_request")
+    reroutes = False
+
+    def __init__(self, request: Request, refuse: Refuse = not_executed) -> None:
+        data = encode_overtake(request.count) + request.data
+        super().__init__(request.group, data, request.count + 1, request.proto, request.write)
+        self._request, self._refuse = request, refuse
+
+    def complete(self, replies: list[bytes]) -> None:
+        """See `Request.complete`."""
+        deliver((self._request,), replies[1:], self._refuse)
+
+    def complete_part(self, replies: list[bytes]) -> None:
+        """See `Request.complete_part`; the first reply is small, so it is never the only one."""
+        self._request.complete_part(replies[1:])

@@ -1,6 +1,7 @@
 """Request batches and entry payloads: the bytes that travel from a connection through the log to apply.
 
     payload  = version u8, flags u8, batches u16, clock_ms u64, seed u64, { length u32, batch }
+               with FLAG_RESERVED then: msgpack of [`WaitCondition`, ...], its length u32
                with FLAG_SETTINGS then: msgpack of `EntrySettings`, its length u32
     evicted  = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of [index, [key, ...]]
     ended    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, { origin u32 }
@@ -26,12 +27,15 @@ import msgspec
 from redraft.base.entry_settings import DEFAULT_SETTINGS, FIRST_FIELDS, EntrySettings
 from redraft.base.errors import OutdatedError
 from redraft.commands import semantics
+from redraft.commands.blocking.wait_conditions import WaitCondition
 
 FLAG_DENY_OOM: Final = 1
 """Payload: the leader was over `maxmemory`; commands that may grow memory answer -OOM, on every replica."""
 
 FLAG_SETTINGS: Final = 2
 """Payload: it ends with settings, as these are not the defaults."""
+FLAG_RESERVED: Final = 4
+"""Payload: it reserves keys for blocked clients (`redraft.commands.blocking.reserved_keys`)."""
 FLAG_REGISTERS: Final = 1
 """Batch: it may open its origin's session; set until the group has answered the first batch."""
 
@@ -46,6 +50,7 @@ LENGTH: Final = struct.Struct("<I")
 CLOCK_OFFSET: Final = struct.Struct("<q")
 
 _decode_settings: Final = msgspec.msgpack.Decoder(EntrySettings).decode
+_decode_reserved: Final = msgspec.msgpack.Decoder(list[WaitCondition]).decode
 
 
 class RequestBatch(msgspec.Struct, frozen=True, gc=False):
@@ -70,6 +75,7 @@ class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
     clock_ms: int
     seed: int
     settings: EntrySettings = DEFAULT_SETTINGS
+    reserved: Sequence[WaitCondition] = ()
 
 
 def encode_batch(
@@ -101,6 +107,12 @@ def batch_identity(batch: bytes) -> tuple[int, int, int]:
     return origin, incarnation, sequence
 
 
+def commands_of(batch: bytes) -> bytes:
+    """Return the commands of a batch."""
+    *_, marks = BATCH_HEADER.unpack_from(batch)
+    return batch[BATCH_HEADER.size + 4 * marks :]
+
+
 def uses_reserve(batch: bytes) -> bool:
     """Whether a batch has FLAG_USES_RESERVE."""
     *_, flags, _marks = BATCH_HEADER.unpack_from(batch)
@@ -114,14 +126,19 @@ def encode_payload(
     batches: Sequence[bytes],
     version: int = semantics.OLDEST,
     settings: EntrySettings = DEFAULT_SETTINGS,
+    reserved: Sequence[WaitCondition] = (),
 ) -> bytes:
     """Return an entry's payload of these batches."""
     has_settings = settings != DEFAULT_SETTINGS and version >= semantics.CLUSTER_SETTINGS
-    flags = FLAG_DENY_OOM * deny_oom | FLAG_SETTINGS * has_settings
+    flags = FLAG_DENY_OOM * deny_oom | FLAG_SETTINGS * has_settings | FLAG_RESERVED * bool(reserved)
     pieces = [PAYLOAD_HEADER.pack(version, flags, len(batches), clock_ms, seed)]
     for batch in batches:
         pieces.append(LENGTH.pack(len(batch)))
         pieces.append(batch)
+    if reserved:
+        assert version >= semantics.RESERVED_KEYS
+        encoded = msgspec.msgpack.encode(reserved)
+        pieces += (encoded, LENGTH.pack(len(encoded)))
     if has_settings:
         encoded = msgspec.msgpack.encode(
             settings if version >= semantics.NODE_SIZES else settings[:FIRST_FIELDS]
@@ -138,14 +155,21 @@ def decode_header(payload: bytes) -> PayloadHeader:
             f"This release is too old for the data: the cluster has switched to semantics version {version}, "
             f"and it knows {semantics.NEWEST}. Install the release that the other nodes run."
         )
-    settings = DEFAULT_SETTINGS
+    settings, end = DEFAULT_SETTINGS, len(payload)
     if flags & FLAG_SETTINGS:
-        settings = _decode_settings(payload[_settings_at(payload) : -LENGTH.size])
-    return PayloadHeader(version, bool(flags & FLAG_DENY_OOM), batch_count, clock_ms, seed, settings)
+        end = _trailer_at(payload, end)
+        settings = _decode_settings(payload[end : -LENGTH.size])
+    reserved: Sequence[WaitCondition] = ()
+    if flags & FLAG_RESERVED:
+        reserved = _decode_reserved(payload[_trailer_at(payload, end) : end - LENGTH.size])
+    return PayloadHeader(
+        version, bool(flags & FLAG_DENY_OOM), batch_count, clock_ms, seed, settings, reserved
+    )
 
 
-def _settings_at(payload: bytes) -> int:
-    return len(payload) - LENGTH.size - int.from_bytes(payload[-LENGTH.size :], "little")
+def _trailer_at(payload: bytes, end: int) -> int:
+    """Return where the settings or the reserved keys begin that end here."""
+    return end - LENGTH.size - int.from_bytes(payload[end - LENGTH.size : end], "little")
 
 
 def decode_batches(payload: bytes, count: int) -> Iterator[RequestBatch]:
@@ -172,7 +196,9 @@ def decode_batches(payload: bytes, count: int) -> Iterator[RequestBatch]:
             bool(flags & FLAG_HAS_AUTHORS),
         )
         at = end
-    end = _settings_at(payload) if payload[1] & FLAG_SETTINGS else len(payload)
+    end = _trailer_at(payload, len(payload)) if payload[1] & FLAG_SETTINGS else len(payload)
+    if payload[1] & FLAG_RESERVED:
+        end = _trailer_at(payload, end)
     assert at == end, "an entry has bytes after its last batch"
 
 

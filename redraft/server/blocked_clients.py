@@ -8,6 +8,9 @@ With keys in several groups, a pop tries the first keys in their group, and the 
 (`redraft.server.multi_group_pops`).  BLMOVE is always tried as a whole, and XREAD the first time, as its
 reply has all streams with entries then.  Until all nodes know transactions, the groups are tried one by one.
 
+An element may be reserved for a woken client, whose try then overtakes the others.  Any other try is refused
+meanwhile.  It has not seen that there is nothing, so its client is tried again before it times out.
+
 Always true: the connection of a blocked client is busy, so nothing is read from it; it has one try in
 flight at most, or is registered at each of its groups; it times out between two tries only, as the reply
 to a try tells what that has taken.
@@ -17,29 +20,36 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from math import inf
+from typing import TYPE_CHECKING, Final, Protocol
 
 from sortedcontainers import SortedSet
 
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.blocking import wait_conditions
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.errors import NO_SUCH_KEY, SLOT_UNSERVED, UNBLOCKED, error
 from redraft.commands.reply import NULL_ARRAY, REFUSED
-from redraft.commands.semantics import GROUP_TRANSACTIONS
+from redraft.commands.semantics import GROUP_TRANSACTIONS, RESERVED_KEYS
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.table.command import CommandKind
-from redraft.replica.request import Request
+from redraft.replica.request import Overtaking, Request
 from redraft.server import multi_group_reads, multi_group_writes
 from redraft.server.client_ports import RouteQuery
 from redraft.server.key_division import ClientCommand
-from redraft.server.multi_group_pops import pop_first
+from redraft.server.multi_group_pops import pop_first, pop_reserved
 from redraft.server.pipeline import FanOut
 
 if TYPE_CHECKING:
     from redraft.node.blocked_keys import BlockedRequest
     from redraft.server.connection import Connection
     from redraft.server.node_interface import Groups
+
+AT_WORK_MS: Final = 1000.0
+"""How long after a blocking pop its client counts as one that is about to report on the element."""
+LAST_REPORTS_MS: Final = 200.0
+"""How long a node that is to stop goes on serving such clients."""
 
 _NO_STREAM = error(NO_SUCH_KEY)
 _LAST_ID = b"last-generated-id\r\n"
@@ -90,10 +100,13 @@ class BlockedClient:
         "_client",
         "_final_reply",
         "_groups",
+        "_is_held",
         "_node",
         "_on_done",
         "_pending",
+        "_refused_ms",
         "_registered",
+        "_reserved_key",
         "_since_ms",
         "_slots",
         "_try",
@@ -125,16 +138,30 @@ class BlockedClient:
         """On the node's clock; None: no timeout."""
         self._registered: dict[int, BlockedRequest] = {}  # by group
         self._pending: dict[int, bytes] = {}  # groups to try next, with the request for each
+        self._is_held = False
         self.has_waited = False
         self.trying = False
         """Whether a try is in flight."""
-        self._try: _Try | None = None
+        self._try: Request | None = None
+        self._reserved_key: bytes | None = None  # for the try in flight
+        self._refused_ms: float | None = None  # since when its tries are refused, perhaps for other clients
         self._final_reply: bytes | None = None  # sent if the try in flight finds nothing
 
     @property
     def words(self) -> list[bytes]:
         """The command."""
         return self._words
+
+    @property
+    def pops(self) -> bool:
+        """Whether it takes what it waits for."""
+        return self._write
+
+    def hold(self) -> None:
+        """Begin no more tries, and leave the elements to the clients of other nodes."""
+        self._is_held, self._pending = True, {}
+        if not self.trying:
+            self._unregister()
 
     # ---- tries ----
 
@@ -202,7 +229,10 @@ class BlockedClient:
         del self._pending[group]
         if self._pops_in_several_groups():
             self._pending = {}
-            self._try_first_keys()
+            if self._reserved_key is None:
+                self._try_first_keys()
+            else:
+                self._pop_reserved(self._reserved_key)
             return
         if any(each != group for each in self._groups) and wait_conditions.moves(self._words):
             self._try_whole()
@@ -212,7 +242,13 @@ class BlockedClient:
     def _submit(self, group: int, request: bytes, then: Callable[[bytes], None]) -> None:
         self.trying = True
         self._try = _Try(group, request, then, proto=self._client.proto, write=self._write)
+        if self._reserved_key is not None or self._is_overdue():
+            self._try = Overtaking(self._try)
         self._node.submit(self._try)
+
+    def _is_overdue(self) -> bool:
+        """Whether it has let other blocked clients go first for long enough."""
+        return self._refused_ms is not None and self._node.now_ms() - self._refused_ms > RESERVED_MS_MAX
 
     def _pops_in_several_groups(self) -> bool:
         return (
@@ -233,32 +269,65 @@ class BlockedClient:
             command = ClientCommand(encode_request(self._words), client.proto)
             pop_first(self._node, command, lambda: not (client.closed or client.hung_up), self.tried)
 
-        count = next(at for at, each in enumerate(self._groups) if each != group)
-        self._submit(group, encode_request(wait_conditions.with_keys(self._words, range(count))), then)
+        self._submit(group, encode_request(self._with_first_keys()), then)
+
+    def _with_first_keys(self) -> list[bytes]:
+        count = next(at for at, each in enumerate(self._groups) if each != self._groups[0])
+        return wait_conditions.with_keys(self._words, range(count))
+
+    def _pop_reserved(self, key: bytes) -> None:
+        """Pop from the key for which the client was woken, without looking at the others first."""
+
+        def then(reply: bytes) -> None:
+            if reply in wait_conditions.NULL_REPLIES:  # give up the claim: another key may come first
+                self._unregister()
+            self.tried(reply)
+
+        first = self._with_first_keys()
+        if any(condition.key == key for condition in wait_conditions.conditions_of(first)):
+            self._submit(self._groups[0], encode_request(first), self.tried)
+        else:
+            self.trying = True
+            pop_reserved(
+                self._node, ClientCommand(encode_request(self._words), self._client.proto), key, then
+            )
 
     def _try_whole(self) -> None:
         """Execute the command with all its keys, which are in several groups."""
         command = ClientCommand(encode_request(self._words), self._client.proto)
         self.trying = True
         execute = multi_group_writes.execute_one if self._write else multi_group_reads.execute
+        if self._reserved_key is not None:
+            execute = multi_group_writes.move_reserved
         execute(self._node, command, self.tried)
 
     def tried(self, reply: bytes) -> None:
         """A group has replied to a try."""
-        self.trying, self._try = False, None
+        has_overtaken = isinstance(self._try, Overtaking)
+        self.trying, self._try, self._reserved_key = False, None, None
         if self._client.closed:
             return
+        if reply != REFUSED or has_overtaken:
+            self._refused_ms = None
+        elif self._refused_ms is None and self._may_be_reserved():
+            self._refused_ms = self._node.now_ms()
         nothing = reply in wait_conditions.NULL_REPLIES or reply.startswith(_NOT_SERVED)
         if nothing or (self._registered and reply.startswith(b"-CLUSTERDOWN")):
             self._continue()
         else:
             self._reply(reply)
 
+    def _may_be_reserved(self) -> bool:
+        node = self._node
+        return (
+            self._write and node.semantics >= RESERVED_KEYS and node.served_keys.awaited.has_any(self._slots)
+        )
+
     def _continue(self) -> None:
         if self._pending:
             self._try_next()
         elif self._final_reply is not None:
-            self._reply(self._final_reply)
+            self.end(self._final_reply)
         else:
             self.wait()
 
@@ -268,6 +337,9 @@ class BlockedClient:
         """Register at the groups that have the keys by the current map."""
         if self._client.hung_up:
             self._client.close()
+            return
+        if self._is_held:
+            self._unregister()
             return
         requests = self._requests()
         if isinstance(requests, bytes):
@@ -289,7 +361,8 @@ class BlockedClient:
         if self.trying:  # at another group: leave, so that the next client in the queue is woken instead
             self._node.blocked_keys.cancel(self._registered.pop(group))
         else:
-            self._pending[group] = self._registered[group].request
+            place = self._registered[group]
+            self._pending[group], self._reserved_key = place.request, place.reserved_key
             self._try_next()
 
     def map_changed(self) -> None:
@@ -308,8 +381,18 @@ class BlockedClient:
         """Reply with this, unless a try in flight finds something."""
         if self.trying and not self._withdraw():
             self._final_reply = reply
+        elif self._refused_ms is not None and reply in wait_conditions.NULL_REPLIES:
+            self._final_reply, self._reserved_key, self.trying = reply, None, True
+            self._node.transactions.in_next_tick(self._try_before_timeout)
         else:
             self._reply(reply)
+
+    def _try_before_timeout(self) -> None:
+        self.trying = False
+        if self._client.hung_up:
+            self._client.close()
+        elif not (self._client.closed or self._is_held):
+            self._try_all()
 
     def hang_up(self) -> None:
         """The client sends nothing more: take nothing for it, if that can still be prevented."""
@@ -319,6 +402,9 @@ class BlockedClient:
     def leave(self) -> None:
         """Stop waiting at all groups, and withdraw a try that was not sent yet."""
         self._withdraw()
+        self._unregister()
+
+    def _unregister(self) -> None:
         for place in self._registered.values():
             self._node.blocked_keys.cancel(place)
         self._registered.clear()
@@ -339,12 +425,15 @@ class BlockedClient:
 class BlockedClients:
     """All blocked clients of a node."""
 
-    __slots__ = ("_by_number", "_deadlines")
+    __slots__ = ("_by_number", "_deadlines", "_is_stopping", "_popped_ms")
 
     def __init__(self) -> None:
         self._by_number: dict[int, BlockedClient] = {}
         self._deadlines: SortedSet = SortedSet()
         """(deadline, number of the connection)"""
+        self._popped_ms = -inf
+        """When a blocking pop has last ended."""
+        self._is_stopping = False
 
     def __len__(self) -> int:
         return len(self._by_number)
@@ -390,6 +479,9 @@ class BlockedClients:
         node, on_done = connection.front.node, partial(self.forget, connection)
         blocked = BlockedClient(connection, node, args, timeout_ms, on_done)
         self._by_number[connection.number] = blocked
+        if self._is_stopping and blocked.pops:
+            blocked.hold()
+            return
         if blocked.deadline_ms is not None:
             self._deadlines.add((blocked.deadline_ms, connection.number))
         blocked.begin()
@@ -402,6 +494,8 @@ class BlockedClients:
             if connection.calls is not None and blocked.has_waited:  # nor as response time
                 connection.calls.began_ms = connection.front.node.now_ms()
             blocked.leave()
+            if blocked.pops:
+                self._popped_ms = connection.front.now_ms
             if blocked.deadline_ms is not None:
                 self._deadlines.discard((blocked.deadline_ms, connection.number))
 
@@ -410,6 +504,19 @@ class BlockedClients:
         blocked = self._by_number.get(connection.number)
         if blocked is not None:
             blocked.hang_up()
+
+    def stop_popping(self, now_ms: float) -> bool:
+        """The node is about to stop: pops get no reply any more.  Return whether clients may be at work.
+
+        A worker that has got a job often stores it as unfinished, and loses it if the node is gone by then.
+        """
+        self._is_stopping = True
+        popping = {number: blocked for number, blocked in self._by_number.items() if blocked.pops}
+        for number, blocked in popping.items():
+            blocked.hold()
+            if blocked.deadline_ms is not None:
+                self._deadlines.discard((blocked.deadline_ms, number))
+        return now_ms - self._popped_ms < AT_WORK_MS or any(each.trying for each in popping.values())
 
     def map_changed(self) -> None:
         """Slots have migrated."""

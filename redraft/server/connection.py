@@ -57,7 +57,6 @@ from redraft.transport.tls_socket import AnySocket, TlsSocket
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from redraft.replica.request import Request
     from redraft.server.client_ports import Port
     from redraft.server.frontend import FrontEnd
     from redraft.server.pipeline import Resumable
@@ -416,10 +415,10 @@ class Connection(ClientState):
         self.busy = True
         if group > 0:
             self._count(data)
-            self._submit_pipeline(SingleGroupPipeline(self, group, data, count, self.proto, writes == 1))
+            self._submit(SingleGroupPipeline(self, group, data, count, self.proto, writes == 1))
         elif group == 0:
             self._count(data[offset:consumed])
-            SplitPipeline(self, *self._scanner.partition(data, offset)).submit(self._submit_pipeline)
+            SplitPipeline(self, *self._scanner.partition(data, offset)).submit(self._submit)
         elif (
             count == 1
             and last in scripts.CALLS
@@ -432,10 +431,6 @@ class Connection(ClientState):
         else:
             self.busy = False
             self._dispatch(CommandDispatcher(data, offset, self.port))
-
-    def _submit_pipeline(self, request: Request) -> None:
-        awaited = self.front.node.served_keys.awaited
-        self._submit(awaited.first_part(request, self.front.submit_soon) if awaited.slots else request)
 
     def _end_wait(self) -> None:
         self.busy, self._has_waited = False, True
@@ -456,7 +451,7 @@ class Connection(ClientState):
             self._dispatcher = dispatcher
         if pipeline is not None:
             self.busy = True
-            pipeline.submit(self._submit_pipeline)
+            pipeline.submit(self._submit)
         elif self._dispatcher is not None and not self.busy:
             self.front.schedule(self)
 

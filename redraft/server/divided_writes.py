@@ -4,6 +4,9 @@ Short writes of many clients go through the protocol together, as a batch (`redr
 leave out those whose keys are locked, which join the next batch.  Those that are left out again and again
 make a batch that waits for its keys.
 
+Nothing comes between the writes of a batch.  So one that could see an element for which a client is blocked
+shares none with one that could push it.
+
 SET and MSET can't fail once all groups have voted yes, so they are answered then.  Until COMMIT their keys
 are locked: nobody can see that they are not written yet.
 """
@@ -15,11 +18,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import encode_each, slots_of_keys, split_request
+from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.errors import KEYS_KEPT_LOCKED, OVER_MEMORY, SLOT_UNSERVED, error
 from redraft.commands.group_transactions import CHANGED, UNMET
 from redraft.commands.group_votes import Part
 from redraft.commands.reply import OK, REFUSED, ZERO
-from redraft.server.key_division import ClientCommand, GroupRequests, divide_all, is_short_write
+from redraft.commands.table.all_commands import COMMANDS
+from redraft.server.key_division import ClientCommand, GroupRequests, divide_all, is_short_write, words_of
 
 if TYPE_CHECKING:
     from redraft.node.lanes import Done
@@ -32,6 +37,8 @@ Then = Callable[[list[bytes] | bytes], None]
 LEFT_OUT_MAX: Final = 2
 """A write that was left out of so many batches waits for its keys."""
 
+_ON_QUEUES: Final = frozenset(("list", "sorted-set", "stream", "generic"))
+"""The groups of commands that may add or see an element."""
 _NOTHING: Final = Part([], [], [])
 
 
@@ -47,8 +54,8 @@ class DividedWrite:
     """The commands of one client; `then` gets REFUSED if they can't be divided."""
 
     __slots__ = (
-        "_absent", "_commands", "_requests", "_since_ms", "_watched", "left_out", "node", "parts", "slot_map",
-        "then",
+        "_absent", "_commands", "_requests", "_since_ms", "_watched", "left_out", "node", "overtakes",
+        "parts", "slot_map", "then",
     )  # fmt: skip
 
     def __init__(
@@ -58,12 +65,15 @@ class DividedWrite:
         watched: Sequence[WatchedKey],
         then: Then,
         *,
-        absent: tuple[bytes, ...] = (),
+        absent: tuple[bytes, ...] | None = None,
+        overtakes: bool = False,
     ) -> None:
         """If one of the keys in `absent` exists, nothing is executed and the reply is 0, as to MSETNX.
 
-        Writes with the same condition share a batch, so the commands must not create these keys.
+        Writes with the same condition share a batch, so the commands must not create these keys.  With
+        `overtakes` they may use keys that are reserved for blocked clients.
         """
+        self.overtakes = overtakes
         self._absent = absent
         self.node = node
         self._commands = commands
@@ -89,18 +99,30 @@ class DividedWrite:
         busy_keys = self.node.transactions.busy_keys
         if busy_keys and not all(busy_keys.isdisjoint(part.keys) for part in self.parts.values()):
             self.left_out = LEFT_OUT_MAX
+        uses = self._uses_of_awaited_keys()
         if (
             self._requests is None
-            or self._absent
-            or (not self._watched and all(map(is_short_write, self._commands)))
+            or self._absent is not None
+            or (not self._watched and all(map(is_short_write, self._commands)) and "other" not in uses)
         ):
             waits = self.left_out >= LEFT_OUT_MAX
             groups = frozenset(self.parts) if waits else self.node.transactions.lane_of(self.parts)
-            lane = groups, self._absent, waits
+            lane = groups, self._absent, waits, uses, self.overtakes
             size = sum([len(command.request) for command in self._commands])
             self.node.transactions.lanes.add(lane, self, size, _execute_batch)
         else:
             _execute_batch([self])
+
+    def _uses_of_awaited_keys(self) -> frozenset[str]:
+        """Return what the commands do in slots where clients are blocked: "push", "other", or nothing."""
+        awaited = self.node.served_keys.awaited
+        if self._requests is None or not any(awaited.has_any(part.slots) for part in self.parts.values()):
+            return frozenset()
+        return frozenset(
+            "other" if any(True for _ in observed_keys(COMMANDS[number], words)) else "push"
+            for number, words, keys in (words_of(command.request) for command in self._commands)
+            if COMMANDS[number].group in _ON_QUEUES and awaited.has_any(slots_of_keys(keys))
+        )
 
     def try_again(self) -> None:
         """Nothing was executed so far."""
@@ -119,7 +141,7 @@ class DividedWrite:
         self._requests = divide_all(self._commands, self.slot_map)
         if self._requests is None:
             return REFUSED
-        for key in self._absent:
+        for key in self._absent or ():
             self._requests.require_absent(self.slot_map[key_slot(key)], key)
         return parts_of(self._requests, self._watched, self.slot_map)
 
@@ -223,7 +245,7 @@ def _execute_batch(writes: list[DividedWrite], done: Done = lambda _answered: No
             for write in committed:
                 write.executed(replies)
 
-    node.transactions.begin(make_parts, ended, decided=decided, in_order=waits)
+    node.transactions.begin(make_parts, ended, decided=decided, in_order=waits, overtakes=writes[0].overtakes)
 
 
 def _not_committed(writes: Sequence[DividedWrite], result: bytes) -> None:

@@ -41,7 +41,6 @@ from redraft.server.scripts.client_calls import CALLS, make_call
 
 if TYPE_CHECKING:
     from redraft.accel.scan import Scanner
-    from redraft.node.awaited_slots import AwaitedSlots
     from redraft.server.connection import Connection
     from redraft.server.frontend import FrontEnd
 
@@ -127,11 +126,9 @@ class FastPath:
                     monitor.show(front, data, connection.database, connection.address, connection)
         if bundle.group == UNROUTED:
             self._submit_scripts(bundle)
-        elif (served.rounds and served.concerning(bundle.data)) or (
-            served.awaited.slots and bundle.has_cuts(served.awaited)
-        ):
+        elif served.rounds and served.concerning(bundle.data):
             for request in bundle.split():
-                front.submit_when_served(served.awaited.first_part(request, front.submit_soon))
+                front.submit_when_served(request)
         else:
             front.node.submit(bundle)
 
@@ -249,12 +246,6 @@ class Bundle(Request):
         for number, _fd, _count, size in MEMBER.iter_unpack(self.members):
             yield number, self.data[begin : begin + size]
             begin += size
-
-    def has_cuts(self, awaited: AwaitedSlots) -> bool:
-        """Whether the pipeline of a connection has to be sent in two parts."""
-        if not self.write or self.count == self.connections or not awaited.find_cut(self.data):
-            return False
-        return any(awaited.find_cut(data) for _, data in self.shares())
 
     def split(self) -> list[Request]:
         """Return a request for each connection, which leaves the fast path."""

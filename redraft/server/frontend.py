@@ -312,10 +312,6 @@ class FrontEnd:
             served.concerning(request.data) if served.rounds else [], partial(self.node.submit, request)
         )
 
-    def submit_soon(self, request: Request) -> None:
-        """Do that when the node knows whom the writes that it is answering have woken."""
-        self.reactor.call_soon(partial(self.submit_when_served, request))
-
     # ---- what the node reports ----
 
     @property

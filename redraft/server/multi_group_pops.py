@@ -21,6 +21,19 @@ if TYPE_CHECKING:
     from redraft.server.node_interface import Groups
 
 
+def pop_reserved(node: Groups, command: ClientCommand, key: bytes, then: Callable[[bytes], None]) -> None:
+    """Pop from the key that is reserved for a woken client; the reply is Null if an earlier key exists."""
+    _number, words, keys = words_of(command.request)
+
+    def popped(result: list[bytes] | bytes) -> None:
+        reply = result if isinstance(result, bytes) else result[0]
+        then(NULL_ARRAY[command.proto] if reply == ZERO else reply)
+
+    first = keys.index(key)
+    of_key = ClientCommand(encode_request(with_keys(words, [first])), command.proto)
+    DividedWrite(node, [of_key], (), popped, absent=tuple(keys[:first]), overtakes=True).begin()
+
+
 def pop_first(
     node: Groups, command: ClientCommand, is_wanted: Callable[[], bool], then: Callable[[bytes], None]
 ) -> None:

@@ -69,6 +69,15 @@ def execute_one(node: Groups, command: ClientCommand, then: Callable[[bytes], No
     execute(node, [command], (), lambda result: then(result if isinstance(result, bytes) else result[0]))
 
 
+def move_reserved(node: Groups, command: ClientCommand, then: Callable[[bytes], None]) -> None:
+    """Execute the BLMOVE of a woken client, with locks: a plain read of its reserved source would wait."""
+
+    def ended(result: list[bytes] | bytes) -> None:
+        then(result if isinstance(result, bytes) else result[0])
+
+    _InTwoSteps(node, [command], (), ended, overtakes=True).begin()
+
+
 def execute_command(connection: Connection, request: bytes) -> None:
     """Execute a write with keys in several groups, and reply."""
     connection.busy = True
@@ -120,11 +129,18 @@ def _divided(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Grou
 class _InTwoSteps:
     """Commands that combine keys (`redraft.server.combined_keys`)."""
 
-    __slots__ = ("_commands", "_has_failed", "_keys", "_node", "_since_ms", "_then", "_watched")
+    __slots__ = ("_commands", "_has_failed", "_keys", "_node", "_overtakes", "_since_ms", "_then", "_watched")
 
     def __init__(
-        self, node: Groups, commands: Sequence[ClientCommand], watched: Sequence[WatchedKey], then: Then
+        self,
+        node: Groups,
+        commands: Sequence[ClientCommand],
+        watched: Sequence[WatchedKey],
+        then: Then,
+        *,
+        overtakes: bool = False,
     ) -> None:
+        self._overtakes = overtakes
         self._node = node
         self._commands = commands
         self._watched = watched
@@ -167,7 +183,7 @@ class _InTwoSteps:
         if plan is None:
             plan = copies_plan(self._node, self._commands, self._keys)
         reads = [ClientCommand(request, 2) for request in plan.reads]
-        if self._has_failed:
+        if self._has_failed or self._overtakes:
             self._lock(plan, reads)
         else:
             MultiGroupRead(self._node, reads, partial(self._decide, plan), may_lock=False).begin()
@@ -239,7 +255,7 @@ class _InTwoSteps:
             else:
                 self._then(writes.merge(written.merge(result)))
 
-        node.transactions.begin(make_parts, ended, choose)
+        node.transactions.begin(make_parts, ended, choose, overtakes=self._overtakes)
 
     def _try_again(self) -> None:
         if self._node.request_clock_ms() - self._since_ms > self._node.config.leader_wait_ms:

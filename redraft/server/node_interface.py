@@ -88,6 +88,7 @@ class Transactions(Protocol):
         *,
         decided: Decided | None = None,
         in_order: bool = False,
+        overtakes: bool = False,
     ) -> None:
         """Carry one out (`redraft.node.transaction_driver`)."""
         ...
@@ -193,6 +194,11 @@ class Groups(Protocol):
         """Where blocked clients wait."""
         ...
 
+    @property
+    def served_keys(self) -> ServedKeys:
+        """What this node knows of the blocked clients of all nodes."""
+        ...
+
     def now_ms(self) -> float:
         """The monotonic clock."""
         ...
@@ -207,7 +213,6 @@ class Node(Groups, Protocol):
 
     clients: Clients
     """The front end, which gets refused requests and learns of new maps."""
-    served_keys: ServedKeys
     progress: PeerProgress
     saves: Saves
     defrag: Defrag

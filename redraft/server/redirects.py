@@ -9,6 +9,9 @@ A transaction over several groups locks keys for some milliseconds only.  If thi
 commands are sent again as soon as it has ended.  If they meet one after the other, the group is asked to keep
 the slots free for a moment.
 
+A key may also be reserved for a blocked client.  Then the commands are sent again when the woken clients are
+served.  After RESERVED_MS_MAX they overtake such clients.
+
 A command whose keys are in several groups now is executed as if it were new: after the writes before it, and
 before the commands that follow.
 
@@ -28,15 +31,16 @@ from typing import Final, NamedTuple
 from redraft.accel.scan import LOOSE, key_slot, scan_args, scan_buffer_args
 from redraft.accel.words import split_request
 from redraft.base.limits import REDIRECT_RETRY_MS, REDIRECT_RETRY_MS_MAX
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.errors import CROSSSLOT, SLOT_UNSERVED, error
 from redraft.commands.group_transactions import CHANGED, KEPT_FREE_MS
 from redraft.commands.reply import NULL_ARRAY, REFUSED, array, bulk
 from redraft.commands.request_slots import keys_of_request, slots_of_request
-from redraft.commands.semantics import GROUP_TRANSACTIONS
+from redraft.commands.semantics import GROUP_TRANSACTIONS, RESERVED_KEYS
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.command import CommandKind
 from redraft.commands.transaction import segments_of, watched_keys, watched_of
-from redraft.replica.request import TRYAGAIN, Request
+from redraft.replica.request import TRYAGAIN, Overtaking, Request
 from redraft.server import multi_group_reads, multi_group_writes
 from redraft.server.divided_writes import WatchedKey
 from redraft.server.key_division import ClientCommand
@@ -142,6 +146,8 @@ class _RefusedCommands(NamedTuple):
     """Those of the first command; None: all of its slots."""
     is_locked: bool
     """Whether a transaction has locked them, as far as this node knows."""
+    may_be_reserved: bool
+    """Whether clients are blocked in these slots."""
 
 
 class Redirects:
@@ -193,6 +199,7 @@ class Redirects:
             slots,
             keys,
             is_locked,
+            self._node.semantics >= RESERVED_KEYS and self._node.served_keys.awaited.has_any(slots),
         )
         if not self._send_elsewhere(refused):
             self._wait(refused)
@@ -210,15 +217,17 @@ class Redirects:
         To be called in every flush cycle while anything waits.
         """
         now, transactions = self._node.request_clock_ms(), self._node.transactions
-        if now < self._retry_ms and not any(commands.is_locked for commands in self._refused):
+        if now < self._retry_ms and not any(each.is_locked or each.may_be_reserved for each in self._refused):
             return False
         self._refused, refused = [], self._refused
         busy: dict[int, set[int]] = {}
         due = []
         for commands in refused:
             group, slots = commands.group, commands.slots
-            if commands.retry_ms <= now or (
-                commands.is_locked and not transactions.is_locked(group, slots, commands.keys)
+            if (
+                commands.retry_ms <= now
+                or (commands.is_locked and not transactions.is_locked(group, slots, commands.keys))
+                or self._is_released(commands, now)
             ):
                 due.append(commands)
                 if commands.is_locked and now - commands.original.since_ms > LOCKS_MS_MAX:
@@ -230,6 +239,17 @@ class Redirects:
         for commands in due:
             self.send(commands)
         return bool(due)
+
+    def _is_released(self, refused: _RefusedCommands, now_ms: float) -> bool:
+        """Whether the commands seem to have met a reservation that is over."""
+        if (
+            refused.is_locked
+            or not refused.may_be_reserved
+            or now_ms - refused.original.since_ms > RESERVED_MS_MAX
+        ):
+            return False
+        served = self._node.served_keys
+        return not (served.rounds and served.concerning(refused.commands[0]))
 
     def _wait(self, refused: _RefusedCommands) -> None:
         self._retry_ms = min(self._retry_ms, refused.retry_ms) if self._refused else refused.retry_ms
@@ -246,7 +266,9 @@ class Redirects:
     def send(self, refused: _RefusedCommands) -> None:
         """Send commands to the groups that the current map names."""
         original, node = refused.original, self._node
-        too_late = node.request_clock_ms() - original.since_ms > node.config.leader_wait_ms
+        waited_ms = node.request_clock_ms() - original.since_ms
+        too_late = waited_ms > node.config.leader_wait_ms
+        overtakes = refused.may_be_reserved and waited_ms > RESERVED_MS_MAX
         requests: dict[int, _ResentRequest] = {}
         chunks: dict[int, list[bytes]] = {}
         for at, (destination, command) in enumerate(zip(refused.destinations, refused.commands, strict=True)):
@@ -279,7 +301,7 @@ class Redirects:
         for group, request in requests.items():
             request.count = len(request.destinations)
             request.data = b"".join(chunks[group])
-            node.submit(request)
+            node.submit(Overtaking(request, self.refused) if overtakes else request)
         original.part_done()
 
     def _is_for_several_groups(self, command: bytes, refused_by: int) -> bool:

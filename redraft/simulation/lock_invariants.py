@@ -69,4 +69,6 @@ def _check_woken(applier: Applier, wait_queue: WaitQueue) -> None:
         slots = {slot for _, ticket in queue.waiting for slot in wait_queue._waiters[ticket].slots}
         if slots and slots.isdisjoint(keyspace.transactions.locked) and keyspace.foreign.isdisjoint(slots):
             available = applier.count_available(queue.slot, condition)
-            require(available <= queue.woken, f"nobody is woken for {condition.key!r} after it was unlocked")
+            require(
+                available <= len(queue.woken), f"nobody is woken for {condition.key!r} after it was unlocked"
+            )

@@ -68,6 +68,7 @@ from redraft.transport.keyspace_messages import (
     Listen,
     ProgressReply,
     ProgressRequest,
+    Reserved,
     Serving,
 )
 from redraft.transport.node_messages import (
@@ -141,6 +142,7 @@ _PACKED: Final[dict[type[Any], int]] = {
     ProgressRequest: 0x55,
     ProgressReply: 0x56,
     Awaited: 0x57,
+    Reserved: 0x58,
     VitalsRequest: 0x5E,
     VitalsReply: 0x5F,
 }

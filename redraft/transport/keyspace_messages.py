@@ -47,12 +47,21 @@ class Serving(msgspec.Struct, array_like=True):
 
     number: int
     keys: list[bytes]
+    push: bytes = b""
+    """The name of a command that need not wait for them; older releases ignore it."""
 
 
 class Awaited(msgspec.Struct, array_like=True):
     """The sender has blocked clients that will write in these slots; needs the version AWAITED_SLOTS."""
 
     slots: list[int]
+
+
+class Reserved(msgspec.Struct, array_like=True):
+    """Like `Wake`, and an element of this key is kept for the request; needs the version RESERVED_KEYS."""
+
+    ticket: int
+    key: bytes
 
 
 class ProgressRequest(msgspec.Struct, array_like=True):
@@ -67,5 +76,13 @@ class ProgressReply(msgspec.Struct, array_like=True):
 
 
 KeyspaceMessage: TypeAlias = (
-    Listen | KeysChanged | KeysUsed | EvictRequest | Serving | Awaited | ProgressRequest | ProgressReply
+    Listen
+    | KeysChanged
+    | KeysUsed
+    | EvictRequest
+    | Serving
+    | Awaited
+    | Reserved
+    | ProgressRequest
+    | ProgressReply
 )

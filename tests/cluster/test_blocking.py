@@ -4,15 +4,29 @@ from __future__ import annotations
 
 import random
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
+import redis
 
 from tests.cluster.harness import Cluster, redraft_command
 from tests.cluster.jobs import Jobs
 from tests.cluster.parameters import KILLS, SEED, report
+from tests.cluster.ports import HOST, LOCALHOST
 from tests.cluster.test_slot_migration import MOVES, begin_move, until_no_moves
 from tests.cluster.wait import wait_until
+from tests.commands.oracle import Oracle
+
+POLLS = (
+    ("LPOP", "b"),
+    ("LLEN", "b"),
+    ("BLPOP", "b", 0.001),
+    ("EVAL", "return redis.call('lpop', KEYS[1])", 1, "b"),
+    ("LMOVE", "b", "a", "LEFT", "LEFT"),
+)
 
 
 def until_done(jobs: Jobs, more: int) -> None:
@@ -61,3 +75,46 @@ def test_blocked_client_is_served_by_any_node(cluster: Cluster, waits_at: int) -
             client.zadd("waited:b", {"x": 1.5})
         thread.join()
         assert got == [(b"waited:b", b"x", 1.5)]
+
+
+def seen_by_pollers(host: str, ports: list[int], wait: tuple[object, ...], pushes: int) -> list[object]:
+    """Return what clients that poll at all ports find of the elements for one blocked client."""
+    seen: list[object] = []
+    connect = partial(redis.Redis, host, socket_timeout=20)
+
+    def poll(port: int, words: tuple[object, ...], stop: threading.Event) -> None:
+        with connect(port) as client:
+            while not stop.is_set():
+                if reply := client.execute_command(*words):
+                    seen.append((words[0], reply))
+
+    with ThreadPoolExecutor(len(ports) * len(POLLS)) as pool:
+        for number in range(pushes):
+            port, stop = ports[number % len(ports)], threading.Event()
+            with connect(port) as client, connect(ports[number // len(ports) % len(ports)]) as pusher:
+                waiter = client.connection_pool.get_connection()
+                waiter.send_command(*wait)
+                wait_until(lambda: client.info("clients")["blocked_clients"], timeout_s=10, what="it waits")
+                client.set("{b}behind its registration", 1)
+                pollers = [pool.submit(poll, each, words, stop) for each in ports for words in POLLS]
+                for _ in range(5):
+                    pusher.incr("{b}while the pollers begin")
+                pusher.rpush("b", "job")
+                wait_until(lambda: seen or waiter.can_read(), timeout_s=10, what="it is taken")  # noqa: B023
+                stop.set()
+                for poller in pollers:
+                    poller.result()
+                if seen:
+                    break
+                assert b"job" in repr(waiter.read_response()).encode()
+    return seen
+
+
+@pytest.mark.parametrize(
+    "wait", [("BLPOP", "b", 0), ("BLMOVE", "b", "c", "LEFT", "LEFT", 0)], ids=lambda w: w[0]
+)
+def test_pollers_never_see_the_element_of_a_blocked_client(cluster: Cluster, tmp_path: Path, wait) -> None:
+    """As with redis-server."""
+    with closing(Oracle(directory=tmp_path)) as oracle:
+        assert seen_by_pollers(LOCALHOST, [oracle.port], wait, pushes=3) == []
+    assert seen_by_pollers(HOST, [node.port for node in cluster.nodes], wait, pushes=9) == []

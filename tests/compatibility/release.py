@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 COMMIT = "3bb590a"
-PREVIOUS = "96389ab"
+PREVIOUS = "70f4c97"
 """The last one with the semantics version before today's."""
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = ("redraft", "native", "setup.py", "pyproject.toml", "README.md", "LICENSE")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.base.resp import encode_request
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.node.blocked_keys import BlockedRequest
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster
@@ -103,13 +104,14 @@ def test_request_woken_at_a_node_that_dies_makes_room_for_the_next() -> None:
 
 
 def test_request_that_found_nothing_waits_again() -> None:
-    """Another client was faster: the next element wakes it again; after `cancel` nothing does."""
+    """It was too slow for its reservation: the next element wakes it again; after `cancel` nothing does."""
     cluster = Cluster()
     cluster.elect()
     waiters = [Waiter(cluster, number) for number in cluster.nodes]
     for _ in range(2):
         push(cluster)
         (woken,) = [waiter for waiter in waiters if waiter.woken]
+        cluster.run(int(RESERVED_MS_MAX))
         cluster.call(1, [b"LPOP", b"q"], write=True)
         woken.wait_again()
         cluster.run(100)

@@ -1,6 +1,6 @@
 """A campaign: Celery through a rolling restart and a kill -9 of the leader, and the same on a redis-server.
 
-    python -m tests.programs.celery_restarts [--kills N] [--rates]
+    python -m tests.programs.celery_restarts [--kills N] [--only SERVER] [--rates]
 
 Each node has a producer, a queue and a worker of its own, so that a task goes through one node only.
 Workers acknowledge late and note each task in a file; producers send nothing twice.  The exit code is 1 if
@@ -263,31 +263,39 @@ def print_rates() -> None:
             print(f"{title}: {lane.rate():.0f} tasks/s", flush=True)
 
 
+def run_redraft(directory: Path, kills: int) -> bool:
+    passed = True
+    with Cluster(directory) as cluster, lanes_of(cluster) as lanes:
+        for node in cluster.nodes:
+            passed &= outage(cluster, lanes, node, cluster.terminate, "redraft", f"SIGTERM {node.number}")
+        for _ in range(kills):
+            cluster.wait_until_leaders_stay()
+            passed &= outage(
+                cluster, lanes, cluster.leader_of(TAG), cluster.kill, "redraft", "kill -9 leader"
+            )
+    return passed
+
+
+def run_redis(directory: Path, kills: int) -> None:
+    with Cluster(directory, size=1, command=redis_command) as cluster, lanes_of(cluster) as lanes:
+        outage(cluster, lanes, cluster.nodes[0], cluster.terminate, "redis-server", "SIGTERM")
+        for _ in range(kills):
+            outage(cluster, lanes, cluster.nodes[0], cluster.kill, "redis-server", "kill -9")
+
+
 @click.command()
 @click.option("--kills", default=1, help="How often each server is killed.")
+@click.option("--only", type=click.Choice(["redraft", "redis-server"]), help="Leave out the other server.")
 @click.option("--rates", is_flag=True, help="Only measure one worker, without outages.")
-def main(kills: int, rates: bool) -> None:
+def main(kills: int, only: str | None, rates: bool) -> None:
     if rates:
         print_rates()
         return
     print(ROW.format("server", "outage", "through node", *Counts._fields))
-    passed = True
     with tempfile.TemporaryDirectory() as directory:
-        with Cluster(Path(directory, "redraft")) as cluster, lanes_of(cluster) as lanes:
-            for node in cluster.nodes:
-                passed &= outage(cluster, lanes, node, cluster.terminate, "redraft", f"SIGTERM {node.number}")
-            for _ in range(kills):
-                cluster.wait_until_leaders_stay()
-                passed &= outage(
-                    cluster, lanes, cluster.leader_of(TAG), cluster.kill, "redraft", "kill -9 leader"
-                )
-        with (
-            Cluster(Path(directory, "redis"), size=1, command=redis_command) as cluster,
-            lanes_of(cluster) as lanes,
-        ):
-            outage(cluster, lanes, cluster.nodes[0], cluster.terminate, "redis-server", "SIGTERM")
-            for _ in range(kills):
-                outage(cluster, lanes, cluster.nodes[0], cluster.kill, "redis-server", "kill -9")
+        passed = only == "redis-server" or run_redraft(Path(directory, "redraft"), kills)
+        if only != "redraft":
+            run_redis(Path(directory, "redis"), kills)
     print(
         "No fault through living nodes."
         if passed

@@ -7,6 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import astuple
 
+from redraft.base.entry_settings import EntrySettings
+from redraft.commands import semantics
+from redraft.commands.blocking.wait_conditions import WaitCondition
+from redraft.engine.value_record import LIST
 from redraft.replica.request_batch import (
     batch_identity,
     decode_batches,
@@ -31,6 +35,18 @@ def test_payload_has_its_golden_bytes() -> None:
     """Version, flags, number of batches, clock, seed; then each batch after its length."""
     payload = encode_payload(0x0102, 0x0A, True, [b"xy"])
     assert payload.hex() == "0101010002010000000000000a0000000000000002000000" + b"xy".hex()
+
+
+def test_reserved_keys_have_their_golden_bytes() -> None:
+    """They follow the batches, and come before the settings."""
+    reserved = [WaitCondition(b"q", LIST)]
+    payload = encode_payload(1, 2, False, [], semantics.RESERVED_KEYS, reserved=reserved)
+    assert payload.hex() == "0504000001000000000000000200000000000000" + "9194c401716cc400c0" + "09000000"
+    settings = EntrySettings(hash_max_listpack_entries=1)
+    payload = encode_payload(1, 2, False, [GOLDEN_HEADER], semantics.RESERVED_KEYS, settings, reserved)
+    header = decode_header(payload)
+    assert (header.reserved, header.settings) == (reserved, settings)
+    assert len(list(decode_batches(payload, 1))) == 1
 
 
 @given(

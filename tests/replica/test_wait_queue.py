@@ -9,7 +9,8 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
-from redraft.commands.blocking.wait_conditions import UNLIMITED, WaitCondition, conditions_of
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
+from redraft.commands.blocking.wait_conditions import UNLIMITED, Effects, WaitCondition, conditions_of
 from redraft.commands.execute import execute_batch
 from redraft.engine.value_record import LIST, STREAM, ZSET
 from redraft.replica.apply import Applier
@@ -175,3 +176,42 @@ def test_no_request_waits_for_what_is_there(seed: int) -> None:
             asleep = [ticket for ticket, line in lines.items() if ticket not in woken and key in line[5:]]
             assert not asleep or length <= len(woken)
     assert len(queue) == len(lines)
+
+
+def add_pop(queue: WaitQueue, ticket: Ticket, key: str) -> None:
+    """Let a BLPOP wait."""
+    queue.add(
+        ticket, 0, conditions(f"BLPOP {key} 0"), frozenset([key_slot(key.encode())]), Effects([key.encode()])
+    )
+
+
+def reserved(queue: WaitQueue, state: State, line: str, now_ms: float = 0) -> list[bytes]:
+    """The keys that an entry with this command reserves."""
+    commands = [encode_request(line.encode().split())]
+    return [each.key for each in queue.reserve(state.applier, commands, now_ms, overlaps=False)]
+
+
+def test_entry_reserves_the_keys_that_it_names_or_that_have_elements() -> None:
+    """Until the woken client has left, or has taken too long."""
+    state, queue = State(), WaitQueue()
+    add_pop(queue, (1, 1), "a")
+    assert reserved(queue, state, "RPUSH b x") == []
+    assert reserved(queue, state, "LMOVE b a LEFT LEFT") == [b"a"]
+    state.do("RPUSH a x y")
+    assert queue.take_woken(state.applier) == [(1, 1)]
+    assert queue.claimed_key((1, 1)) == b"a"
+    assert reserved(queue, state, "SET b x") == [b"a"]
+    assert reserved(queue, state, "LPOP a", RESERVED_MS_MAX + 1) == []
+    queue.drop((1, 1))
+    assert reserved(queue, state, "LPOP a") == []
+
+
+def test_request_that_comes_to_a_backlog_has_no_claim() -> None:
+    """Else each refused try would cause the next refusal."""
+    state, queue = State(), WaitQueue()
+    state.do("RPUSH a x y")
+    add_pop(queue, (1, 1), "a")
+    assert reserved(queue, state, "LPOP a") == []
+    assert queue.take_woken(state.applier) == [(1, 1)]
+    assert queue.claimed_key((1, 1)) is None
+    assert reserved(queue, state, "LPOP a") == []

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.accel.scan import key_slot
 from redraft.commands import semantics
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.node.awaited_slots import ANNOUNCED_MS
+from redraft.server.blocked_clients import BlockedClient
+from redraft.transport.keyspace_messages import Serving
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
 
@@ -35,19 +39,11 @@ def test_the_rest_of_a_pipeline_finds_the_element_moved(site, first, pusher_node
     assert waiter.next() == "job"
 
 
-def test_a_pipeline_is_cut_only_where_it_could_see_an_element(site):
-    """And not at all once nobody waits."""
+def test_slots_are_forgotten_once_nobody_waits(site):
     waiter, awaited = site.client(1), site.cluster.nodes[3].api.served_keys.awaited
     waiter.post("BLPOP", "b", 0)
     site.run(40)
-
-    def count_before_cut(text):
-        place = awaited.find_cut(b"".join(request(*line.split()) for line in text.split("|")))
-        return place and place[0]
-
-    assert count_before_cut("LLEN b|RPUSH b 1|GET c|RPUSH b 2|LLEN b") == 4
-    for text in ("LLEN b|RPUSH b 1|RPUSH b 2|GET c", "RPUSH c 1|LLEN c|LLEN b", "SET b 1|GET b"):
-        assert count_before_cut(text) is None
+    assert awaited.has_any([key_slot(b"b")])
     assert pipeline(site.client(3), "MULTI", "RPUSH b job", "EXEC", "LLEN b")[2:] == [[1], 0]
     assert waiter.next() == ["b", "job"]
     site.run(int(5 * ANNOUNCED_MS))
@@ -62,17 +58,197 @@ def test_nothing_is_announced_while_a_node_is_older(site, monkeypatch):
 
 
 @pytest.mark.parametrize("last", ["SET {a}n 1", "PUBLISH c m|SET {a}n 1"], ids=["plain", "dispatcher"])
-def test_a_cut_pipeline_is_executed_although_its_client_has_closed(site, last):
+def test_a_refused_pipeline_is_executed_although_its_client_has_closed(site, last):
     """A client that waits in the same slots must not decide whether a producer's writes happen."""
     waiters = [site.client(1), site.client(2)]
     for waiter, key in zip(waiters, ("{a}idle", "{b}idle"), strict=True):
         waiter.post("BLPOP", key, 0)
     site.run(40)
     producer, reader = site.client(1), site.client(1)
-    lines = f"RPUSH {{a}}j 1|SET {{a}}m 1|RPUSH {{b}}j 1|SET {{b}}m 1|{last}".split("|")
+    lines = [line for t in ("{a}", "{b}") for line in (f"RPUSH {t}idle 1", f"LLEN {t}idle", f"SET {t}m 1")]
+    lines += last.split("|")
     producer.send(b"".join(request(*line.split()) for line in lines))
     producer.sock.close()
     site.run(200)
-    assert reader.call("DEL", "{a}j", "{a}m", "{a}n", "{b}j", "{b}m") == 5
-    for waiter in waiters:
-        waiter.sock.close()
+    assert reader.call("DEL", "{a}m", "{a}n", "{b}m") == 3
+    assert [waiter.next()[1] for waiter in waiters] == ["1", "1"]
+
+
+POP = "EVAL return(redis.call('lpop',KEYS[1])) 1 b"
+PUSH = "EVAL return(redis.call('rpush',KEYS[1],'job')) 1 b"
+LOOKS = {
+    "LPOP b": None,
+    "LLEN b": 0,
+    "LRANGE b 0 -1": [],
+    "BLPOP b 0.001": None,
+    "BLPOP a b 0.001": None,
+    "EXISTS a b": 0,
+    "LMOVE b a LEFT LEFT": None,
+    "LMPOP 2 a b LEFT": None,
+    "MULTI|LPOP b|EXEC": [None],
+    "MULTI|LPOP b|LPOP a|EXEC": [None, None],
+    POP: None,
+    "EVAL return(redis.call('llen','b')) 0": 0,
+}
+"""What finds nothing, and its last reply."""
+WAITS = ["BLPOP b 0", "BLPOP a b 0", "BLMOVE b {b}to LEFT LEFT 0", "BLMOVE b c LEFT LEFT 0"]
+
+
+def post(client, text):
+    client.send(b"".join(request(*line.split()) for line in text.split("|")))
+
+
+def last_reply(client, text):
+    return [client.next() for _ in text.split("|")][-1]
+
+
+@pytest.fixture
+def clients(site):
+    """A client at each node, and no keys."""
+    made = [site.client(node) for node in (1, 2, 3)]
+    made[0].call("FLUSHALL")
+    yield made
+    for client in site.clients:
+        client.sock.close()
+    site.run(40)
+
+
+@pytest.mark.parametrize("wait", WAITS)
+@pytest.mark.parametrize("push", ["RPUSH b job", PUSH, "MULTI|RPUSH b job|INCR {a}n|EXEC"])
+def test_commands_under_way_with_the_push_find_nothing(site, clients, wait, push):
+    """Of other clients at each node, or behind the push in its pipeline."""
+    pusher = site.client(1)
+    for number, (look, nothing) in enumerate(LOOKS.items()):
+        waiter = site.client(1 + number % 3)
+        post(waiter, wait)
+        site.run(40)
+        post(pusher, f"{push}|{look}")
+        for client in clients:
+            post(client, look)
+        assert last_reply(pusher, f"{push}|{look}") == nothing, look
+        assert [last_reply(client, look) for client in clients] == [nothing] * 3, look
+        assert waiter.next() in ("job", ["b", "job"]), look
+
+
+@pytest.mark.parametrize(("middle", "last"), [("{b}2", "{b}3"), ("c", "a")], ids=["one group", "three"])
+def test_nobody_sees_the_middle_of_a_chain(site, clients, middle, last):
+    first, second, pusher = clients
+    post(first, f"BLMOVE b {middle} LEFT LEFT 0")
+    post(second, f"BLMOVE {middle} {last} LEFT LEFT 0")
+    site.run(40)
+    assert pipeline(pusher, "RPUSH b job", "LLEN b")[1] == 0
+    assert [pusher.call("LPOP", key) for key in (middle, last)] == [None, "job"]
+    assert first.next() == second.next() == "job"
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+def test_an_element_that_goes_in_a_circle_is_back_for_the_next_command(site, clients, node):
+    first, second, pusher = (site.client(node) for _ in clients)
+    post(first, "BRPOPLPUSH b {b}2 0")
+    post(second, "BRPOPLPUSH {b}2 b 0")
+    site.run(40)
+    assert pipeline(pusher, "RPUSH b job", "LRANGE b 0 -1") == [1, ["job"]]
+
+
+@pytest.mark.parametrize(
+    ("wait", "push", "look"),
+    [
+        ("BZPOPMIN b 0", "ZADD b 1 job", "ZPOPMIN b"),
+        (
+            "XREADGROUP GROUP g one BLOCK 0 STREAMS c >",
+            "XADD c * job 1",
+            "XREADGROUP GROUP g two STREAMS c >",
+        ),
+    ],
+    ids=["sorted set", "consumer group"],
+)
+def test_other_types_are_reserved_too(site, clients, wait, push, look):
+    waiter, pusher, _ = clients
+    pusher.call("XGROUP", "CREATE", "c", "g", "$", "MKSTREAM")
+    post(waiter, wait)
+    site.run(40)
+    assert not pipeline(pusher, push, look)[1]
+    assert "job" in str(waiter.next())
+
+
+def test_only_a_push_to_the_other_end_passes_a_woken_client(site, clients, monkeypatch):
+    waiter, pusher, other = clients
+    post(waiter, "BLPOP b 0")
+    site.run(40)
+    with monkeypatch.context() as patch:
+        patch.setattr(BlockedClient, "_try_next", lambda _client: None)
+        assert [pusher.call("RPUSH", "b", each) for each in (1, 2)] == [1, 2]
+        other.post("LPUSH", "b", 0)
+        site.run(40)
+        assert not other.read()
+    assert other.next() == 3
+
+
+@pytest.mark.parametrize("rest", [b"*2\r\n$4\r\nLL", b"LLEN b\r\n", b"*x\r\n"])
+@pytest.mark.parametrize("kind", [bytes, bytearray])
+def test_input_that_is_no_whole_pushes_waits(site, rest, kind):
+    served = site.cluster.nodes[1].api.served_keys
+    served.on_serving(2, 0, Serving(0, [b"b"], b"rpush"))
+    assert not served.concerning(kind(request("RPUSH", "b", "x")))
+    assert served.concerning(kind(request("RPUSH", "b", "x") + rest))
+    served.on_serving(2, 0, Serving(0, []))
+
+
+def test_elements_that_nobody_waits_for_are_free(site, clients):
+    """A blocking command gets one, however short its timeout."""
+    waiter, pusher, other = clients
+    post(waiter, "BLPOP b 0")
+    site.run(40)
+    assert pipeline(pusher, "RPUSH b 1 2 3", "BLPOP b 0.001") == [3, ["b", "2"]]
+    assert waiter.next() == ["b", "1"]
+    post(waiter, "BLPOP c 0")
+    site.run(40)
+    assert pusher.call("RPUSH", "c", 1, 2) == 2
+    assert waiter.next() == ["c", "1"]
+    site.run(40)
+    assert not any(node.api.keyspace_of(2).reserved for node in site.cluster.nodes.values())
+    assert other.call("LRANGE", "c", 0, -1) == ["2"]
+
+
+@pytest.mark.parametrize("look", ["LLEN b", "LPOP b", POP, "LMOVE b a LEFT LEFT", "BLPOP b 0.001"])
+def test_a_client_that_does_not_take_its_element_holds_nobody_for_ever(site, clients, monkeypatch, look):
+    waiter, pusher, other = clients
+    post(waiter, "BLPOP b 0")
+    site.run(40)
+    with monkeypatch.context() as patch:
+        patch.setattr(site.cluster.nodes[1].api.blocked_keys._by_group[1].copy().popitem()[1], "wake", list)
+        assert pusher.call("RPUSH", "b", 1, 2) == 2
+        post(other, look)
+        site.run(int(RESERVED_MS_MAX / 2))
+        assert not other.read()
+        assert other.next() in (2, "1", ["b", "1"])
+
+
+def test_a_stopping_node_gives_out_no_more_elements():
+    """Its workers can still report on those that they have, and others get the rest."""
+    with ServedCluster() as site:
+        served, waiting, other = site.client(1), site.client(1), site.client(2)
+        post(waiting, "BLPOP c 0.2")
+        other.call("RPUSH", "b", 1, 2)
+        assert served.call("BLPOP", "b", 0) == ["b", "1"]
+        assert site.fronts[1].blocked_clients.stop_popping(site.fronts[1].node.now_ms())
+        assert served.call("SADD", "done", 1) == 1
+        post(served, "BLPOP b 0")
+        other.call("RPUSH", "c", 3)
+        site.run(400)
+        assert not served.read()
+        assert not waiting.read()
+        assert [other.call("LPOP", key) for key in "bc"] == ["2", "3"]
+        assert not site.fronts[2].blocked_clients.stop_popping(site.fronts[2].node.now_ms())
+
+
+def test_a_long_pipeline_overtakes_workers_that_keep_coming_back(site, clients):
+    """It would take a few rounds for each push, and get -TRYAGAIN in the end."""
+    worker, pusher, _ = clients
+    count = 2000
+    post(worker, "|".join(["BLPOP b 0"] * count))
+    site.run(40)
+    replies = pipeline(pusher, *["RPUSH b job", "LLEN b"] * count)
+    assert replies[1] == 0
+    assert replies[-1] > 0
+    assert all(isinstance(reply, int) for reply in replies)

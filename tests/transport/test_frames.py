@@ -33,6 +33,7 @@ from redraft.transport.keyspace_messages import (
     Listen,
     ProgressReply,
     ProgressRequest,
+    Reserved,
     Serving,
 )
 from redraft.transport.node_messages import (
@@ -100,8 +101,9 @@ GOLDEN: list[tuple[int, Message, str]] = [
     ),
     (65535, KeysUsed(b"u"), "4:4 52 00 65535:2 91 c4 01 75"),
     (1, EvictRequest(9), "2:4 53 00 1:2 91 09"),
-    (65535, Serving(1, [b"k"]), "6:4 54 00 65535:2 92 01 91 c4 01 6b"),
+    (65535, Serving(1, [b"k"]), "8:4 54 00 65535:2 93 01 91 c4 01 6b c4 00"),
     (65535, Awaited([5]), "3:4 57 00 65535:2 91 91 05"),
+    (1, Reserved(5, b"k"), "5:4 58 00 1:2 92 05 c4 01 6b"),
     (65535, ProgressRequest(), "1:4 55 00 65535:2 90"),
     (65535, ProgressReply({1: 2}, 3), "5:4 56 00 65535:2 92 81 01 02 03"),
     (65535, VitalsRequest(), "1:4 5e 00 65535:2 90"),

@@ -72,6 +72,20 @@ class WaitCondition(NamedTuple):
     """For XREADGROUP: the consumer group that needs an entry."""
 
 
+class Effects(NamedTuple):
+    """What a blocked request writes."""
+
+    sources: Sequence[bytes] = ()
+    destination: bytes | None = None
+    push_behind: bytes = b""
+    """The name of the push that can't change what it takes or gives, if there is one."""
+
+    @property
+    def keys(self) -> Sequence[bytes]:
+        """All that it may change."""
+        return self.sources if self.destination is None else (*self.sources, self.destination)
+
+
 def block_timeout_ms(words: Sequence[bytes]) -> int | None:
     """Return the timeout of a blocking request in milliseconds, 0 for none.
 
@@ -91,6 +105,18 @@ def moves(words: Sequence[bytes]) -> bool:
     """Whether a request takes from its first key, for which it waits, and gives to the second."""
     syntax = _SYNTAX.get(words[0].lower())
     return syntax is not None and syntax.moves
+
+
+def effects_of(words: Sequence[bytes]) -> Effects:
+    """Return what a blocked request does when it is served."""
+    name, keys = words[0].lower(), [condition.key for condition in conditions_of(words)]
+    if name == b"xread":
+        return Effects()
+    if words[-1].startswith(DESTINATION):
+        return Effects(keys, words[-1].removeprefix(DESTINATION))
+    if moves(words):
+        return Effects(keys, words[2])
+    return Effects(keys, None, {b"blpop": b"rpush", b"brpop": b"lpush"}.get(name, b""))
 
 
 def reads_streams(words: Sequence[bytes]) -> bool:

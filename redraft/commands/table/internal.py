@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from redraft.commands import semantics, stored_reads, write_sets
+from redraft.commands.blocking import reserved_keys
 from redraft.commands.generic import keyspace_commands
 from redraft.commands.migration import migration_commands
 from redraft.commands.strings import uploads
@@ -64,6 +65,14 @@ INTERNAL: Final[dict[bytes, Command]] = {
         semantics=semantics.SCRIPTS,
         summary="What scripts have written",
         handler=write_sets.write_set,
+    ),
+    reserved_keys.OVERTAKE: _internal(
+        "redraft|overtake",
+        4,
+        "readonly",
+        semantics=semantics.RESERVED_KEYS,
+        summary="Lets the next requests use keys that are reserved for blocked clients",
+        handler=reserved_keys.overtake,
     ),
     b"SLOTS": _internal(
         "redraft|slots",

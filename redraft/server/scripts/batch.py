@@ -4,6 +4,8 @@ They are committed together, so scripts of one node do not conflict with each ot
 After a conflict with anybody else all are run again, now with their keys locked.  A script that is aborted
 gets its error, and the others are run again without it.
 
+A job that looks at what an earlier one has pushed for a blocked client is left for the next commit.
+
 A batch for one group may first be run speculatively, without a read round (`read_set`).  If that does not
 end in a commit, nothing has happened, and the first ordinary attempt follows.
 
@@ -48,9 +50,14 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.scripts")
 
+
+class _OvertakenError(Exception):
+    """The jobs have to be run again, and fewer of them."""
+
+
 _KEYS: Final = attrgetter("keys")
 _THEN: Final = attrgetter("then")
-_RUN_AGAIN: Final = (AllKeysNeededError, ConflictError, ReadRoundNeededError)
+_RUN_AGAIN: Final = (AllKeysNeededError, ConflictError, ReadRoundNeededError, _OvertakenError)
 
 
 class Batch:
@@ -78,6 +85,8 @@ class Batch:
         self._to_lock: dict[bytes, None] | None = {}
         """For the next attempt, in a fixed order; None: all keys."""
         self._conflicts = 0
+        self._cut = self._jobs_max
+        """How many jobs the next commit may have, for the sake of blocked clients."""
         self._since_ms = self._node.request_clock_ms()
         self._seed = self._runner.new_seed()
         """The same in each attempt, so that random keys are those that were locked."""
@@ -101,6 +110,8 @@ class Batch:
                 self._try(attempt, self._read(attempt))
             except AllKeysNeededError:
                 self._to_lock = None
+            except _OvertakenError:
+                pass
             except ConflictError:
                 self._conflict()
             except AbortError as failure:
@@ -143,7 +154,10 @@ class Batch:
         return keys[: bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES)]
 
     def _new_workspace(self, reads: ReadSet) -> Workspace:
-        return Workspace(reads, self._node.semantics, self._seed, self._node.config.entry_settings)
+        node = self._node
+        return Workspace(
+            reads, node.semantics, self._seed, node.config.entry_settings, node.served_keys.awaited.slots
+        )
 
     def _try(self, attempt: Attempt, reads: ReadSet) -> None:
         """Run the first jobs, or all, and commit them."""
@@ -206,13 +220,15 @@ class Batch:
         fiber, workspace, now_ms = self._fiber, self._workspace, self._node.now_ms
         time_ms = now_ms()
         end_ms = time_ms + SCRIPT_BATCH_MS
-        self._reply_bytes = 0
+        self._reply_bytes, awaited = 0, self._node.served_keys.awaited.slots
         try:
-            for job in self._jobs[: self._jobs_max]:
+            for job in self._jobs[: min(self._jobs_max, self._cut)]:
                 if isinstance(job, Transaction):
                     results.append(self._run_transaction(host, job))
                 else:
                     results.append(self._counted(job.failure or host.run(job, time_ms)))
+                if awaited:
+                    self._end_job(len(results))
                 time_ms = now_ms()
                 if time_ms > end_ms or workspace.size + self._reply_bytes > SCRIPT_BATCH_BYTES:
                     break
@@ -224,6 +240,12 @@ class Batch:
         except Exception as bug:  # as in `redraft.commands.execute`: it must not stop the node
             log.exception("a script had an internal error:")
             raise AbortError(error(INTERNAL_ERROR)) from bug
+
+    def _end_job(self, count: int) -> None:
+        if self._workspace.has_overtaken:
+            self._cut = count - 1
+            raise _OvertakenError
+        self._workspace.end_job()
 
     def _run_transaction(self, host: ScriptHost, transaction: Transaction) -> Result:
         for call in transaction.calls:

@@ -20,6 +20,7 @@ from redraft.base.changes import KeyEvent
 from redraft.base.databases import MARK, name_of, prefix_of, split_database
 from redraft.base.entry_settings import EntrySettings
 from redraft.base.limits import SCRIPT_BATCH_BYTES, TRANSACTION_BYTES_MAX, VISITED_MEMBERS_MAX
+from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.change_recorder import ChangeRecorder
 from redraft.commands.context import Context
 from redraft.commands.errors import CommandError, error
@@ -39,7 +40,7 @@ from redraft.server.scripts.read_set import ReadRoundNeededError, ReadSet, shift
 from redraft.topology.slots import SLOTS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from redraft.commands.splitmix import SplitMix64
     from redraft.commands.table.command import Command
@@ -60,8 +61,22 @@ class AllKeysNeededError(Exception):
 class Workspace:
     """Methods raise what those of the `ReadSet` do; after that the workspace is of no use."""
 
-    def __init__(self, reads: ReadSet, semantics: int, seed: int, settings: EntrySettings) -> None:
+    def __init__(
+        self,
+        reads: ReadSet,
+        semantics: int,
+        seed: int,
+        settings: EntrySettings,
+        awaited: Collection[int] = (),
+    ) -> None:
+        """`awaited` are the slots in which clients are blocked."""
         self.reads = reads
+        self._awaited = awaited
+        self._filling: set[bytes] = set()
+        self._filled: set[bytes] = set()
+        """Lists and sorted sets in those slots that earlier jobs have created."""
+        self.has_overtaken = False
+        """Whether a job has looked at one of them: a blocked client may have to come first."""
         self.engine = OverlayEngine(reads)
         self._semantics, self._seed, self._settings = semantics, seed, settings
         self._native_limits = b"" if settings.event_classes else native_limits(semantics, settings)
@@ -125,6 +140,8 @@ class Workspace:
         engine, key = self.engine, words[1] if len(words) > 1 else MARK
         if key not in self._ahead or key.startswith(MARK) or engine.written_bytes > SCRIPT_BATCH_BYTES:
             return None
+        if self._awaited:
+            self._note_awaited(command, words)
         stored = self._ahead[key]
         reply = self._execute_in_c(
             command, words, proto, engine.written.get(key, stored), self._ahead_clock_ms
@@ -137,6 +154,8 @@ class Workspace:
 
     def execute(self, command: Command, words: list[bytes], proto: int, *, in_script: bool) -> bytes:
         """Execute a command for groups; its number of words must be valid."""
+        if self._awaited:
+            self._note_awaited(command, words)
         (first, last, _step), reply = command.keys, None
         if self._native_limits and first == 1 and (last == 1 or len(words) == 2):
             slot = key_slot(words[1])
@@ -147,6 +166,23 @@ class Workspace:
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(TOO_LARGE)
         return reply
+
+    def _note_awaited(self, command: Command, words: list[bytes]) -> None:
+        if self._filled and not self._filled.isdisjoint(observed_keys(command, words)):
+            self.has_overtaken = True
+        if (
+            command.kind is CommandKind.WRITE
+            and command.group in {"list", "sorted-set"}
+            and command.accepts(len(words))
+        ):
+            keys = (words[at] for at in command.key_positions(words))
+            self._filling.update(key for key in keys if key_slot(key) in self._awaited)
+
+    def end_job(self) -> None:
+        """A script or a transaction has ended."""
+        written, stored = self.engine.written, self.engine.stored
+        self._filled.update(key for key in self._filling if written.get(key) and not stored.get(key))
+        self._filling.clear()
 
     def _execute_in_c(
         self, command: Command, words: list[bytes], proto: int, record: bytes | None, now_ms: int
