@@ -5,18 +5,22 @@ So whoever knows of the push finds the element at the destination of a BLMOVE, w
 commands on its source need not be refused first (`redraft.commands.blocking.reserved_keys`).  This only
 orders commands: nothing is lost if a message is, and nobody waits for more than RESERVED_MS_MAX.
 
-A push to the other end of a list does not change what is taken.  It waits only if other commands do.
+A push to the other end of a list does not change what is taken, and a BLPOP or BRPOP that is refused joins
+the wait queue.  These don't wait, so a busy queue may never be without a reserved element.  A command that is
+refused again and again therefore opens a *pause*: a round of its own, for which all new commands wait.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.accel.scan import scan_args
 from redraft.base.databases import name_of
 from redraft.commands import semantics
-from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
+from redraft.commands.blocking.reserved_keys import RESERVED_KEYS_MAX, RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import Effects
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.node.awaited_slots import AwaitedSlots
@@ -29,17 +33,18 @@ if TYPE_CHECKING:
     from redraft.node.peer_links import Links
 
 SEARCHED_BYTES_MAX: Final = 256 * 1024
+_POPS: Final = frozenset((COMMAND_IDS[b"blpop"], COMMAND_IDS[b"brpop"]))
 
 _Round = tuple[int, int]
-"""The leader that has woken clients, and its number for them."""
+"""The leader that has woken clients, and its number for them; negative for a node's pause."""
 
 
 class _Serving(NamedTuple):
     since_ms: float
     lines: frozenset[bytes]
     """The first line of each key."""
-    push: int | None
-    """The command that need not wait, by its index in the command table."""
+    passing: frozenset[int]
+    """The commands that need not wait, by their indexes in the command table."""
 
 
 class ServedKeys:
@@ -67,7 +72,11 @@ class ServedKeys:
                         {t: each for t, each in requests.items() if not moved_to.isdisjoint(each.sources)}
                     )
             pushes = {effects.push_behind for effects in requests.values()}
-            push = pushes.pop() if len(pushes) == 1 else b""
+            push = (
+                pushes.pop()
+                if len(pushes) == 1 and self._context.semantics >= semantics.RESERVED_KEYS
+                else b""
+            )
             self._last_number += 1
             self._woken[self._last_number] = dict(requests)
             self._tell_all(Serving(self._last_number, sorted(keys), push))
@@ -91,13 +100,30 @@ class ServedKeys:
         searched = bytes(data[:SEARCHED_BYTES_MAX])  # a long request is a bytearray
         lines = set(searched.split(b"\r\n"))
         found = [each for each, serving in self.rounds.items() if not serving.lines.isdisjoint(lines)]
-        if not found or self._waiting or len(searched) < len(data):
+        if not found or len(searched) < len(data):
             return found
         try:
             commands = set(scan_args(searched)[0][::3])
         except ValueError:  # a client's input may be incomplete, or anything else
             return found
-        return [each for each in found if commands != {self.rounds[each].push}]
+        return [each for each in found if not commands <= self.rounds[each].passing]
+
+    def is_serving(self, keys: Collection[bytes]) -> bool:
+        """Whether woken clients are about to use one of these keys."""
+        return any(
+            number > 0 and not each.lines.isdisjoint(keys) for (_, number), each in self.rounds.items()
+        )
+
+    def pause(self, keys: Collection[bytes]) -> Callable[[], None]:
+        """Let new commands on these keys wait at all nodes; return the function that ends this."""
+        self._last_number += 1
+        self._tell_all(
+            Serving(
+                -self._last_number,
+                sorted({key[:SEARCHED_BYTES_MAX] for key in islice(keys, RESERVED_KEYS_MAX)}),
+            )
+        )
+        return partial(self._tell_all, Serving(-self._last_number, []))
 
     def after(self, rounds: list[_Round], then: Callable[[], None]) -> None:
         """Call `then` when these rounds have ended; later ones do not count, so nobody starves."""
@@ -111,9 +137,8 @@ class ServedKeys:
         if message.keys:
             names = (*message.keys, *map(name_of, message.keys))
             lines = frozenset([name.partition(b"\r\n")[0] for name in names])
-            self.rounds[peer, message.number] = _Serving(
-                self._context.now_ms(), lines, COMMAND_IDS.get(message.push)
-            )
+            passing = _POPS | {COMMAND_IDS[message.push]} if message.push else frozenset()
+            self.rounds[peer, message.number] = _Serving(self._context.now_ms(), lines, passing)
             return
         self.rounds.pop((peer, message.number), None)
         waiting, self._waiting = self._waiting, []

@@ -80,7 +80,7 @@ RENEW_MS: Final = 300.0
 ASK_MS: Final = 40.0
 """The same at a node without a replica of the group, which learns in this way that its turn has come."""
 QUICK_TRIES_MAX: Final = 3
-"""So often a transaction that has met reserved keys is tried again at once; then once in a tick."""
+"""So often whatever has met reserved keys is tried again at once; then once in a tick."""
 SEARCH_MS: Final = 250.0
 """How often a leader looks for transactions that nobody ends."""
 LEFT_MS: Final = 1000.0

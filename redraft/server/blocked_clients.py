@@ -34,6 +34,7 @@ from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.semantics import GROUP_TRANSACTIONS, RESERVED_KEYS
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.table.command import CommandKind
+from redraft.node.transaction_driver import QUICK_TRIES_MAX
 from redraft.replica.request import Overtaking, Request
 from redraft.server import multi_group_reads, multi_group_writes
 from redraft.server.client_ports import RouteQuery
@@ -104,6 +105,7 @@ class BlockedClient:
         "_node",
         "_on_done",
         "_pending",
+        "_refusals",
         "_refused_ms",
         "_registered",
         "_reserved_key",
@@ -144,6 +146,7 @@ class BlockedClient:
         """Whether a try is in flight."""
         self._try: Request | None = None
         self._reserved_key: bytes | None = None  # for the try in flight
+        self._refusals = 0  # in a row
         self._refused_ms: float | None = None  # since when its tries are refused, perhaps for other clients
         self._final_reply: bytes | None = None  # sent if the try in flight finds nothing
 
@@ -203,6 +206,17 @@ class BlockedClient:
         else:
             self._pending = requests
             self._try_next()
+
+    def _try_in_next_tick(self) -> None:
+        def then() -> None:
+            self.trying = False
+            if self._client.hung_up:
+                self._client.close()
+            elif not (self._client.closed or self._is_held):
+                self._try_all()
+
+        self.trying, self._reserved_key = True, None
+        self._node.transactions.in_next_tick(then)
 
     def _requests(self) -> dict[int, bytes] | bytes:
         """Return the request for each group by the current map, or an error reply."""
@@ -311,6 +325,7 @@ class BlockedClient:
             self._refused_ms = None
         elif self._refused_ms is None and self._may_be_reserved():
             self._refused_ms = self._node.now_ms()
+        self._refusals = self._refusals + 1 if self._refused_ms is not None else 0
         nothing = reply in wait_conditions.NULL_REPLIES or reply.startswith(_NOT_SERVED)
         if nothing or (self._registered and reply.startswith(b"-CLUSTERDOWN")):
             self._continue()
@@ -360,6 +375,8 @@ class BlockedClient:
         """There may be something at a group."""
         if self.trying:  # at another group: leave, so that the next client in the queue is woken instead
             self._node.blocked_keys.cancel(self._registered.pop(group))
+        elif self._refusals > QUICK_TRIES_MAX and self._registered[group].reserved_key is None:
+            self._try_in_next_tick()
         else:
             place = self._registered[group]
             self._pending[group], self._reserved_key = place.request, place.reserved_key
@@ -382,17 +399,10 @@ class BlockedClient:
         if self.trying and not self._withdraw():
             self._final_reply = reply
         elif self._refused_ms is not None and reply in wait_conditions.NULL_REPLIES:
-            self._final_reply, self._reserved_key, self.trying = reply, None, True
-            self._node.transactions.in_next_tick(self._try_before_timeout)
+            self._final_reply = reply
+            self._try_in_next_tick()
         else:
             self._reply(reply)
-
-    def _try_before_timeout(self) -> None:
-        self.trying = False
-        if self._client.hung_up:
-            self._client.close()
-        elif not (self._client.closed or self._is_held):
-            self._try_all()
 
     def hang_up(self) -> None:
         """The client sends nothing more: take nothing for it, if that can still be prevented."""

@@ -10,7 +10,7 @@ commands are sent again as soon as it has ended.  If they meet one after the oth
 the slots free for a moment.
 
 A key may also be reserved for a blocked client.  Then the commands are sent again when the woken clients are
-served.  After RESERVED_MS_MAX they overtake such clients.
+served.  If they are refused again, new commands on the key are paused; after RESERVED_MS_MAX they overtake.
 
 A command whose keys are in several groups now is executed as if it were new: after the writes before it, and
 before the commands that follow.
@@ -61,8 +61,8 @@ class _RefusedRequest:
     """A request that was refused in part: the replies it has, and how many parts of it are `pending`."""
 
     __slots__ = (
-        "_redirects", "_request", "_size", "deferred", "has_postponed", "pending", "proto", "replies",
-        "since_ms", "write",
+        "_redirects", "_request", "_size", "deferred", "end_pause", "has_postponed", "pending", "proto",
+        "replies", "since_ms", "write",
     )  # fmt: skip
 
     def __init__(self, redirects: Redirects, request: Request, kept: Sequence[bytes]) -> None:
@@ -77,6 +77,7 @@ class _RefusedRequest:
         self.deferred: list[_RefusedCommands] = []
         """To be sent when nothing is pending, the last ones first."""
         self.has_postponed = False
+        self.end_pause: Callable[[], None] | None = None
         redirects.buffered_bytes += self._size
 
     def take_replies(self, group: int, destinations: list[Destination], replies: list[bytes]) -> None:
@@ -97,6 +98,8 @@ class _RefusedRequest:
         self.pending -= 1
         if not self.pending:
             self._redirects.buffered_bytes -= self._size
+            if self.end_pause is not None:
+                self.end_pause()
             if self.has_postponed:
                 self._request.complete_part(self.replies[: self.replies.index(b"")])
             else:
@@ -201,6 +204,9 @@ class Redirects:
             is_locked,
             self._node.semantics >= RESERVED_KEYS and self._node.served_keys.awaited.has_any(slots),
         )
+        is_again = isinstance(request, _ResentRequest) and not is_locked
+        if is_again and refused.may_be_reserved and keys and original.end_pause is None:
+            original.end_pause = self._node.served_keys.pause(keys)
         if not self._send_elsewhere(refused):
             self._wait(refused)
 
@@ -248,8 +254,7 @@ class Redirects:
             or now_ms - refused.original.since_ms > RESERVED_MS_MAX
         ):
             return False
-        served = self._node.served_keys
-        return not (served.rounds and served.concerning(refused.commands[0]))
+        return not self._node.served_keys.is_serving(refused.keys or ())
 
     def _wait(self, refused: _RefusedCommands) -> None:
         self._retry_ms = min(self._retry_ms, refused.retry_ms) if self._refused else refused.retry_ms

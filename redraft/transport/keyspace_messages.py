@@ -48,7 +48,7 @@ class Serving(msgspec.Struct, array_like=True):
     number: int
     keys: list[bytes]
     push: bytes = b""
-    """The name of a command that need not wait for them; older releases ignore it."""
+    """The name of a push that need not wait, nor need BLPOP and BRPOP then; older releases ignore it."""
 
 
 class Awaited(msgspec.Struct, array_like=True):

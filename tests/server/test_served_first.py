@@ -224,6 +224,22 @@ def test_a_client_that_does_not_take_its_element_holds_nobody_for_ever(site, cli
         assert other.next() in (2, "1", ["b", "1"])
 
 
+def test_a_command_that_is_refused_again_pauses_the_producers(site, clients, monkeypatch):
+    """Else a busy queue would always have a reserved element."""
+    waiter, pusher, other = clients
+    post(waiter, "BLPOP b 0")
+    site.run(40)
+    with monkeypatch.context() as patch:
+        patch.setattr(BlockedClient, "_try_next", lambda _client: None)
+        post(other, "RPUSH b 1|LLEN b")
+        site.run(60)
+        pusher.post("RPUSH", "b", 2)
+        site.run(40)
+        assert not pusher.read()
+        waiter.sock.close()
+        assert [other.next(), other.next(), pusher.next()] == [1, 1, 2]
+
+
 def test_a_stopping_node_gives_out_no_more_elements():
     """Its workers can still report on those that they have, and others get the rest."""
     with ServedCluster() as site:
