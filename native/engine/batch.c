@@ -3,7 +3,7 @@
 #include "commands.h"
 
 /* Requests that are parsed ahead, so that the processor waits for the memory of all their keys at once. */
-enum { WINDOW = 16 };
+enum { WINDOW = 32 };
 /* A batch frees as many deleted items as it could add, so that clients can't make garbage faster than it goes. */
 enum { WORD_BYTES_MIN = 6 };
 

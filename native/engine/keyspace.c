@@ -67,6 +67,24 @@ static bool replace_only_item(batch *b, item *it) {
     return is_change;
 }
 
+static void mark_modified(const batch *b, hashed_key key, const item *old, const item *it) {
+    if (b->changed_keys) record_change(b, key.name, old, it);
+    ((int64_t *)b->modified.buf)[key.slot] = b->index;
+    ((int64_t *)b->modified_keys.buf)[key.hash % SLOTS] = b->index;
+}
+
+/* Replace a record by one of its size and type, if no count changes: that saves the allocator's cache misses. */
+static bool overwrite_record(batch *b, hashed_key key, slice record) {
+    if (!b->table || b->table->cache || has_deadline(record) || has_members(record.data[0])) return false;
+    item *it = tree_find_unshared(b->table->keys[key.slot], key.hash, key.name);
+    if (!it || it->kind != VALUE_INLINE || it->inline_size != record.size) return false;
+    char *old = it->data + it->name_size;
+    if (old[0] != record.data[0]) return false;
+    memmove(old, record.data, record.size);
+    mark_modified(b, key, it, it);
+    return true;
+}
+
 static bool write_key(batch *b, hashed_key key, item *it) {
     if (!b->table) return replace_only_item(b, it);
     item *old = table_write(b->table, key, it);
@@ -77,13 +95,13 @@ static bool write_key(batch *b, hashed_key key, item *it) {
     else if (dropped_id) table_drop_members(b->table, key.slot, dropped_id);
     if (has_database_prefix(key.name.data, key.name.size))
         count_in_database(b, key, !!it - !!old, is_expiring(it) - is_expiring(old));
-    if (b->changed_keys) record_change(b, key.name, old, it);
+    mark_modified(b, key, old, it);
     item_release(old);
-    ((int64_t *)b->modified.buf)[key.slot] = b->index;
-    ((int64_t *)b->modified_keys.buf)[key.hash % SLOTS] = b->index;
     return true;
 }
 
-void store_record(batch *b, hashed_key key, slice record) { write_key(b, key, item_new(key.name, record, NULL)); }
+void store_record(batch *b, hashed_key key, slice record) {
+    if (!overwrite_record(b, key, record)) write_key(b, key, item_new(key.name, record, NULL));
+}
 
 bool delete_key(batch *b, hashed_key key) { return write_key(b, key, NULL); }

@@ -53,6 +53,16 @@ item *tree_find(const node *n, uint64_t order, slice name) {
     return NULL;
 }
 
+item *tree_find_unshared(const node *n, uint64_t order, slice name) {
+    while (n && n->references == 1) {
+        bool found;
+        int index = search(n, order, name, &found);
+        if (n->is_leaf) return found && n->entries[index].item->references == 1 ? n->entries[index].item : NULL;
+        n = index < 0 ? NULL : n->entries[index].child;
+    }
+    return NULL;
+}
+
 void tree_prefetch(const node *n, uint64_t order) {
     for (int index; n && (index = search_order(n, order)) >= 0; n = n->entries[index].child) {
         if (n->is_leaf) {

@@ -49,6 +49,8 @@ static inline node *tree_retain(node *tree) {
 }
 
 item *tree_find(const node *tree, uint64_t order, slice name);
+/* The same, but NULL if another tree has the item too.  So it may be changed. */
+item *tree_find_unshared(const node *tree, uint64_t order, slice name);
 /* Begin to load the item that `tree_find` will probably return into the processor's cache. */
 void tree_prefetch(const node *tree, uint64_t order);
 /* Return the number of items before (order, name). */

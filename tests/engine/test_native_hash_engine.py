@@ -202,6 +202,19 @@ def test_engine_takes_over_the_garbage_of_a_read_view():
     assert not engine.free_garbage(len(names))
 
 
+@pytest.mark.parametrize("count", [1, 500], ids=["in the root", "in leaves"])
+def test_values_of_the_same_size_do_not_overwrite_those_of_a_read_view(count):
+    ctx = new_context()
+    ctx.begin(now_ms=1, write=True)
+    keys = [b"{tag}%d" % number for number in range(count)]
+    executed(ctx, [[b"SET", key, b"old"] for key in keys], 2)
+    view = ctx.keyspace.engine.open_read_view()
+    for value in (b"new", b"end"):
+        executed(ctx, [[b"SET", key, value] for key in keys], 2)
+    assert [record for chunk in view.read(1000) for record in chunk.records] == [b"$3\r\nold\r\n"] * count
+    assert [ctx.keyspace.engine.get(key_slot(key), key) for key in keys] == [b"$3\r\nend\r\n"] * count
+
+
 def test_long_values_are_not_copied():
     """So STRLEN of a long string takes as long as of a short one."""
     engine, record = NativeHashEngine(), bytes(100_000)
