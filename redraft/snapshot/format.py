@@ -155,7 +155,7 @@ class Encoder:
                 yield self._block(DATABASE, msgspec.msgpack.encode(item))
 
     def chunk(self, chunk: Chunk) -> Iterator[bytes]:
-        """Yield the blocks of a chunk."""
+        """Yield the blocks of a chunk, in pieces."""
         keys, records = chunk.keys, chunk.records
         count = len(keys)
         if count and sum(map(len, keys), sum(map(len, records))) <= BLOCK_BYTES:
@@ -199,11 +199,13 @@ class Encoder:
     ) -> Iterable[bytes]:
         self._keys += len(keys)
         parts = [*keys, *records]
-        head = struct.pack(f"<II{len(parts)}I", slot, len(keys), *map(len, parts))
+        sizes = list(map(len, parts))
+        head, size = struct.pack(f"<II{len(parts)}I", slot, len(keys), *sizes), sum(sizes)
         block_type, head = (MEMBERS, _ID.pack(number) + head) if number else (KEYS, head)
         if len(keys[0]) + len(records[0]) > PIECE_BYTES:
             return self._block_in_pieces(block_type, [head, *parts])
-        return (self._block(block_type, b"".join([head, *parts])),)
+        checked = b"".join([_BLOCK.pack(0, len(head) + size, block_type)[4:], head, *parts])
+        return self._checksum(checked), checked  # apart, as joining them would copy the block
 
     def _block_in_pieces(self, block_type: int, parts: list[bytes]) -> Iterator[bytes]:
         """Yield a large block; its checksum comes first, so there is an empty piece for each step of that."""
@@ -222,9 +224,13 @@ class Encoder:
 
     def _block(self, block_type: int, payload: bytes) -> bytes:
         checked = _BLOCK.pack(0, len(payload), block_type)[4:] + payload
+        return self._checksum(checked) + checked
+
+    def _checksum(self, checked: bytes) -> bytes:
+        """Return the first field of the next block, given the others."""
         self._crc = crc32c(checked, self._crc)
         self._blocks += 1
-        return self._crc.to_bytes(4, "little") + checked
+        return self._crc.to_bytes(4, "little")
 
 
 class Decoder:
