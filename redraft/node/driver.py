@@ -19,6 +19,7 @@ import trio
 
 from redraft.base.errors import RedraftError, StorageFailedError
 from redraft.base.limits import TICK_MS
+from redraft.node.allocator import keep_freed_memory
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.node import Node
 from redraft.snapshot.worker import Worker
@@ -69,6 +70,7 @@ class Driver:
 
     async def run(self) -> None:
         """Run until cancelled, or until a RedraftError ends the node: its log or its engine has failed."""
+        keep_freed_memory()
         gc.collect()
         gc.freeze()
         self._reactor.start_ticker(TICK_MS / 1000, self._tick)
