@@ -670,7 +670,7 @@ class Settings(KeyspaceSettings):
         128 * MIB,
         SIZE,
         LOG,
-        "Memory for recent log entries, to send them to followers that lag a little.",
+        "The most memory for log entries that followers still lack; older ones are read from disk.",
         low=0,
     )
     log_tail_bytes: int = setting(

@@ -47,6 +47,7 @@ class NodeLog(Protocol):
     def has_room(self, size: int) -> bool: ...
     def has_reserved_room(self, size: int) -> bool: ...
     def maintain(self, now_ms: float) -> None: ...
+    def uncache(self, group: int, index: int) -> None: ...
 
 
 class NextFlush(IntEnum):
@@ -196,6 +197,8 @@ class FlushCycle:
                 replica.raft.durable(*output.stable)
                 if replica.raft.role is not Role.FOLLOWER:  # only leaders and candidates count themselves
                     self._work.stepped(replica)
+                elif replica.applier.applied_index < replica.raft.commit_index:
+                    self._work.committed(self._gateways[group], replica)
 
     def _announce_slow_entries(self, gateways: Iterable[GroupGateway]) -> None:
         """Tell followers that a slow entry is committed: they should apply it together with the leader."""

@@ -321,8 +321,8 @@ class Node:
         self._tick_replicas(now_ms)
         self._log.maintain(now_ms)
         self.requests.tick(request_clock.now_ms())
-        if work.to_free:  # a bit in each tick: all at once would hold up the clients
-            work.to_free = {gateway for gateway in work.to_free if gateway.lazy_free()}
+        if work.to_free:
+            self._free_memory()
         if now_ms - self._beat_ms >= self.context.config.heartbeat_ms - TICK_MS / 2:
             self._beat_ms = now_ms
             self.heartbeat.beat(now_ms)
@@ -352,6 +352,14 @@ class Node:
         self.reconciler.tick(now_ms)
         self.controller.tick(now_ms)
         self.semantics_upgrade.tick(now_ms)
+
+    def _free_memory(self) -> None:
+        """Free what replicas no longer use, a bit in each tick: all at once would hold up the clients."""
+        work = self.work
+        for gateway in work.to_free:
+            if gateway.replica is not None:
+                self._log.uncache(gateway.group_id, gateway.replica.done_index)
+        work.to_free = {gateway for gateway in work.to_free if gateway.lazy_free()}
 
     def _tick_replicas(self, now_ms: float) -> None:
         """Let the cores act whose time has come; most replicas of a large node sleep."""

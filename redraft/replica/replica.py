@@ -56,6 +56,7 @@ class Replica:
     __slots__ = (
         "_known_leadership",
         "_known_time",
+        "_large_index",
         "_random_seed",
         "_semantics",
         "_started_index",
@@ -110,6 +111,8 @@ class Replica:
         self._started_index = 0
         self._urgent_index = 0
         """The last received entry that is applied as soon as it is committed."""
+        self._large_index = 0
+        """The last received entry that is not small."""
 
     def __hash__(self) -> int:
         """By group, not by address: a run from a seed takes replicas in the same order every time."""
@@ -141,6 +144,12 @@ class Replica:
         (index, term), log = self.synced, self.raft.log
         is_current = log.first_index <= index <= self.raft.last_index and log.term(index) == term
         return index if is_current else log.first_index - 1
+
+    @property
+    def done_index(self) -> int:
+        """The last entry that is synced and applied here, and that a leader's followers all have."""
+        matched = [progress.match_index for progress in self.raft.progress.values()]
+        return min(self.synced_index, self.applier.applied_index, *matched)
 
     def leadership_changed(self) -> bool:
         """Whether (term, leader) is another than at the last call; then drop what belonged to the old one."""
@@ -238,21 +247,26 @@ class Replica:
     def received(self, entries: Sequence[Entry]) -> None:
         """A leader has sent entries."""
         for entry in entries:
-            if (
-                entry.kind != EntryKind.BATCHES
-                or len(entry.data) >= SMALL_ENTRY_BYTES
-                or _INTERNAL in entry.data
-            ):
+            if entry.kind != EntryKind.BATCHES or len(entry.data) >= SLOW_BYTES_MIN:
+                self._urgent_index = entry.index
+            elif len(entry.data) >= SMALL_ENTRY_BYTES:
+                self._large_index = entry.index
+            elif _INTERNAL in entry.data:
                 self._urgent_index = entry.index
 
     def may_apply_later(self) -> bool:
-        """Whether this follower has a few small entries of plain commands to apply, and more to come."""
+        """Whether this follower has a few entries of plain commands to apply, and more to come.
+
+        Small ones are applied together.  Large ones wait only for the sync of the next, so that the leader's
+        acknowledgement does not wait for them.
+        """
         raft, applied_index = self.raft, self.applier.applied_index
         return (
             raft.role is Role.FOLLOWER
             and raft.commit_index < raft.log.last_index
             and raft.commit_index - applied_index < LATER_ENTRIES_MAX
             and self._urgent_index <= applied_index
+            and (self._large_index <= applied_index or self.synced[0] <= raft.commit_index)
             and self.group.group_id != TOPOLOGY_GROUP
         )
 

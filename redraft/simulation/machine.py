@@ -611,7 +611,7 @@ class Process:
 class _WatchedLog:
     """The node's log, as the node sees it; reports to the invariants what is flushed and durable."""
 
-    __slots__ = ("_invariants", "_log", "_process", "group", "has_reserved_room", "has_room")
+    __slots__ = ("_invariants", "_log", "_process", "group", "has_reserved_room", "has_room", "uncache")
 
     def __init__(self, process: Process, invariants: Invariants) -> None:
         self._process = process
@@ -620,6 +620,7 @@ class _WatchedLog:
         self.group = process.log.group
         self.has_reserved_room = process.log.has_reserved_room
         self.has_room = process.log.has_room
+        self.uncache = process.log.uncache
 
     def flush(self) -> int:
         """Flush pending writes."""

@@ -227,6 +227,13 @@ class WriteAheadLog:
 
     # ---- maintenance ----
 
+    def uncache(self, group: int, index: int) -> None:
+        """Free the memory of a group's durable entries up to `index`, which are unlikely to be read again.
+
+        The next entries then reuse memory that is still in the processor's cache.
+        """
+        self._cache.bytes -= self._groups[group].evict(index)
+
     def maintain(self, now_ms: float) -> None:
         """Do a step of maintenance, which takes one or two milliseconds.  Call it at every tick.
 

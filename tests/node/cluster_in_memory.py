@@ -145,6 +145,7 @@ class Disk:
         self.full = False
         self.stuck = False
         """Nothing becomes durable any more."""
+        self.uncached: dict[int, int] = {}
         self._lsn = 0
         self._durable_lsn = 0
         self._flushed: dict[int, Saved] = {}
@@ -180,6 +181,9 @@ class Disk:
 
     def maintain(self, _now_ms: float) -> None:
         """Nothing to collect."""
+
+    def uncache(self, group: int, index: int) -> None:
+        self.uncached[group] = index
 
     def crash(self) -> None:
         for gid, log in self.groups.items():

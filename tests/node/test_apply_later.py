@@ -59,3 +59,13 @@ def test_follower_applies_at_once_for_a_read(cluster: Cluster) -> None:
 @pytest.mark.parametrize("value", [b"x" * SMALL_ENTRY_BYTES, b"REDRAFT"], ids=["large", "internal"])
 def test_follower_applies_some_entries_as_soon_as_they_are_committed(cluster: Cluster, value: bytes) -> None:
     assert [write(cluster, each) for each in (b"1", b"1", value, b"1", b"1")] == [0, 1, 0, 0, 1]
+
+
+def test_follower_acknowledges_the_next_entry_before_it_applies_a_large_one(cluster: Cluster) -> None:
+    write(cluster, b"x" * SMALL_ENTRY_BYTES)
+    disk = cluster.disks[follower(cluster)]
+    disk.stuck = True
+    assert write(cluster, b"1") == 1
+    disk.stuck = False
+    cluster.settle()
+    assert unapplied(cluster) == 0

@@ -233,6 +233,18 @@ def test_cache_evicts_only_durable_entries_and_reads_them_back() -> None:
     assert contents(log.group(2)) == [entry(index) for index in range(1, 21)]
 
 
+def test_uncached_entries_are_freed_once_and_read_from_disk() -> None:
+    log = opened(FaultyFileSystem(), replace(SMALL, cache_bytes=20 * 300))
+    append(log, 1, 20)
+    log.sync()
+    log.uncache(1, 15)
+    assert log._cache.bytes == 5 * 300
+    append(log, 2, 20)
+    log.sync()
+    assert log._cache.bytes == 20 * 300
+    assert contents(log.group(1)) == [entry(index) for index in range(1, 21)]
+
+
 def test_damage_found_when_reading_an_entry_is_reported() -> None:
     """A damaged entry raises CorruptionError with file, offset and group."""
     files = FaultyFileSystem()
