@@ -101,7 +101,7 @@ class System(ABC):
         """Run one case for about so long."""
 
 
-class _SpeaksRedis(System):
+class SpeaksRedis(System):
     def fill(self, count: int, size: int) -> None:
         fill_redis(self.port(0), count, size)
 
@@ -117,7 +117,7 @@ class _SpeaksRedis(System):
         return replace(rate, cpu_us=(sum(self.cpu_s()) - used_s) / rate.requests * 1e6)
 
 
-class Redis(_SpeaksRedis):
+class Redis(SpeaksRedis):
     """Debian's redis-server, one node: without persistence, or with the flags given."""
 
     nodes = 1
@@ -158,7 +158,7 @@ class Redis(_SpeaksRedis):
         return self._port
 
 
-class Redraft(_SpeaksRedis):
+class Redraft(SpeaksRedis):
     """Three redraft nodes: asked at the leader of their one group, or with several groups at any node.
 
     `before` is another checkout, whose code the nodes run.

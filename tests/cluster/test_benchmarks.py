@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -112,3 +113,11 @@ def test_benchmarks_latency_measures_both_loads(directory: Path) -> None:
     rows = [row for row in json.loads(out.read_text())["results"] if row["system"].endswith("before")]
     assert [row["connections"] for row in rows] == [1, 50, 1, 50]
     assert all(0 < row["rounds"][0]["p50_ms"] <= row["rounds"][0]["p99_ms"] for row in rows)
+
+
+@pytest.mark.campaign
+def test_benchmarks_floor_prints_both_ratios() -> None:
+    command = [sys.executable, "-m", "benchmarks.floor", "--rounds", "1", "--requests", "15000"]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert len(re.findall(r"\d\.\d\d\s+\(\d\.\d\d\s+to\s+\d\.\d\d\)", ended.stdout)) == 2
