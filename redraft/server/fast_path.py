@@ -31,7 +31,6 @@ from redraft.base.limits import (
 from redraft.commands.errors import error, not_upgraded
 from redraft.commands.semantics import SCRIPTS
 from redraft.commands.table.all_commands import CONTAINERS, scan_table
-from redraft.node.batch_delay import READ_CLIENTS_MAX
 from redraft.replica.request import Request
 from redraft.server.diagnostics import monitor
 from redraft.server.diagnostics.command_stats import Calls
@@ -68,7 +67,7 @@ class FastPath:
             front.config.entry_commands_max,
         )
         self._expected = 0
-        """Clients that were answered, and are probably about to send again."""
+        """Clients whose writes were answered, and that are probably about to send again."""
         self._continued: dict[tuple[int, int], Request] = {}
         """By connection number and group: who takes the replies that a bundle owes a detached connection."""
 
@@ -195,8 +194,8 @@ class FastPath:
         """Send the clients of a bundle their replies."""
         front = self._front
         answered, sent, left = self._multiplexer.reply(bundle.group, bundle.members, replies)
-        is_read = not bundle.write and bundle.group != UNROUTED
-        self._expected += min(answered, READ_CLIENTS_MAX) if is_read else answered
+        if bundle.write or bundle.group == UNROUTED:  # a read round costs less than the naps
+            self._expected += answered
         front.bytes_out += sent
         if not left:
             return
