@@ -4,7 +4,7 @@
 - A node that was killed or stopped, hangs or is cut off is replaced within REPLACED_MS, as soon as enough
   other nodes are free to elect a leader.
 - A leader that is cut off steps down, also if it is busy again and again.
-- All replicas execute a long entry at the same time, not one after the other.
+- All replicas execute a long entry at the same time, not one after the other, if flow control allows.
 - No leader hands its group to a busy node.
 
 Everything is observed from outside, every WATCH_MS and at each election.
@@ -43,6 +43,8 @@ class _LongEntry(NamedTuple):
 
     began_us: int
     first: int
+    behind: frozenset[int]
+    """The followers to which flow control had not let the leader send it."""
 
 
 @dataclass
@@ -286,12 +288,14 @@ class Availability:
     def _begins(self, process: Process, group: int, index: int) -> None:
         """A replica begins to execute a long entry."""
         now_us = process.main_thread.now_us
-        first = self._entries.setdefault((group, index), _LongEntry(now_us, process.number))
+        begun = _LongEntry(now_us, process.number, _held_back(process.node.replicas.get(group), index))
+        first = self._entries.setdefault((group, index), begun)
         late_us = now_us - first.began_us
         node = self._nodes.get(process.number)
         was_free = (
             node is not None
             and node.process is process
+            and process.number not in first.behind
             and node.started_us < first.began_us
             and process.main_thread.busy_until_us < first.began_us
             and now_us == self._cluster.events.now_us
@@ -302,6 +306,18 @@ class Availability:
             f"node {process.number} executes entry {index} of group {group} {late_us // MS} ms after node"
             f" {first.first}, and was free",
         )
+
+
+def _held_back(replica: Replica | None, index: int) -> frozenset[int]:
+    """Return a leader's followers that lack an entry, and have as many appends in flight as they may."""
+    if replica is None:
+        return frozenset()
+    return frozenset(
+        peer
+        for peer, progress in replica.raft.progress.items()
+        if progress.next_index <= index
+        and len(progress.inflight) >= replica.raft.options.inflight_appends_max
+    )
 
 
 def _lives(process: object) -> bool:
