@@ -78,8 +78,8 @@ class Heartbeat:
         """As of the last tick or heartbeat; read rounds are too many to measure for each."""
         self._answered_ms: dict[int, float] = {}  # outlives a link, unlike what `liveness` knows
         self._resumed_ms = NEVER_MS
-        self._excused_ms: dict[int, tuple[float, float]] = {}
-        """By group: the last contact before a pause of this node, and when that pause ended."""
+        self._excused_ms: dict[int, tuple[tuple[int, float], float]] = {}
+        """By group: the term and the last contact before a pause of this node, and when that ended."""
         self.on_claims: Callable[[int], None] = lambda _version: None
         """Called with the version of LeaderClaims as they are sent: the keepalives of a busy node have it.
 
@@ -138,7 +138,7 @@ class Heartbeat:
             else:
                 contact_ms = liveness.quorum_alive_ms(group, raft.configuration)
                 replica.quorum_checked = known if contact_ms > NEVER_MS else None
-            raft.quorum_contact(self._excuse(group, contact_ms), now_ms)
+            raft.quorum_contact(self._excuse(replica, contact_ms), now_ms)
             if raft.role is not Role.LEADER:
                 self._work.stepped(replica)
         peers = self._links.by_peer
@@ -159,18 +159,20 @@ class Heartbeat:
             if raft.role is Role.FOLLOWER and raft.leader_id:
                 group = replica.group.group_id
                 contact_ms = self._liveness.leader_contact_ms(raft.leader_id, group, raft.term)
-                raft.leader_heard(self._excuse(group, contact_ms))
+                raft.leader_heard(self._excuse(replica, contact_ms))
 
-    def _excuse(self, group: int, contact_ms: float) -> float:
+    def _excuse(self, replica: Replica, contact_ms: float) -> float:
         """Return the last contact, or the end of a pause after it; once for each contact.
 
-        Otherwise a node that is cut off and pauses again and again would never act.
+        Otherwise a node that is cut off and pauses again and again would never act.  A contact that goes
+        back, as when support is withdrawn, is no new one.
         """
         if contact_ms >= self._resumed_ms:
             return contact_ms
+        group, contact = replica.group.group_id, (replica.raft.term, contact_ms)
         excused = self._excused_ms.get(group)
-        if excused is None or excused[0] != contact_ms:
-            excused = self._excused_ms[group] = (contact_ms, self._resumed_ms)
+        if excused is None or excused[0] < contact:
+            excused = self._excused_ms[group] = (contact, self._resumed_ms)
         return max(contact_ms, excused[1])
 
     # ---- what a leader may claim ----

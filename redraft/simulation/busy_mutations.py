@@ -89,13 +89,13 @@ def link_to_busy_peer_times_out() -> Iterator[None]:
 
 @mutation("after a pause of its own a node first reads what others have sent, and then judges them")
 def others_judged_right_after_pause() -> Iterator[None]:
-    with replaced(Heartbeat, _excuse=lambda _heartbeat, _group, contact_ms: contact_ms):
+    with replaced(Heartbeat, _excuse=lambda _heartbeat, _replica, contact_ms: contact_ms):
         yield
 
 
 @mutation("only one pause after the last contact with a quorum counts as contact")
 def each_pause_counts_as_contact() -> Iterator[None]:
-    def excuse(heartbeat: Heartbeat, _group: int, contact_ms: float) -> float:
+    def excuse(heartbeat: Heartbeat, _replica: object, contact_ms: float) -> float:
         return max(contact_ms, heartbeat._resumed_ms)
 
     with replaced(Heartbeat, _excuse=excuse):

@@ -9,7 +9,7 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.commands.strings.uploads import encode_uploaded
 from redraft.engine.hash_engine import HashEngine
-from redraft.raft.messages import Busy, TimeoutNow
+from redraft.raft.messages import Busy, TimeoutNow, WithdrawSupport
 from redraft.replica.apply import BatchResult
 from redraft.replica.replica import Replica
 from redraft.transport.node_messages import NO_GROUP
@@ -105,6 +105,23 @@ def test_leader_that_pauses_again_and_again_without_contact_steps_down() -> None
         cluster.now += 200  # no tick meanwhile
         cluster.run(20)
     assert not cluster.nodes[leader].leaders.leads(1)
+
+
+def test_withdrawn_support_does_not_let_another_pause_count_as_contact() -> None:
+    cluster = settled_cluster()
+    leader = cluster.leader()
+    node, others = cluster.nodes[leader], set(cluster.nodes) - {leader}
+    withdrawal = WithdrawSupport(((1, node.replicas[1].raft.term),))
+    for number in others:
+        cluster.silence(leader, number)
+    cluster.now += 200
+    cluster.run(20)
+    assert node.leaders.leads(1)
+    cluster.now += 3000
+    for number in others:
+        node.on_frame(number, NO_GROUP, withdrawal)
+    cluster.run(20)
+    assert not node.leaders.leads(1)
 
 
 def test_transfer_that_waited_for_a_busy_node_is_void() -> None:
