@@ -79,9 +79,9 @@ def execute_guarded(
     keyspace = ctx.keyspace
     commands, spans = scan_args(data)
     requests = zip(commands[0::3], commands[1::3], commands[2::3], strict=True)
-    at = overtaking = 0
+    at = 0
     for count, proto in runs:
-        refusing = False
+        refusing, overtaking = False, 0
         for number, slot, argc in islice(requests, count):
             first, at, overtaking = at, at + 2 * argc, overtaking - 1
             if slot >= 0 and not refusing and slot not in (keyspace.guarded or ()):  # as most are

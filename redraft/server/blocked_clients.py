@@ -78,17 +78,22 @@ class ClientConnection(Protocol):
 class _Try(Request):
     """One try at one group.  A group that does not serve the keys now refuses it, without any effect."""
 
-    __slots__ = ("_then",)
+    __slots__ = ("_node", "_then")
     reroutes = False
 
     def __init__(
-        self, group: int, data: bytes, then: Callable[[bytes], None], *, proto: int, write: bool
+        self, node: Groups, group: int, data: bytes, then: Callable[[bytes], None], *, proto: int, write: bool
     ) -> None:
         super().__init__(group, data, 1, proto, write)
+        self._node = node
         self._then = then
 
     def complete(self, replies: list[bytes]) -> None:
         self._then(replies[0])
+
+    def complete_part(self, _replies: list[bytes]) -> None:
+        """It was to overtake, but has long arguments: it is sent alone, and no reservation refuses it."""
+        self._node.submit(self)
 
 
 class BlockedClient:
@@ -212,7 +217,9 @@ class BlockedClient:
             self.trying = False
             if self._client.hung_up:
                 self._client.close()
-            elif not (self._client.closed or self._is_held):
+            elif self._is_held:
+                self._unregister()
+            elif not self._client.closed:
                 self._try_all()
 
         self.trying, self._reserved_key = True, None
@@ -255,7 +262,7 @@ class BlockedClient:
 
     def _submit(self, group: int, request: bytes, then: Callable[[bytes], None]) -> None:
         self.trying = True
-        self._try = _Try(group, request, then, proto=self._client.proto, write=self._write)
+        self._try = _Try(self._node, group, request, then, proto=self._client.proto, write=self._write)
         if self._reserved_key is not None or self._is_overdue():
             self._try = Overtaking(self._try)
         self._node.submit(self._try)
@@ -293,9 +300,14 @@ class BlockedClient:
         """Pop from the key for which the client was woken, without looking at the others first."""
 
         def then(reply: bytes) -> None:
-            if reply in wait_conditions.NULL_REPLIES:  # give up the claim: another key may come first
-                self._unregister()
-            self.tried(reply)
+            client = self._client
+            if reply not in wait_conditions.NULL_REPLIES or client.closed or client.hung_up or self._is_held:
+                self.tried(reply)
+                return
+            # An earlier key may exist.  If it only waited again, it would be woken for this one for ever.
+            self._unregister()
+            self.trying, self._reserved_key = False, None
+            self._try_all()
 
         first = self._with_first_keys()
         if any(condition.key == key for condition in wait_conditions.conditions_of(first)):
@@ -327,7 +339,7 @@ class BlockedClient:
             self._refused_ms = self._node.now_ms()
         self._refusals = self._refusals + 1 if self._refused_ms is not None else 0
         nothing = reply in wait_conditions.NULL_REPLIES or reply.startswith(_NOT_SERVED)
-        if nothing or (self._registered and reply.startswith(b"-CLUSTERDOWN")):
+        if nothing or (self.has_waited and reply.startswith(b"-CLUSTERDOWN")):
             self._continue()
         else:
             self._reply(reply)

@@ -125,7 +125,9 @@ class _ResentRequest(Request):
 
     def complete_part(self, replies: list[bytes]) -> None:
         original = self.original
-        if original.write:  # also when only reads are left here, as other groups may have executed writes
+        if not replies:  # it was to overtake, but begins with a long command, which is sent alone
+            original.resubmit(self)
+        elif original.write:  # also when only reads are left here, as other groups may have executed writes
             store_replies(original.replies, self.destinations[: len(replies)], replies)
             self.destinations = self.destinations[len(replies) :]
             self.leave_out(len(replies))

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial, partialmethod
+
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.base.limits import LONG_REQUEST_BYTES
 from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
+from redraft.commands.reply import REFUSED
 from redraft.node.awaited_slots import ANNOUNCED_MS
+from redraft.node.transaction_driver import _Transaction
 from redraft.server.blocked_clients import BlockedClient
 from redraft.transport.keyspace_messages import Serving
 from tests.server.harness import request
@@ -268,3 +273,60 @@ def test_a_long_pipeline_overtakes_workers_that_keep_coming_back(site, clients):
     assert replies[1] == 0
     assert replies[-1] > 0
     assert all(isinstance(reply, int) for reply in replies)
+
+
+def test_a_long_write_that_has_waited_for_a_lock_is_executed(site, clients, monkeypatch):
+    """Clients are blocked in its slot, so it is due to overtake; but its value is uploaded first."""
+    waiter, locker, writer = clients
+    post(waiter, "BLPOP b 0")
+    undecided = []
+    with monkeypatch.context() as patch:
+        patch.setattr(_Transaction, "_decide", partialmethod(partial(list.append, undecided)))
+        post(locker, "MULTI|INCR {b}k|INCR a|EXEC")
+        site.run(40)
+        writer.post("SET", "{b}k", b"x" * LONG_REQUEST_BYTES)
+        site.run(int(3 * RESERVED_MS_MAX))
+    undecided[0]._decide()
+    assert writer.next() == "OK"
+    assert writer.call("STRLEN", "{b}k") == LONG_REQUEST_BYTES
+
+
+def test_a_woken_client_with_a_long_key_gets_its_element(site, clients):
+    """Its try is uploaded too."""
+    waiter, pusher, _ = clients
+    waiter.post("BLPOP", "b", b"{b}" + b"x" * LONG_REQUEST_BYTES, 0)
+    site.run(200)
+    assert pusher.call("RPUSH", "b", "job") == 1
+    site.run(200)
+    assert waiter.read()
+    assert waiter.next() == ["b", "job"]
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("fill", ["RPUSH a first", "SET a text"])
+def test_a_woken_client_turns_to_an_earlier_key(site, clients, node, fill):
+    """Else it is woken for the later key again and again, and the client behind it never."""
+    both, last, pusher = site.client(node), clients[0], clients[1]
+    post(both, "BLPOP a b 0")
+    site.run(40)
+    post(last, "BLPOP b 0")
+    site.run(40)
+    pipeline(pusher, "MULTI", fill, "RPUSH b job", "EXEC")
+    site.run(200)
+    assert both.read()
+    assert last.read()
+    assert last.next() == ["b", "job"]
+
+
+def test_a_stopping_node_gives_nothing_to_a_client_between_two_tries():
+    """This one was refused once, so it would try again before it times out."""
+    with ServedCluster() as site:
+        waiter, other, front = site.client(1), site.client(2), site.fronts[1]
+        post(waiter, "BLPOP b 0")
+        site.run(40)
+        (blocked,) = front.blocked_clients._by_number.values()
+        blocked.tried(REFUSED)
+        blocked.time_out()
+        front.blocked_clients.stop_popping(front.node.now_ms())
+        site.run(40)
+        assert pipeline(other, "RPUSH b job", "LPOP b") == [1, "job"]

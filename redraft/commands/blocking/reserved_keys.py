@@ -4,7 +4,7 @@ An entry names the keys for which clients wait (`redraft.replica.wait_queue`).  
 for them, a request that names it is refused, unless it only pushes there.  Woken clients pass, and so does
 whoever has waited for RESERVED_MS_MAX:
 
-    REDRAFT OVERTAKE count ""    -> OK; no reservation holds for the next `count` requests
+    REDRAFT OVERTAKE count ""    -> OK; no reservation holds for the next `count` requests of its run
 
 This is no replicated state: each entry has its own reservations.  Reads go by those of the last entry.
 """
