@@ -52,6 +52,8 @@ LATE_STEPS_PROBABILITY = 0.15
 """The probability that such a run has one kind of transaction, whose steps are often late."""
 PIPELINES_PROBABILITY = 0.1
 """The probability that another such run has pipelines."""
+SHARED_LOCKS_PROBABILITY = 0.15
+"""The probability that yet another one has transactions which lock keys together."""
 ONE_RELEASE_PROBABILITY = 0.9
 """The probability that all nodes of such a run have the newest release from the beginning."""
 ONLY_BUSY_PROBABILITY = 0.15
@@ -189,6 +191,8 @@ class Run:
                 focus.choice((workload.focus_on_locked_reads, workload.focus_on_early_answers))()
             elif focus.random() < PIPELINES_PROBABILITY and not deletes_all:
                 self.transactions.add_pipelines()
+            elif focus.random() < SHARED_LOCKS_PROBABILITY and not deletes_all:
+                self.transactions.focus_on_shared_locks()
             self.transactions.on_begin = self._transaction_faults.begins
             self.cluster.on_turn = partial(_both, self.cluster.on_turn, self._transaction_faults.turned)
         self.cluster.on_death = self._process_died

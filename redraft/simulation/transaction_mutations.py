@@ -8,7 +8,14 @@ from typing import Any
 import msgspec
 
 from redraft.commands import execute as executor
-from redraft.commands import group_reads, group_transactions, group_votes, slot_guard, transaction
+from redraft.commands import (
+    group_reads,
+    group_transactions,
+    group_votes,
+    shared_locks,
+    slot_guard,
+    transaction,
+)
 from redraft.commands.context import Context
 from redraft.commands.group_transactions import NO
 from redraft.commands.group_votes import GroupVotes, Part, Phase, TransactionId, Vote
@@ -324,12 +331,32 @@ def waiting_transaction_overtaken() -> Iterator[None]:
         yield
 
 
+@mutation("transactions lock a key together only if they write different members")
+def same_member_shared() -> Iterator[None]:
+    no_members = {name: (value_type, slice(0)) for name, (value_type, _) in shared_locks._COMMANDS.items()}
+
+    with replaced(shared_locks, _COMMANDS=no_members):
+        yield
+
+
+@mutation("a key is locked until all transactions that share it have ended")
+def shared_key_unlocked_early() -> Iterator[None]:
+    unlock = GroupVotes._unlock
+
+    def unlock_for_all(votes: GroupVotes, vote: Vote) -> None:
+        votes._shared_keys.clear()
+        unlock(votes, vote)
+
+    with replaced(GroupVotes, _unlock=unlock_for_all):
+        yield
+
+
 @mutation("blocked clients are woken when keys are unlocked, also if these have not changed")
 def unlocking_wakes_nobody() -> Iterator[None]:
     take_woken = WaitQueue.take_woken
 
-    def take_and_forget(queue: WaitQueue, applier: Applier) -> list[Ticket]:
-        woken = take_woken(queue, applier)
+    def take_and_forget(queue: WaitQueue, applier: Applier, now_ms: float) -> list[Ticket]:
+        woken = take_woken(queue, applier, now_ms)
         queue._due.clear()
         return woken
 

@@ -4,7 +4,7 @@ The code is that of a real node (`redraft.server.multi_group_reads`, `redraft.se
 All transactions together must be strictly serializable.
 
 MSET writes strings that nobody has written before, which the checker takes for lists of one element.  MGET
-and KEYS read them.
+and KEYS read them.  Transactions that share their locks have checks of their own (`shared_collections`).
 
 In some runs clients delete and count all keys instead, and nodes run out of memory.  Nobody else writes in
 these.  Who deletes the keys knows what the lists held, since it watches them, and begins each with its own
@@ -40,6 +40,7 @@ from redraft.simulation.machine import Process
 from redraft.simulation.pipelines import PipelineConnection
 from redraft.simulation.scripts import Scripts
 from redraft.simulation.serializability import Append, Read, Transaction, find_anomaly
+from redraft.simulation.shared_collections import SharedCollections
 
 LISTS_PER_GROUP = 2
 MORE_KEYS = 3
@@ -116,6 +117,7 @@ class Transactions:
             self._writes += [self._read_in_transaction] + [self._use_one_list] * 3
         self._strings: dict[bytes, str] = {}
         """The keys that MSET was sent for, and their values."""
+        self._collections: SharedCollections | None = None
         self._schedule()
 
     def _now(self) -> int:
@@ -134,6 +136,12 @@ class Transactions:
     def add_pipelines(self) -> None:
         """Let clients also send pipelines (`redraft.simulation.pipelines`)."""
         self._writes += [self._send_pipeline] * 2
+
+    def focus_on_shared_locks(self) -> None:
+        """Let all transactions write members of the same keys, or read these."""
+        collections = self._collections = SharedCollections(self.names[::LISTS_PER_GROUP], self._rng)
+        self._kinds = [self._append, partial(self._read_members, collections)]
+        self._writes = [partial(self._write_member, collections)] * 4
 
     def stop(self) -> None:
         """Stop new transactions."""
@@ -377,6 +385,24 @@ class Transactions:
         commands = [words for key in keys for words in ([b"RPUSH", key, b""], [b"PEXPIRE", key, life_ms])]
         self._execute(process, keys, commands, (), self._now(), created)
 
+    def _write_member(
+        self, collections: SharedCollections, process: Process, _names: Sequence[bytes]
+    ) -> None:
+        """Add a member to a collection of each group, or remove it."""
+
+        def read(replies: list[bytes]) -> tuple[Read, ...]:
+            collections.check_written(replies)
+            self._count("write_shared_key")
+            return ()
+
+        self._execute(process, self.names, collections.writes(), (), self._now(), read)
+
+    def _read_members(
+        self, collections: SharedCollections, process: Process, _names: Sequence[bytes]
+    ) -> None:
+        """Read these collections at one instant."""
+        self._read_together(process, collections.reads(), lambda found: collections.check_read(found.replies))
+
     # ---- what they have in common ----
 
     def _find(
@@ -389,6 +415,18 @@ class Transactions:
         lock: bool = False,
     ) -> None:
         """Read lists at one instant; `watch` also returns since when they have not changed."""
+        commands = [[b"LRANGE", name, b"0", b"-1"] for name in names]
+        self._read_together(process, commands, then, watch=watch, lock=lock)
+
+    def _read_together(
+        self,
+        process: Process,
+        commands: Sequence[list[bytes]],
+        then: Callable[[Replies], None],
+        *,
+        watch: bool = False,
+        lock: bool = False,
+    ) -> None:
         self._open[process] += 1
 
         def received(found: Replies | bytes) -> None:
@@ -399,7 +437,7 @@ class Transactions:
             else:
                 then(found)
 
-        reads = [ClientCommand(encode_request([b"LRANGE", name, b"0", b"-1"]), 2) for name in names]
+        reads = [ClientCommand(encode_request(words), 2) for words in commands]
 
         def begin() -> None:
             read = MultiGroupRead(process.node.api, reads, received, may_lock=not watch)
@@ -470,9 +508,11 @@ class Transactions:
     # ---- the end ----
 
     def read_all(self) -> None:
-        """Read all lists from all nodes, and all strings."""
+        """Read all lists and collections from all nodes, and all strings."""
         for process in self._cluster.processes:
             self._read(process, self.names)
+            if self._collections is not None:
+                self._read_members(self._collections, process, ())
         if self._strings:
             self._get_strings(list(self._strings))
 

@@ -72,6 +72,8 @@ DETECTED_WITH_TRANSACTIONS = {
     "read-locks-unconfirmed": 223,
     "reads-unlocked-before-writes": 6,
     "replies-not-kept": 13,
+    "same-member-shared": 60,
+    "shared-key-unlocked-early": 86,
     "snapshot-without-changed-keys": 129,
     "snapshot-without-votes": 46,
     "timer-unlocks": 18,
