@@ -247,12 +247,14 @@ class Replica:
     def received(self, entries: Sequence[Entry]) -> None:
         """A leader has sent entries."""
         for entry in entries:
-            if entry.kind != EntryKind.BATCHES or len(entry.data) >= SLOW_BYTES_MIN:
+            if (
+                entry.kind != EntryKind.BATCHES
+                or len(entry.data) >= SLOW_BYTES_MIN
+                or _INTERNAL in entry.data
+            ):
                 self._urgent_index = entry.index
             elif len(entry.data) >= SMALL_ENTRY_BYTES:
                 self._large_index = entry.index
-            elif _INTERNAL in entry.data:
-                self._urgent_index = entry.index
 
     def may_apply_later(self) -> bool:
         """Whether this follower has a few entries of plain commands to apply, and more to come.

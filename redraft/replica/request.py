@@ -77,6 +77,7 @@ class Request:
 
     def leave_out(self, count: int) -> None:
         """Forget the first commands, which have their replies; at least one must be left."""
+        assert 0 < count < self.count, "no replica could apply a request whose count does not fit its data"
         commands, spans = scan_buffer_args(self.data)
         words = sum(commands[2 : 3 * count : 3])
         self.data = bytes(memoryview(self.data)[spans[2 * words - 1] + 2 :])
@@ -205,5 +206,5 @@ class Overtaking(Request):
         deliver((self._request,), replies[1:], self._refuse)
 
     def complete_part(self, replies: list[bytes]) -> None:
-        """See `Request.complete_part`; the first reply is small, so it is never the only one."""
+        """See `Request.complete_part`; the request gets no replies if its first command is a long one."""
         self._request.complete_part(replies[1:])

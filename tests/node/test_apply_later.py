@@ -61,11 +61,14 @@ def test_follower_applies_some_entries_as_soon_as_they_are_committed(cluster: Cl
     assert [write(cluster, each) for each in (b"1", b"1", value, b"1", b"1")] == [0, 1, 0, 0, 1]
 
 
-def test_follower_acknowledges_the_next_entry_before_it_applies_a_large_one(cluster: Cluster) -> None:
-    write(cluster, b"x" * SMALL_ENTRY_BYTES)
+@pytest.mark.parametrize(("line", "waiting"), [(b"plain", 1), (b"REDRAFT", 0)])
+def test_follower_acknowledges_the_next_entry_before_it_applies_a_large_one(
+    cluster: Cluster, line: bytes, waiting: int
+) -> None:
+    write(cluster, line + b"\r\n" + b"x" * SMALL_ENTRY_BYTES)
     disk = cluster.disks[follower(cluster)]
     disk.stuck = True
-    assert write(cluster, b"1") == 1
+    assert write(cluster, b"1") == waiting
     disk.stuck = False
     cluster.settle()
     assert unapplied(cluster) == 0
