@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from redraft.raft import election
@@ -94,6 +96,7 @@ def _check(name: str, known: int, options: RunOptions) -> None:
     tried, failure = detect(name, [known, *range(1, 1 + runs(20, 100))], options, jobs=1)
     print(f"{name}: {tried} seeds")
     assert failure is not None
+    assert not re.search("TypeError|AttributeError|NameError", failure.what), "the mutation is out of date"
 
 
 @pytest.mark.parametrize("name", list(DETECTED_BY)[:: stride(6)])
