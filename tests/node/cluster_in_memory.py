@@ -511,3 +511,14 @@ class Cluster:
         assert self.run(within_ms, until=lambda: request.replies is not None), "no answer"
         assert request.replies is not None
         return request.replies
+
+
+def elected_cluster() -> Cluster:
+    cluster = Cluster()
+    cluster.elect()
+    cluster.run(200)
+    return cluster
+
+
+def follower(cluster: Cluster) -> int:
+    return min(set(cluster.nodes) - {cluster.leader()})

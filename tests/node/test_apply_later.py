@@ -6,19 +6,12 @@ import pytest
 
 from redraft.base.limits import TICK_MS
 from redraft.replica.replica import LATER_ENTRIES_MAX, SMALL_ENTRY_BYTES
-from tests.node.cluster_in_memory import Cluster
+from tests.node.cluster_in_memory import Cluster, elected_cluster, follower
 
 
 @pytest.fixture
 def cluster() -> Cluster:
-    cluster = Cluster()
-    cluster.elect()
-    cluster.run(200)
-    return cluster
-
-
-def follower(cluster: Cluster) -> int:
-    return min(set(cluster.nodes) - {cluster.leader()})
+    return elected_cluster()
 
 
 def write(cluster: Cluster, value: bytes) -> int:

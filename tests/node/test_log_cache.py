@@ -5,15 +5,12 @@ from __future__ import annotations
 import pytest
 
 from redraft.base.limits import TICK_MS
-from tests.node.cluster_in_memory import Cluster
+from tests.node.cluster_in_memory import Cluster, elected_cluster, follower
 
 
 @pytest.fixture
 def cluster() -> Cluster:
-    cluster = Cluster()
-    cluster.elect()
-    cluster.run(200)
-    return cluster
+    return elected_cluster()
 
 
 def cached_after_a_write(cluster: Cluster, number: int) -> int:
@@ -25,19 +22,15 @@ def cached_after_a_write(cluster: Cluster, number: int) -> int:
     return disk.group(1).last_index - disk.uncached[1]
 
 
-def a_follower(cluster: Cluster) -> int:
-    return min(set(cluster.nodes) - {cluster.leader()})
-
-
 def test_entries_are_freed_when_all_have_them(cluster: Cluster) -> None:
     assert [cached_after_a_write(cluster, number) for number in cluster.nodes] == [0, 0, 0]
 
 
 def test_leader_keeps_what_a_follower_lacks(cluster: Cluster) -> None:
-    cluster.paused.add(a_follower(cluster))
+    cluster.paused.add(follower(cluster))
     assert [cached_after_a_write(cluster, cluster.leader()) for _ in range(2)] == [1, 2]
 
 
 def test_follower_keeps_what_is_not_on_its_disk(cluster: Cluster) -> None:
-    cluster.disks[a_follower(cluster)].stuck = True
-    assert [cached_after_a_write(cluster, a_follower(cluster)) for _ in range(2)] == [1, 2]
+    cluster.disks[follower(cluster)].stuck = True
+    assert [cached_after_a_write(cluster, follower(cluster)) for _ in range(2)] == [1, 2]
