@@ -1,7 +1,7 @@
 """`python -m benchmarks.floor`: what sockets and read rounds alone cost a GET on this machine.
 
-`floor.c` is a node that does nothing else.  It is measured like redraft in `compare` and in `nodes`, so its
-ratios are about the best that any server with ReadIndex can reach there.  Needs a C compiler.
+`floor.c` is a node that does nothing else.  It is measured like redraft in `compare` and in `nodes`.
+Needs a C compiler.
 """
 
 from __future__ import annotations
