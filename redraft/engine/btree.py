@@ -16,8 +16,10 @@ from __future__ import annotations
 import errno
 import shutil
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
 from hashlib import blake2b
+from itertools import islice
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 from zlib import crc32
@@ -25,7 +27,7 @@ from zlib import crc32
 import lmdb
 
 from redraft.base.errors import StorageFailedError
-from redraft.engine.disk_store import Write, fsync_path, note_damage, read_failure
+from redraft.engine.disk_store import KeyRange, Write, fsync_path, new_directory, note_damage, read_failure
 
 PLAIN_BYTES_MAX: Final = 480
 """The length of the longest key that is stored as it is."""
@@ -37,6 +39,8 @@ MAP_BYTES_MIN: Final = 64 << 20
 MAP_FACTOR: Final = 8
 """A new map is this many times as large as the tree.  One write may copy all pages; while there is a view, no
 page is used again, and the map can't grow."""
+DELETED_KEYS_MAX: Final = 20_000
+"""Keys deleted by one `delete_ranges`."""
 
 DATA: Final = "data.mdb"
 NEW: Final = "new.mdb"
@@ -53,6 +57,7 @@ class BTreeStore:
     __slots__ = ("_env", "_is_full", "_path", "_read", "_synced")
 
     needs_refresh = True
+    copies_by_links = False
 
     def __init__(self, path: Path) -> None:
         """Open the tree in a directory, or create it; raises StoreCorruptionError and OSError."""
@@ -138,6 +143,25 @@ class BTreeStore:
             self._is_full = isinstance(error.__cause__, lmdb.MapFullError)
             raise
 
+    def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
+        """See `DiskStore.delete_ranges`: LMDB deletes key by key."""
+        keys: list[bytes] = []
+        done = 0
+        with closing(self.view()) as view:
+            for low, high in ranges[:DELETED_KEYS_MAX]:
+                keys += (key for key, _ in islice(view.range(low, high), DELETED_KEYS_MAX - len(keys)))
+                if len(keys) == DELETED_KEYS_MAX:
+                    break
+                done += 1
+        self.write((key, None) for key in keys)
+        return done
+
+    def copy_to(self, path: Path) -> None:
+        """See `DiskStore.copy_to`: LMDB changes its file in place, so all pages in use are copied."""
+        with new_directory(path) as partial:
+            partial.mkdir()
+            self._copy_pages(partial / DATA)
+
     def recover(self, room_bytes: int = 0) -> None:
         """See `DiskStore.recover`: after a failed write of its root LMDB refuses any further transaction."""
         try:
@@ -162,16 +186,19 @@ class BTreeStore:
 
     def write_copy(self) -> None:
         """Write a durable copy without free pages.  Runs in a worker; raises OSError."""
+        self._copy_pages(self._path / NEW)
+
+    def _copy_pages(self, target: Path) -> None:
         with _errors(self._path):
             pages = self._env.stat()
         count = pages["branch_pages"] + pages["leaf_pages"] + pages["overflow_pages"]
         needed = count * pages["psize"] + SPARE_BYTES
         if shutil.disk_usage(self._path).free < needed:
             raise OSError(errno.ENOSPC, f"its copy needs {needed / 1e6:.0f} MB of free space")
-        with (self._path / NEW).open("wb") as file, _errors(self._path):
-            shutil.copymode(self._path / DATA, self._path / NEW)
+        with target.open("wb") as file, _errors(self._path):
+            shutil.copymode(self._path / DATA, target)
             self._env.copyfd(file.fileno(), compact=True)
-        fsync_path(self._path / NEW)
+        fsync_path(target)
 
     def switch_to_copy(self) -> BinaryIO:
         """Use the copy.  There must be no views, and no write since it was begun; a crash leaves either file.

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable, Iterator
+import shutil
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -19,12 +20,16 @@ from redraft.base.errors import CorruptionError, StorageFailedError
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes it."""
+KeyRange = tuple[bytes, bytes]
+"""The keys in [low, high)."""
 
 
 class StoreCorruptionError(CorruptionError):
     """The data on disk differs from what was written.  The message names the place."""
 
 
+PARTIAL_SUFFIX: Final = ".partial"
+"""Suffix of the directory in which a copy of a store is made."""
 DAMAGE_NOTE: Final = "damaged"
 """A file in a store's directory that describes its damage; such a store must not be opened again."""
 
@@ -48,6 +53,22 @@ def damage_note(path: Path) -> str:
 def read_failure(path: Path, error: OSError) -> StorageFailedError:
     """Return the error to raise when a store can't read what an entry needs: the node can't go on."""
     return StorageFailedError(f"Reading {path} failed: {error.strerror or error}; this node stops.")
+
+
+@contextlib.contextmanager
+def new_directory(path: Path) -> Iterator[Path]:
+    """Yield the path at which to create a directory and sync its files; then rename it durably to `path`."""
+    beside = path.with_name(path.name + PARTIAL_SUFFIX)
+    shutil.rmtree(beside, ignore_errors=True)
+    beside.mkdir()
+    try:
+        partial = beside / path.name
+        yield partial
+        fsync_path(partial)
+        partial.rename(path)
+        fsync_path(path.parent)
+    finally:
+        shutil.rmtree(beside, ignore_errors=True)
 
 
 def fsync_path(path: Path) -> None:
@@ -86,6 +107,26 @@ class DiskStore(Protocol):
 
         Takes long, so it runs in a worker.  Raises OSError; then nothing was written, and the caller may
         retry.
+        """
+
+    def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
+        """Delete ranges of keys durably, as a write; return how many of them, from the first on, are gone.
+
+        The time of a call is bounded: a store that deletes key by key stops early, and the caller repeats the
+        call with the rest.  Runs in a worker.  After an OSError or a crash any of the keys may be left, or
+        go later, so nothing may be written to the ranges before a call has succeeded.
+        """
+
+    @property
+    def copies_by_links(self) -> bool:
+        """Whether `copy_to` shares the files by hard links, so that it needs neither time nor space."""
+
+    def copy_to(self, path: Path) -> None:
+        """Make a durable store with every written batch in a new directory of the same file system.
+
+        The directory must not exist, but its parent must.  The two stores are independent from then on.  Runs
+        in a worker, between writes.  Raises OSError.  A crash or an error leaves all of the directory or
+        none; a crash may also leave one with `PARTIAL_SUFFIX`, which the next attempt removes.
         """
 
     def recover(self, room_bytes: int = 0) -> None:

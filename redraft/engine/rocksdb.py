@@ -14,7 +14,7 @@ import contextlib
 import errno
 import importlib
 import resource
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -22,6 +22,7 @@ from typing import Any, Final
 from rocksdict import (
     BlockBasedOptions,
     Cache,
+    Checkpoint,
     DbClosedError,
     IngestExternalFileOptions,
     Options,
@@ -32,7 +33,15 @@ from rocksdict import (
 )
 
 from redraft.accel.library_syncs import redirect_syncs, unlocked_syncs
-from redraft.engine.disk_store import StoreCorruptionError, Write, fsync_path, note_damage, read_failure
+from redraft.engine.disk_store import (
+    KeyRange,
+    StoreCorruptionError,
+    Write,
+    fsync_path,
+    new_directory,
+    note_damage,
+    read_failure,
+)
 
 SLICE: Final = 500
 """Keys written at once: about half a millisecond, during which rocksdict holds the interpreter's lock."""
@@ -51,6 +60,10 @@ _CACHE: Final = Cache(CACHE_BYTES)
 FILES_PART: Final = 64
 """A store keeps one of so many parts of the process's open files; RocksDB itself needs 20 at least."""
 OPEN_TABLES_MAX: Final = 4096
+MANIFEST_BYTES_MAX: Final = 1 << 20
+"""RocksDB begins a new manifest at this size.  It is the one file that `copy_to` does not link."""
+RANGES_MAX: Final = 16384
+"""Ranges deleted by one `delete_ranges`."""
 BATCH: Final = "batch.new"
 """The file of a batch that is being written."""
 
@@ -71,6 +84,7 @@ def _options() -> Options:
     options.set_max_write_buffer_number(4)
     options.set_avoid_unnecessary_blocking_io(True)
     options.set_paranoid_checks(True)
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MAX)
     options.set_keep_log_file_num(2)
     options.set_max_background_jobs(2)
     tables = BlockBasedOptions()
@@ -86,6 +100,7 @@ class RocksDBStore:
     __slots__ = ("_db", "_filled", "_path", "_pause", "_write_options")
 
     needs_refresh = False
+    copies_by_links = True
 
     def __init__(self, path: Path, pause: Callable[[], None] = lambda: None) -> None:
         """Open the database in a directory, or create it; raises StoreCorruptionError and OSError.
@@ -149,6 +164,24 @@ class RocksDBStore:
         writer.finish()
         fsync_path(path)  # RocksDB only syncs its manifest
         return True
+
+    def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
+        """See `DiskStore.delete_ranges`: rocksdict can't put them into a file, so RocksDB flushes them."""
+        taken = ranges[:RANGES_MAX]
+        with _errors(self._path):
+            for start in range(0, len(taken), SLICE):
+                batch = WriteBatch(raw_mode=True)
+                for low, high in taken[start : start + SLICE]:
+                    batch.delete_range(low, high)
+                self._db.write(batch, self._write_options)
+                self._pause()
+            self._db.flush(True)
+        return len(taken)
+
+    def copy_to(self, path: Path) -> None:
+        """See `DiskStore.copy_to`."""
+        with new_directory(path) as partial, _errors(self._path), unlocked_syncs():
+            Checkpoint(self._db).create_checkpoint(str(partial))
 
     def recover(self, room_bytes: int = 0) -> None:
         """See `DiskStore.recover`: RocksDB continues by itself."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
@@ -17,9 +18,9 @@ import pytest
 
 from redraft.base.errors import StorageFailedError
 from redraft.base.settings import SETTING_BY_NAME
-from redraft.engine import btree, registry
+from redraft.engine import btree, registry, rocksdb
 from redraft.engine.btree import DATA, PLAIN_BYTES_MAX, BTreeStore
-from redraft.engine.disk_store import DiskStore, StoreCorruptionError, damage_note
+from redraft.engine.disk_store import PARTIAL_SUFFIX, DiskStore, StoreCorruptionError, damage_note
 from redraft.engine.rocksdb import RocksDBStore
 from tests.campaign import seeds
 
@@ -142,6 +143,45 @@ def test_store_accepts_an_empty_batch(kind: str, path: Path) -> None:
     store.write([])
     assert list(store.range(b"", END)) == []
     store.close()
+
+
+def test_store_deletes_ranges(kind: str, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Repeated calls delete exactly the ranges, for good; a view keeps them, and later writes count."""
+    monkeypatch.setattr(btree, "DELETED_KEYS_MAX", 7)
+    monkeypatch.setattr(rocksdb, "RANGES_MAX", 2)
+    store = STORES[kind](path)
+    items = {b"%03d" % number: b"v" for number in range(100)}
+    write_and_refresh(store, dict(items))
+    view = store.view()
+    ranges = [(b"010", b"030"), (b"0301", b"0302"), (b"09", b"1")]
+    while ranges:
+        del ranges[: store.delete_ranges(ranges)]
+    write_and_refresh(store, {b"020": b"later"})
+    assert dict(view.range(b"", END)) == items
+    view.close()
+    store.close()
+    store = STORES[kind](path)
+    left = {b"%03d" % number: b"v" for number in (*range(10), *range(30, 90))}
+    assert dict(store.range(b"", END)) == left | {b"020": b"later"}
+    store.close()
+
+
+def test_store_and_its_copy_are_independent(kind: str, path: Path) -> None:
+    """The copy has what was written, replaces what a crash left, and shares files if the store says so."""
+    store, target = STORES[kind](path), path.with_name("copy")
+    write_and_refresh(store, {b"a": b"1", b"b": b"2"})
+    (path.with_name("copy" + PARTIAL_SUFFIX) / "copy").mkdir(parents=True)
+    store.copy_to(target)
+    assert sorted(each.name for each in path.parent.iterdir()) == ["copy", "store"]
+    assert any(file.stat().st_nlink > 1 for file in target.iterdir()) == store.copies_by_links
+    copy = STORES[kind](target)
+    write_and_refresh(store, {b"a": None})
+    write_and_refresh(copy, {b"b": b"3"})
+    assert dict(store.range(b"", END)) == {b"b": b"2"}
+    store.close()
+    shutil.rmtree(path)
+    assert dict(copy.range(b"", END)) == {b"a": b"1", b"b": b"3"}
+    copy.close()
 
 
 # ---- damage ----

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
 
-from redraft.engine.disk_store import Write
+from redraft.engine.disk_store import KeyRange, Write
 
 
 class MemoryStore:
     """Implements `redraft.engine.disk_store.DiskStore`, and `StoreView` for the views that it returns."""
 
-    __slots__ = ("_items",)
+    __slots__ = ("_items", "copies")
 
     needs_refresh = False
+    copies_by_links = True
 
-    def __init__(self, items: dict[bytes, bytes] | None = None) -> None:
+    def __init__(
+        self, items: dict[bytes, bytes] | None = None, copies: dict[Path, MemoryStore] | None = None
+    ) -> None:
         self._items = items or {}
         """Replaced by each write, and never changed."""
+        self.copies = {} if copies is None else copies
+        """Stands for the file system: `copy_to` puts the copies here, and they share it."""
 
     def get(self, key: bytes) -> bytes | None:
         """See `DiskStore.get`."""
@@ -31,6 +38,20 @@ class MemoryStore:
         self._items = {key: value for key, value in (self._items | dict(batch)).items() if value is not None}
 
     bulk_load = write
+
+    def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
+        """See `DiskStore.delete_ranges`."""
+        keys = sorted(self._items)
+        self.write(
+            (key, None)
+            for low, high in ranges
+            for key in keys[bisect_left(keys, low) : bisect_left(keys, high)]
+        )
+        return len(ranges)
+
+    def copy_to(self, path: Path) -> None:
+        """See `DiskStore.copy_to`."""
+        self.copies[path] = MemoryStore(self._items, self.copies)
 
     def view(self) -> MemoryStore:
         """See `DiskStore.view`."""
