@@ -53,6 +53,8 @@ class Setting(NamedTuple):
     default: Any
     choices: tuple[str, ...] = ()
     low: int | None = None
+    zero_is_off: bool = False
+    """Whether 0 is allowed although it is below `low`."""
     high: int | None = None
     live: bool = False
     secret: bool = False
@@ -87,8 +89,9 @@ class Setting(NamedTuple):
                 known = ", ".join(self.choices)
                 raise ConfigError(f'{self.flag} can\'t be "{word}": choose one of {known}.')
         low = -NUMBER_MAX if self.low is None else self.low
-        if isinstance(value, int) and value < low:
-            raise ConfigError(f"{self.flag} must be at least {low}, not {value}.")
+        if isinstance(value, int) and value < low and not (self.zero_is_off and value == 0):
+            off = "0 or " if self.zero_is_off else ""
+            raise ConfigError(f"{self.flag} must be {off}at least {low}, not {value}.")
         high = NUMBER_MAX if self.high is None else self.high
         if isinstance(value, int) and value > high:
             raise ConfigError(f"{self.flag} must be at most {high}, not {value}.")

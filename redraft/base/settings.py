@@ -767,12 +767,14 @@ class Settings(KeyspaceSettings):
         low=1,
     )
     snapshot_bytes_per_s: int = setting(
-        32 * MIB,
+        0,
         SIZE,
         LOG,
-        """The rate limit of a node for writing snapshots, for sending them, and for copying migrating slots;
-        each of the three has this limit. It keeps latency low.""",
+        """Caps the rate of a node for writing snapshots, for sending them, for backups, and for copying
+        migrating slots; each of them has this limit. 0: no cap. In any case the rate follows the latency of
+        clients ([snapshots](snapshots.md#the-rate)).""",
         low=64 * KIB,
+        zero_is_off=True,
     )
 
     tls_port: int = setting(

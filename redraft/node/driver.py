@@ -18,6 +18,7 @@ from typing import Protocol
 import trio
 
 from redraft.base.errors import RedraftError, StorageFailedError
+from redraft.base.histogram import Histogram
 from redraft.base.limits import TICK_MS
 from redraft.node.allocator import keep_freed_memory
 from redraft.node.flush_cycle import NOW, ON_INPUT
@@ -36,9 +37,10 @@ log = logging.getLogger("redraft.node")
 
 
 class LogEvents(Protocol):
-    """The log's notification descriptor."""
+    """The log's notification descriptor, and how long its syncs took."""
 
     def fileno(self) -> int: ...
+    def sync_times(self) -> Histogram: ...
 
 
 class Driver:
@@ -64,6 +66,7 @@ class Driver:
         reactor.register(node_log.fileno(), lambda _mask: node.on_durable(), select.EPOLLIN, filtered=False)
         reactor.register(worker.fileno(), lambda _mask: worker.take_done(), select.EPOLLIN)
         reactor.add_flush(self._flush)
+        node.context.pacer.sync_times = node_log.sync_times
 
     def add_tick(self, tick: Callable[[], None]) -> None:
         """Call `tick` every TICK_MS too."""
@@ -107,6 +110,7 @@ class Driver:
             self._reactor.nap()
 
     def _tick(self) -> None:
+        self._node.context.pacer.tick_delays.add(int(self._reactor.tick_delay_s * 1e6))
         for tick in self._ticks:
             tick()
         installed = self._node.hosted.installed_count

@@ -334,6 +334,7 @@ class Node:
                 self.gateways[group].follow_wall_clocks()
         self.heartbeat.tick()
         self.reloads.tick()
+        self.context.pacer.tick(now_ms, self.replicas)
         self.snapshots.tick(now_ms)
         if now_ms - self._balanced_ms >= BALANCE_MS:
             self._balanced_ms = now_ms

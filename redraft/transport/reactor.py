@@ -61,6 +61,7 @@ class Reactor:
         "_prioritized",
         "_soon",
         "_tick_at",
+        "_tick_due_at",
         "_ticked_at",
         "_unfiltered",
         "_wake_at",
@@ -81,6 +82,7 @@ class Reactor:
         self._interval_s = 0.0
         self._tick_at = math.inf
         self._ticked_at = 0.0
+        self._tick_due_at = math.inf
         self._wake_at = math.inf
         self._prioritized = 0
         self._woken = False
@@ -127,6 +129,11 @@ class Reactor:
         self._on_tick = on_tick
         self._interval_s = interval_s
         self._tick_at = monotonic() + interval_s
+
+    @property
+    def tick_delay_s(self) -> float:
+        """During a tick: how long ago it was due.  A request waits about as long for the loop."""
+        return max(0.0, monotonic() - self._tick_due_at)
 
     def set_interval(self, interval_s: float) -> None:
         """Change the interval of the ticker after its next tick."""
@@ -209,7 +216,7 @@ class Reactor:
         while True:
             now = monotonic()
             if now >= self._tick_at:
-                self._tick_at = now + self._interval_s
+                self._tick_due_at, self._tick_at = self._tick_at, now + self._interval_s
                 self._ticked_at = now
                 self.call_soon(self._tick)
             yield_s = (TASK_YIELD_MS if self._prioritized else YIELD_MS) / 1000

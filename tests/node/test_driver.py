@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 from redraft.base.errors import StorageFailedError
+from redraft.base.histogram import Histogram
 from redraft.node.driver import Driver
 from redraft.snapshot.worker import Worker
 from redraft.transport.reactor import Reactor
@@ -20,6 +21,8 @@ class FailedLog:
 
     def __init__(self) -> None:
         self._fd = os.eventfd(1, os.EFD_NONBLOCK)
+
+    sync_times = Histogram
 
     def fileno(self) -> int:
         return self._fd

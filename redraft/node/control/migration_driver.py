@@ -338,7 +338,7 @@ class SlotMigration:
         """How many times the usual size an import has; 1: the copy is in no hurry."""
         if self._context.now_ms() - self._began_ms >= HURRY_MS:
             return 1
-        tick_bytes = self._context.config.snapshot_bytes_per_s * TICK_MS / 1000
+        tick_bytes = (self._context.config.snapshot_bytes_per_s or 32 << 20) * TICK_MS / 1000
         return max(1, min(int(tick_bytes / (IMPORT_KEYS * KEY_COST_BYTES)), HURRY_FACTOR_MAX))
 
     @property

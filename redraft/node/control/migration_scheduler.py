@@ -65,7 +65,7 @@ class MigrationScheduler:
 
     def tick(self, now_ms: float) -> None:
         """Begin, advance and end the migrations that are this node's to carry out."""
-        rate = self._context.config.snapshot_bytes_per_s
+        rate = self._context.config.snapshot_bytes_per_s or 32 << 20
         passed_s, self._refilled_ms = (now_ms - self._refilled_ms) / 1000, now_ms
         burst = rate * BURST_S
         self._budget = min(max(self._budget, -burst) + rate * passed_s, burst)

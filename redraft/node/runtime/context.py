@@ -9,6 +9,7 @@ from redraft.base.config import Config
 from redraft.commands import semantics
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.measurements import Measurements
+from redraft.node.runtime.pacer import Pacer
 from redraft.node.runtime.request_clock import RequestClock
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, not_executed
@@ -106,6 +107,7 @@ class NodeContext:
         "measurements",
         "node_id",
         "now_ms",
+        "pacer",
         "request_clock",
         "semantics",
         "started_ms",
@@ -128,6 +130,9 @@ class NodeContext:
         """The semantics version that the cluster uses, and so the one of new entries."""
         self.stopping = False
         self.measurements = Measurements()
+        self.pacer = Pacer(
+            clock.now_ms, lambda: self.config.snapshot_bytes_per_s, self.measurements.commit_times
+        )
         self.clients: Clients = NoClients()
         self.transactions: Transactions = NoTransactions()
 

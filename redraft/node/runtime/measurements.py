@@ -1,4 +1,4 @@
-"""What a node counts only for `redraft.monitoring`; nothing is decided by it."""
+"""What a node counts for `redraft.monitoring`; only the pacer decides by it, by the commit times."""
 
 from __future__ import annotations
 

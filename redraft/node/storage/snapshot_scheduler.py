@@ -77,7 +77,6 @@ class SnapshotScheduler:
         "_last_made_ms",
         "_next_check_ms",
         "_next_release_ms",
-        "_refilled_ms",
         "_replica",
         "_replicas",
         "_slice",
@@ -137,7 +136,7 @@ class SnapshotScheduler:
         """The last entry in that snapshot."""
         self._last_made_ms: dict[int, float] = {}
         self._next_check_ms = self._next_release_ms = 0.0
-        self._budget = self._refilled_ms = 0.0
+        self._budget = context.pacer.budget()
         self._failure = ""
 
     def applied(self, replica: Replica) -> None:
@@ -164,9 +163,6 @@ class SnapshotScheduler:
         self._followers.tick(now_ms, self._compactor.tail_bytes)
         if self._builder is not None:
             self._abandon_if_useless()
-        rate = self._context.config.snapshot_bytes_per_s
-        self._budget = min(self._budget + rate * (now_ms - self._refilled_ms) / 1000, rate / 20)
-        self._refilled_ms = now_ms
         self.defrag.tick()
         self.checkpoints.tick(now_ms)
         self.digests.tick()
@@ -294,13 +290,13 @@ class SnapshotScheduler:
     def _write_slice(self, builder: SnapshotBuilder) -> None:
         writer = self._writer
         assert writer is not None
-        if self._budget <= 0 or writer.unwritten_bytes > UNWRITTEN_BYTES_MAX:
+        if self._budget.available <= 0 or writer.unwritten_bytes > UNWRITTEN_BYTES_MAX:
             return
         with self._slice.measured() as keys:
             blocks = b"".join(builder.step(keys, STEP_BYTES))  # one job for the worker, not one per slot
         if blocks:
             writer.write(blocks)
-            self._budget -= len(blocks)
+            self._budget.spend(len(blocks))
         if builder.finished:
             self._builder = None
             replica = self._replica

@@ -63,7 +63,6 @@ class SnapshotSender:
         "_budget",
         "_context",
         "_links",
-        "_refilled_ms",
         "_replicas",
         "_store",
         "_transfers",
@@ -85,8 +84,7 @@ class SnapshotSender:
         self._links = links
         self._work = work
         self._transfers: dict[tuple[int, int], SnapshotTransfer] = {}
-        self._budget = 0.0
-        self._refilled_ms = 0.0
+        self._budget = context.pacer.budget()
 
     def begin(self, replica: Replica, peer: int) -> int | None:
         """Send the newest snapshot to a follower; return its last entry, or None if nothing is sent."""
@@ -169,12 +167,6 @@ class SnapshotSender:
 
     def tick(self, now_ms: float) -> None:
         """Send what the rate allows by now, and ask followers that are silent."""
-        rate = self._context.config.snapshot_bytes_per_s
-        passed_ms = min(now_ms - self._refilled_ms, 100.0)
-        self._refilled_ms = now_ms
-        if not self._transfers:
-            return
-        self._budget = min(self._budget + rate * passed_ms / 1000, rate / 10)
         for transfer in list(self._transfers.values()):
             if not self._is_valid(transfer):
                 self._end(transfer.replica.group.group_id, transfer.peer)
@@ -213,7 +205,7 @@ class SnapshotSender:
             not transfer.probing
             and transfer.sent < size
             and transfer.sent - transfer.acked < WINDOW_BYTES
-            and self._budget > 0
+            and self._budget.available > 0
         ):
             try:
                 data = transfer.reader.read(transfer.sent, CHUNK_BYTES)
@@ -225,7 +217,7 @@ class SnapshotSender:
                 return
             self._send(transfer, transfer.sent, data)
             transfer.sent += len(data)
-            self._budget -= len(data)
+            self._budget.spend(len(data))
 
     def _send(self, transfer: SnapshotTransfer, offset: int, data: bytes) -> None:
         header, raft = transfer.snapshot.header, transfer.replica.raft
