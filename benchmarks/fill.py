@@ -7,7 +7,9 @@ import http.client
 import json
 import random
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 
 from benchmarks.load import HOST, LoadError
 
@@ -15,6 +17,7 @@ BATCH = 1_000
 ETCD_BATCH = 100  # puts in a transaction; etcd allows 128
 TIMEOUT_S = 60.0
 OK = b"+OK\r\n"
+_NOISE = random.Random(0).randbytes(16 << 20)
 
 
 def key(number: int) -> bytes:
@@ -26,18 +29,24 @@ def _batches(count: int, length: int) -> Iterator[range]:
         yield range(low, min(count, low + length))
 
 
+def noise(number: int, size: int) -> bytes:
+    """Return a value that can't be compressed; the same number always gives the same one."""
+    at = number * 2_654_435_761 % (len(_NOISE) - size)
+    return _NOISE[at : at + size]
+
+
 def fill_redis(port: int, count: int, size: int, first: int = 0, *, is_random: bool = False) -> None:
     """SET keys `first`..`first + count` to values of `size` bytes, in pipelines of a thousand.
 
-    Only random values can't be compressed.
+    A random value is the `noise` of its key's number.
     """
-    value = b"x" * size
+    plain = b"x" * size
     with socket.create_connection((HOST, port), TIMEOUT_S) as connection:
         for batch in _batches(count, BATCH):
             connection.sendall(
                 b"".join(
                     b"*3\r\n$3\r\nSET\r\n$16\r\n%s\r\n$%d\r\n%s\r\n"
-                    % (key(first + number), size, random.randbytes(size) if is_random else value)
+                    % (key(first + number), size, noise(first + number, size) if is_random else plain)
                     for number in batch
                 )
             )
@@ -47,6 +56,18 @@ def fill_redis(port: int, count: int, size: int, first: int = 0, *, is_random: b
                 if not received or received.strip(OK):
                     raise LoadError(f"filling port {port}: {received[:200]!r}")
                 left -= len(received)
+
+
+def fill_at_once(ports: Sequence[int], count: int, size: int) -> None:
+    """SET the first `count` keys to random values, over one connection to each of these ports."""
+    bounds = [count * number // len(ports) for number in range(len(ports) + 1)]
+    with ThreadPoolExecutor(len(ports)) as pool:
+        shares = [
+            pool.submit(fill_redis, port, high - low, size, low, is_random=True)
+            for port, (low, high) in zip(ports, pairwise(bounds), strict=True)
+        ]
+        for share in shares:
+            share.result()
 
 
 def fill_etcd(port: int, count: int, size: int) -> None:

@@ -1,6 +1,6 @@
 """What machine, which versions, how fast its disk syncs: without them a figure says nothing.
 
-Also the few things the benchmarks ask of the machine: CPU time and memory of a process, open files.
+Also the few things the benchmarks ask of the machine: what a process and its files use, open files.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import resource
 import statistics
 import subprocess
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -53,6 +54,40 @@ def usage(pid: int) -> Usage:
     )
 
 
+def written_bytes(pid: int) -> int:
+    """Return how much a process has written to disk."""
+    return _number_in(Path(f"/proc/{pid}/io"), "write_bytes")
+
+
+def peak_resident_bytes(pid: int) -> int:
+    """Return the most memory that a process has had."""
+    return _number_in(Path(f"/proc/{pid}/status"), "VmHWM") * 1024
+
+
+def _number_in(path: Path, name: str) -> int:
+    return next(int(line.split()[1]) for line in path.read_text().splitlines() if line.startswith(f"{name}:"))
+
+
+def disk_bytes(directory: Path) -> int:
+    """Return the space that the files below a directory take; a file with several names counts once."""
+    sizes = {}
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):
+                found = Path(folder, name).stat()
+                sizes[found.st_ino] = found.st_blocks * 512
+    return sum(sizes.values())
+
+
+def drop_page_cache(directory: Path) -> None:
+    """Make the next reads of the files below a directory come from the disk."""
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError), Path(folder, name).open("rb") as file:
+                os.fdatasync(file.fileno())
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def raise_open_files() -> None:
     """Let this process and its children open as many files as the hard limit allows."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -70,6 +105,7 @@ def facts(directory: Path) -> dict[str, str]:
         "redraft": f"{redraft.__version__} {_commit()}",
         "redis-server": _said("redis-server", "--version"),
         "valkey-server": _said("valkey-server", "--version"),
+        "kvrocks": _said("kvrocks", "--version"),
         "etcd": _said("etcd", "--version"),
         "wrk": _said("wrk", "-v"),
         "data on": f"{directory} ({_file_system(directory)}), fdatasync {_sync_us(directory):.0f} us",

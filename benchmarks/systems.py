@@ -121,6 +121,7 @@ class Redis(SpeaksRedis):
     """Debian's redis-server, one node: without persistence, or with the flags given."""
 
     nodes = 1
+    program: Sequence[str] = ("redis-server", "--save", "")
 
     def __init__(self, parent: Path, name: str = "redis-server", flags: Sequence[str] = ()) -> None:
         super().__init__(parent)
@@ -131,8 +132,8 @@ class Redis(SpeaksRedis):
 
     def _start(self) -> None:
         (self._port,) = free_ports(1)
-        where = ["--port", str(self._port), "--bind", HOST, "--dir", str(self.directory), "--save", ""]
-        command = ["redis-server", *where, *self._flags]
+        where = ["--port", str(self._port), "--bind", HOST, "--dir", str(self.directory)]
+        command = [*self.program, *where, *self._flags]
         self._process = Process(self.name, command, self.directory / "log", os.environ)
         self.again()
 
@@ -140,9 +141,7 @@ class Redis(SpeaksRedis):
         """Start the process on its directory, and wait until it has loaded what is there."""
         assert self._process is not None
         self._process.start()
-        wait_until(
-            self._answers, timeout_s=START_S, what="redis-server", expected=(redis.RedisError, OSError)
-        )
+        wait_until(self._answers, timeout_s=START_S, what=self.name, expected=(redis.RedisError, OSError))
 
     def _answers(self) -> bool:
         assert self._process is not None
@@ -156,6 +155,15 @@ class Redis(SpeaksRedis):
 
     def port(self, turn: int) -> int:  # noqa: ARG002 - there is one node
         return self._port
+
+
+class Kvrocks(Redis):
+    """One Kvrocks, which does not sync.  It keeps no old log, so that a new replica gets its files."""
+
+    program = ("kvrocks", "--rocksdb.wal_ttl_seconds", "0", "--rocksdb.wal_size_limit_mb", "0")
+
+    def __init__(self, parent: Path, flags: Sequence[str] = ()) -> None:
+        super().__init__(parent, "Kvrocks", flags)
 
 
 def settings_of_checkout(checkout: Path) -> dict[str, str]:

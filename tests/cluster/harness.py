@@ -115,7 +115,10 @@ class Node:
 
 
 class Cluster:
-    """`size` nodes, each a process; a context manager that ends them and keeps their logs until then."""
+    """`size` nodes, each a process; a context manager that ends them and keeps their logs until then.
+
+    `launcher` returns words to put before the command line of the node with this number.
+    """
 
     living: list[Cluster] = []
 
@@ -127,8 +130,10 @@ class Cluster:
         groups: int = 3,
         command: Command | None = None,
         settings: Mapping[str, str] | None = None,
+        launcher: Callable[[int], Sequence[str]] = lambda _number: (),
     ) -> None:
         self.directory = directory
+        self._launcher = launcher
         first = free_client_port(size)
         ports = [first + number for number in range(size)]
         command = command or redraft_command("--groups", str(groups))
@@ -136,7 +141,7 @@ class Cluster:
         self.nodes: list[Node] = []
         for number, port in enumerate(ports):
             data = directory / f"node-{number}"
-            line = command(number, ports, data)
+            line = [*launcher(number), *command(number, ports, data)]
             process = Process(
                 f"node {number} (port {port})", line, directory / f"node-{number}.log", environment
             )
@@ -256,19 +261,19 @@ class Cluster:
 
     # -- asking ---------------------------------------------------------------------------------------
 
-    def join(self, at: Node, port: int = 0, directory: Path | None = None) -> Node:
+    def join(self, at: Node, port: int = 0, directory: Path | None = None, *, wait: bool = True) -> Node:
         """Start a new node in an empty directory (its own unless given) that joins by way of a member."""
         number = sum(1 for _ in self.directory.glob("node-*/"))
         port = port or free_client_port(1)
         data = directory or self.directory / f"node-{number}"
         flags = ("--listen", f"{HOST}:{port}", "--join", f"{HOST}:{at.port}", "--dir", str(data))
-        line = [sys.executable, "-m", "redraft", "server", *flags]
+        line = [*self._launcher(number), sys.executable, "-m", "redraft", "server", *flags]
         process = Process(
             f"node {number} (port {port})", line, self.directory / f"node-{number}.log", self.environment
         )
         node = Node(number, port, data, process)
         self.nodes.append(node)
-        self.restart(node)
+        self.restart(node, wait=wait)
         return node
 
     def admin(self, at: Node, *words: str) -> subprocess.CompletedProcess[str]:

@@ -137,3 +137,17 @@ def test_benchmarks_floor_prints_both_ratios() -> None:
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert len(re.findall(r"\d\.\d\d\s+\(\d\.\d\d\s+to\s+\d\.\d\d\)", ended.stdout)) == 2
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(300)
+def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
+    """`python -m benchmarks.resize`, with little data and no limit on memory."""
+    out = directory / "resize.json"
+    flags = ["--megabytes", "20", "--memory", "0", "--calm", "2", "--json", out, "--dir", directory]
+    command = [sys.executable, "-m", "benchmarks.resize", *flags]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    rows = json.loads(out.read_text())["results"]
+    assert [len(row["disk_bytes"]) for row in rows] == [3, 3, 5, 4, 3, 3]
+    assert all(row["requests"] for row in rows[1:])
