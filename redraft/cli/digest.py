@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import click
 import trio
 from rich.box import SIMPLE_HEAD
@@ -11,17 +13,21 @@ from redraft.base.address import Address, parse_address
 from redraft.base.errors import RedraftError
 from redraft.cli.node_client import NoAnswerError, send_command
 from redraft.cli.options import at_option, timeout_option
-from redraft.cli.status_report import Report, fetch_report
+from redraft.cli.progress import Progress
+from redraft.cli.status_report import GroupRow, Report, fetch_report
 from redraft.cli.status_view import format_numbers, stdout_console
 
 POLL_S = 0.2
+NODE_GROUPS_MAX = 16
+NODE_BYTES_MAX = 1 << 30
+"""A node gets no further request while it has so many, or so much to read: each keeps an old state."""
 NODE_TIMEOUT_S = 3.0
 REQUEST_TIMEOUT_S = 10.0
 """How long a node may take to ask all groups for digests; with hundreds of groups this takes seconds."""
 SILENCE_MAX_S = 6.0
 """A node that has not answered for this long is named, instead of waiting for its digests."""
 BUSY = "busy"
-"""Shown by a replica that can't make a digest now, as a snapshot of it is being taken."""
+"""Shown by a replica that can't make a digest now, as it is being written to disk."""
 
 Digests = dict[int, dict[int, str]]
 """By group and node; "" while it is being made."""
@@ -38,14 +44,10 @@ def digest(at: str, timeout_s: float) -> None:
     """Compare the replicas of each group. Exits with 1 if any differ.
 
     Every replica computes a digest of its state as of the same log entry, while clients use the cluster.
+    It takes as long as the data needs: --timeout is how long no replica may make progress.
     """
     address = parse_address(at)
-    try:
-        entries, digests = trio.run(_compare, address, timeout_s)
-    except trio.TooSlowError:
-        raise DigestError(
-            f"Some replicas have not finished their digest within {timeout_s:g} s: set a longer --timeout."
-        ) from None
+    entries, digests = trio.run(_compare, address, timeout_s)
     table = Table("group", "entry", "nodes", "digest", box=SIMPLE_HEAD)
     equal = True
     for group, index in sorted(entries.items()):
@@ -66,30 +68,98 @@ def digest(at: str, timeout_s: float) -> None:
 
 async def _compare(address: Address, timeout_s: float) -> tuple[dict[int, int], Digests]:
     """Return the entry and the digests of each group."""
-    entries: dict[int, int] = {}
-    digests: Digests = {}
-    told: set[int] = set()
-    with trio.fail_after(timeout_s):
+    comparison, answered_s = _Comparison(), dict[int, float]()
+    moved_s, before = trio.current_time(), (0, 0)
+    with Progress("digest") as progress:
         while True:
-            requested = await _request_digests(address)
-            made = await _collect(address, requested)
-            for group in made:
-                if BUSY not in made[group].values():
-                    entries[group], digests[group] = requested[group], made[group]
-            if made.keys() <= digests.keys():
-                return entries, digests
-            if (busy := made.keys() - digests.keys()) != told:
-                told = busy
-                groups = format_numbers(sorted(busy))
-                click.echo(
-                    f"Starting over, as a replica of group {groups} was being written to disk.", err=True
+            reports = await _fetch_reports(address, answered_s)
+            comparison.take(reports)
+            if not comparison.unfinished:
+                return comparison.entries, comparison.digests
+            done, total = comparison.keys(reports)
+            progress.update(done, total)
+            if (done, len(comparison.digests)) != before:
+                moved_s, before = trio.current_time(), (done, len(comparison.digests))
+            elif trio.current_time() - moved_s >= timeout_s:
+                groups = format_numbers([group.id for group in comparison.unfinished])
+                raise DigestError(
+                    f"The digests of group {groups} have made no progress for {timeout_s:g} s: "
+                    "see `redraft status`, or set a longer --timeout."
                 )
+            if groups_due := comparison.due():
+                entries = await _request_digests(address, groups_due)
+                comparison.asks_all |= not entries.keys() <= set(groups_due)
+                comparison.requested |= {g: at for g, at in entries.items() if g not in comparison.digests}
             await trio.sleep(POLL_S)
 
 
-async def _request_digests(address: Address) -> dict[int, int]:
+class _Comparison:
+    """Asks for a few groups at a time, and again for one of which a replica was busy."""
+
+    def __init__(self) -> None:
+        self.entries: dict[int, int] = {}
+        self.digests: Digests = {}
+        """Of the finished groups, like `entries`."""
+        self.requested: dict[int, int] = {}
+        """The entries of those that are under way."""
+        self.asks_all = False
+        """Whether the node is of 0.2, where each request starts all groups anew."""
+        self.unfinished: list[GroupRow] = []
+        self._groups: list[GroupRow] = []
+        self._sizes: dict[int, GroupRow] = {}
+
+    def take(self, reports: list[Report]) -> None:
+        """Note what the nodes have made; the first report names the groups and their voters."""
+        rows = {(row.id, report.node): row for report in reports for row in report.groups}
+        self._sizes |= {row.id: row for row in rows.values() if row.keys}
+        self._groups = reports[0].groups
+        for group in self._groups:
+            if group.id in self.requested and group.id not in self.digests:
+                self._take_group(group.id, {node: rows.get((group.id, node)) for node in group.voters})
+        self.unfinished = [group for group in self._groups if group.id not in self.digests]
+
+    def _take_group(self, group: int, rows: dict[int, GroupRow | None]) -> None:
+        # A digest that somebody else has requested since is as good.
+        index = max([self.requested[group], *(row.digest_index for row in rows.values() if row)])
+        made = {node: row.digest if row and row.digest_index == index else "" for node, row in rows.items()}
+        # A replica that was loaded from a later snapshot, or has restarted, never makes this one.
+        has_missed = any(row and row.digest_index < index <= row.applied_index for row in rows.values())
+        if BUSY in made.values() or has_missed:
+            del self.requested[group]
+        elif all(made.values()):
+            self.entries[group], self.digests[group] = index, made
+
+    def due(self) -> list[int]:
+        """Return the groups to ask for now."""
+        if self.asks_all and any(group.id in self.requested for group in self.unfinished):
+            return []
+        counts, sizes, due = Counter[int](), Counter[int](), []
+        for group in sorted(self.unfinished, key=lambda group: group.id not in self.requested):
+            if group.id not in self.requested:
+                if any(counts[n] >= NODE_GROUPS_MAX or sizes[n] >= NODE_BYTES_MAX for n in group.voters):
+                    continue
+                due.append(group.id)
+            counts.update(group.voters)
+            sizes.update(dict.fromkeys(group.voters, self._sizes.get(group.id, group).stored_bytes))
+        return due
+
+    def keys(self, reports: list[Report]) -> tuple[int, int]:
+        """Return how many keys all replicas have read, and have."""
+        keys = {each.id: self._sizes.get(each.id, each).keys * len(each.voters) for each in self._groups}
+        done = sum(count for group, count in keys.items() if group in self.digests)
+        for report in reports:
+            reading = {each.group: each.done for each in report.operations if each.kind == "digest"}
+            for row in report.groups:
+                if row.id not in self.digests and row.digest_index >= self.requested.get(row.id, 1 << 63):
+                    done += row.keys if row.digest not in ("", BUSY) else reading.get(row.id, 0)
+        return done, sum(keys.values())
+
+
+async def _request_digests(address: Address, groups: list[int]) -> dict[int, int]:
     """Request new digests; return the index of the entry that each group makes them as of."""
-    reply = await send_command(address, REQUEST_TIMEOUT_S, "REDRAFT", "DIGEST")
+    reply = await send_command(address, REQUEST_TIMEOUT_S, "REDRAFT", "DIGEST", *map(str, groups))
+    if isinstance(reply, Exception) and "wrong number of arguments" in str(reply):
+        reply = await send_command(address, REQUEST_TIMEOUT_S, "REDRAFT", "DIGEST")
     if isinstance(reply, Exception):
         raise DigestError(f"The node at {address.client} answered: {reply}")
     if not isinstance(reply, list):
@@ -97,43 +167,21 @@ async def _request_digests(address: Address) -> dict[int, int]:
     return dict(reply)
 
 
-async def _collect(address: Address, entries: dict[int, int]) -> Digests:
-    """Poll all nodes until every voter of each group has its digest, or is busy.
-
-    Raises DigestError for a voter that does not answer.
-    """
-    answered_s: dict[int, float] = {}
-    while True:
-        first = await fetch_report(address, REQUEST_TIMEOUT_S)
-        reports = [first]
-        for row in first.nodes:
-            if row.id != first.node:
-                since_s = answered_s.setdefault(row.id, trio.current_time())
-                try:
-                    reports.append(await fetch_report(row.client_address, NODE_TIMEOUT_S))
-                    answered_s[row.id] = trio.current_time()
-                except NoAnswerError as error:
-                    silent = trio.current_time() - since_s >= SILENCE_MAX_S
-                    if silent and any(row.id in group.voters for group in first.groups):
-                        raise DigestError(
-                            f"Node {row.id} has replicas to compare, but does not answer. {error} "
-                            "Start it, or remove it from the cluster (`redraft node remove`)."
-                        ) from None
-        digests = _digests_in(reports, entries)
-        if all(value for nodes in digests.values() for value in nodes.values()):
-            return digests
-        await trio.sleep(POLL_S)
-
-
-def _digests_in(reports: list[Report], entries: dict[int, int]) -> Digests:
-    digests: Digests = {}
-    for group in reports[0].groups:
-        if group.id in entries:
-            digests[group.id] = dict.fromkeys(group.voters, "")
-    for report in reports:
-        for row in report.groups:
-            nodes = digests.get(row.id, {})
-            if report.node in nodes and row.digest_index >= entries[row.id]:
-                # Somebody else may have requested a newer one.
-                nodes[report.node] = row.digest if row.digest_index == entries[row.id] else BUSY
-    return digests
+async def _fetch_reports(address: Address, answered_s: dict[int, float]) -> list[Report]:
+    """Return the reports of the nodes that answer; raises DigestError for a voter that is silent too long."""
+    first = await fetch_report(address, REQUEST_TIMEOUT_S)
+    reports = [first]
+    for row in first.nodes:
+        if row.id != first.node:
+            since_s = answered_s.setdefault(row.id, trio.current_time())
+            try:
+                reports.append(await fetch_report(row.client_address, NODE_TIMEOUT_S))
+                answered_s[row.id] = trio.current_time()
+            except NoAnswerError as error:
+                silent = trio.current_time() - since_s >= SILENCE_MAX_S
+                if silent and any(row.id in group.voters for group in first.groups):
+                    raise DigestError(
+                        f"Node {row.id} has replicas to compare, but does not answer. {error} "
+                        "Start it, or remove it from the cluster (`redraft node remove`)."
+                    ) from None
+    return reports

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 import click
@@ -10,8 +11,8 @@ import trio
 from redraft.base.address import parse_address
 from redraft.cli.controller import fetch_controller_report, why_not_drained
 from redraft.cli.options import at_option, stall_option, timeout_option, wait_option
-from redraft.cli.status_report import Report, fetch_report
-from redraft.cli.status_view import nodes_table, stdout_console
+from redraft.cli.status_report import GroupRow, Report, fetch_report
+from redraft.cli.status_view import format_numbers, nodes_table, stdout_console
 from redraft.cli.topology_change import submit, wait_for_change
 
 
@@ -51,7 +52,17 @@ def remove(node_id: int, at: str, timeout_s: float, wait: bool, stall_s: float) 
     click.echo(f"removing node {node_id}")
     if wait:
         pending = partial(pending_removal, node_id=node_id)
-        trio.run(partial(wait_for_change, address, epoch, pending, stall_s=stall_s, removed_node=node_id))
+        trio.run(
+            partial(
+                wait_for_change,
+                address,
+                epoch,
+                pending,
+                stall_s=stall_s,
+                concerns=_on(node_id),
+                removed_node=node_id,
+            )
+        )
         click.echo(f"node {node_id} is removed")
 
 
@@ -75,7 +86,7 @@ def drain(node_id: int, at: str, timeout_s: float, wait: bool, stall_s: float) -
         click.echo(why, err=True)
     elif wait:
         pending = partial(pending_drain, node_id=node_id)
-        trio.run(partial(wait_for_change, address, epoch, pending, stall_s=stall_s))
+        trio.run(partial(wait_for_change, address, epoch, pending, stall_s=stall_s, concerns=_on(node_id)))
         click.echo(f"node {node_id} has no replicas")
 
 
@@ -108,4 +119,12 @@ def pending_removal(report: Report, node_id: int) -> str:
 
 
 def _reconfiguring(report: Report) -> str:
-    return ", ".join(str(group.id) for group in report.groups if group.reconfiguring)
+    return format_numbers([group.id for group in report.groups if group.reconfiguring])
+
+
+def _on(node_id: int) -> Callable[[GroupRow], bool]:
+    """Return whether a group is still to move off a node."""
+    return lambda group: (
+        node_id in group.voters
+        or (group.reconfiguring and any(replica.node == node_id for replica in group.replicas))
+    )

@@ -8,6 +8,8 @@ from typing import Final, Self
 
 import click
 
+from redraft.base.progress import TimeLeft, format_progress
+
 LINE_INTERVAL_SECONDS: Final = 5.0
 
 
@@ -19,12 +21,12 @@ class Progress:
 
         self._title, self._total, self._unit = title, total, unit
         self._line_at = time.monotonic() + LINE_INTERVAL_SECONDS
+        self._time_left = TimeLeft()
         self._on_terminal = sys.stderr.isatty()
         self._bar = progress.Progress(
             progress.TextColumn("{task.description}", markup=False),
             progress.BarColumn(),
             progress.TextColumn("{task.fields[amount]}", markup=False),
-            progress.TimeRemainingColumn(),
             console=console.Console(stderr=True),
             transient=True,
             redirect_stdout=False,
@@ -40,20 +42,20 @@ class Progress:
         if self._on_terminal:
             self._bar.stop()
 
+    def say(self, line: str) -> None:
+        """Print a line above the bar."""
+        if self._on_terminal:
+            self._bar.console.print(line, markup=False, highlight=False)
+        else:
+            click.echo(line, err=True)
+
     def update(self, done: int, total: int | None = None, note: str = "") -> None:
         """Show how much is done so far, and a new total if there is one."""
         self._total = self._total if total is None else total
-        amount = self._amount(done) + (f", {note}" if note else "")
+        left_s = self._time_left.estimate(time.monotonic(), done, self._total)
+        amount = format_progress(done, self._total, self._unit, left_s) + (f", {note}" if note else "")
         if self._on_terminal:
             self._bar.update(self._task, completed=done, total=self._total, amount=amount)
         elif time.monotonic() >= self._line_at:
             self._line_at = time.monotonic() + LINE_INTERVAL_SECONDS
             click.echo(f"{self._title}: {amount}", err=True)
-
-    def _amount(self, done: int) -> str:
-        numbers = (done, self._total) if self._total else (done,)
-        if self._unit == "bytes":
-            text = " of ".join(f"{number / 1e6:,.1f}" for number in numbers) + " MB"
-        else:
-            text = " of ".join(f"{number:,}" for number in numbers) + f" {self._unit}"
-        return f"{text} ({min(100, 100 * done // self._total)}%)" if self._total else text

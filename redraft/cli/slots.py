@@ -6,13 +6,12 @@ from collections.abc import Callable
 
 import click
 import trio
-from rich.console import Console
-from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
 from redraft.base.address import Address, parse_address
 from redraft.base.errors import ConfigError
 from redraft.cli.node_client import NoAnswerError
 from redraft.cli.options import at_option, stall_option, timeout_option, wait_option
+from redraft.cli.progress import Progress
 from redraft.cli.status_report import MigrationRow, Report, fetch_merged_report, fetch_report
 from redraft.cli.status_view import migrations_table, stdout_console
 from redraft.cli.topology_change import ChangeRefusedError, StallCheck, submit
@@ -92,15 +91,8 @@ async def wait_for_migration(
 ) -> None:
     """Show the progress of a migration until `find` returns None; raises ChangeStalledError."""
     stall = StallCheck(stall_s)
-    columns = (
-        TextColumn("{task.description}"),
-        BarColumn(),
-        TextColumn("{task.fields[progress]}"),
-        TimeElapsedColumn(),
-    )
     answered_s = trio.current_time()
-    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        task = progress.add_task("waiting", total=None, progress="")
+    with Progress("migration") as progress:
         while True:
             try:
                 report = await fetch_merged_report(address, SILENT_S)
@@ -115,19 +107,8 @@ async def wait_for_migration(
                 text = stall.check(
                     report, row.phase or "waiting", (row.phase, row.keys, row.changed, row.bytes)
                 )
-                progress.update(
-                    task,
-                    total=row.keys_to_do or None,
-                    completed=row.keys,
-                    progress=_progress(row),
-                    description=text,
-                )
+                progress.update(row.keys, row.keys_to_do, f"{row.bytes_per_s / 1e6:.1f} MB/s, {text}")
             await trio.sleep(POLL_S)
-
-
-def _progress(row: MigrationRow) -> str:
-    remaining = f", {row.remaining_s:.0f} s remaining" if row.remaining_s is not None else ""
-    return f"{row.keys:,} of {row.keys_to_do:,} keys, {row.bytes_per_s / 1e6:.1f} MB/s{remaining}"
 
 
 def _owner(report: Report, ranges: str) -> int:

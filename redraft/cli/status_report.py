@@ -13,6 +13,7 @@ import trio
 from msgspec import field
 
 from redraft.base.address import Address, parse_address
+from redraft.base.progress import Operation
 from redraft.cli.credentials import Credentials
 from redraft.cli.node_client import AccessDeniedError, NoAnswerError, fetch
 from redraft.cli.tls_options import uses_tls
@@ -80,6 +81,7 @@ class GroupRow(msgspec.Struct):
     last_index: int = 0
     replicas: list[ReplicaRow] = []
     keys: int = 0
+    stored_bytes: int = 0
     snapshot_index: int = 0
     snapshot_sending: dict[int, tuple[int, int]] = {}
     """By follower: (bytes received, size) of the snapshot that the reporting node sends."""
@@ -126,6 +128,7 @@ class Report(msgspec.Struct):
     migrations: list[MigrationRow] = field(name="moves", default_factory=list)
     next_migration: int = field(name="next_move", default=0)
     """Above the ids of all migrations that the node knows of."""
+    operations: list[Operation] = []
 
     def group(self, group_id: int) -> GroupRow | None:
         """Return the group with that id, None if there is none."""
@@ -168,7 +171,9 @@ async def merge_with_others(report: Report) -> Report:
 
 
 def merge_reports(first: Report, others: list[Report]) -> Report:
-    """Return `first` with each group as its leader reports it, and each migration as its source's leader."""
+    """Return `first` with each group as its leader reports it, each migration as its source's leader,
+    and the operations of all.
+    """
     groups = {group.id: group for group in first.groups}
     migrations = {migration.id: migration for migration in first.migrations}
     for report in others:
@@ -178,5 +183,8 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
                 groups[group.id] = group
         migrations |= {each.id: each for each in report.migrations if each.phase and each.id in migrations}
     return msgspec.structs.replace(
-        first, groups=[groups[number] for number in sorted(groups)], migrations=list(migrations.values())
+        first,
+        groups=[groups[number] for number in sorted(groups)],
+        migrations=list(migrations.values()),
+        operations=[each for report in (first, *others) for each in report.operations],
     )

@@ -1,20 +1,24 @@
-"""Draws a `Report` as tables of nodes, groups and migrations."""
+"""Draws a `Report` as tables of nodes, groups, migrations and other long operations."""
 
 from __future__ import annotations
 
 import sys
 
+from msgspec.structs import replace
 from rich.box import SIMPLE_HEAD
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from redraft.base.address import Address
+from redraft.base.progress import format_amount, most_telling
+from redraft.base.units import format_duration, format_size
 from redraft.cli.status_report import GroupRow, NodeRow, Report
-from redraft.monitoring.units import format_duration
 
 PIPE_COLUMNS = 10_000  # rich cuts tables to the width of the console, which is 80 in a pipe
 LARGE_LAG = 1000  # entries; beyond it a follower's lag is red
+GROUPS_SHOWN_MAX = 32  # of more groups, only those that need attention are listed
+LEADS_CHARACTERS_MAX = 24  # a longer list of groups is shown as their number
 
 
 def stdout_console() -> Console:
@@ -38,11 +42,40 @@ def print_report(report: Report, source: Address, console: Console) -> None:
         ("  uptime ", "dim"),
         format_duration(report.uptime_s),
     )
-    console.print(head, Text(), nodes_table(report), Text(), groups_table(report), sep="\n")
+    console.print(head, Text(), nodes_table(report), Text(), sep="\n")
+    if len(report.groups) <= GROUPS_SHOWN_MAX:
+        console.print(groups_table(report))
+    else:
+        _print_many_groups(report, console)
     if any(lock.waits_for for group in report.groups for lock in group.locks):
         console.print(Text(), locks_table(report), sep="\n")
     if report.migrations:
         console.print(Text(), migrations_table(report), sep="\n")
+    if (operations := operations_table(report)).rows:
+        console.print(Text(), operations, sep="\n")
+
+
+def _print_many_groups(report: Report, console: Console) -> None:
+    groups = report.groups
+    notable = sorted(filter(_needs_attention, groups), key=lambda group: bool(group.leader))
+    sizes = [group.stored_bytes for group in groups]
+    console.print(
+        Text(
+            f"{len(groups)} groups with {sum(group.keys for group in groups):,} keys and "
+            f"{format_size(sum(sizes))}, the largest with {format_size(max(sizes))}; "
+            f"{len(groups) - len(notable)} are in sync. `redraft group list` shows all."
+        )
+    )
+    if notable:
+        shown = replace(report, groups=notable[:GROUPS_SHOWN_MAX])
+        console.print(Text(), groups_table(shown), sep="\n")
+    if more := notable[GROUPS_SHOWN_MAX:]:
+        console.print(Text(f"and {len(more)} more that are not in sync", style="yellow"))
+
+
+def _needs_attention(group: GroupRow) -> bool:
+    is_changing = group.reconfiguring or group.dropping or bool(group.snapshot_sending)
+    return not group.leader or is_changing or group.lags is None or any(group.lags.values())
 
 
 def nodes_table(report: Report) -> Table:
@@ -52,12 +85,13 @@ def nodes_table(report: Report) -> Table:
     table = _table("node", *where, "state", "leads groups", "other ports", "round trip", "id")
     for row in report.nodes:
         leads = [group.id for group in report.groups if group.leader == row.id]
+        listed = format_numbers(leads) or "-"
         table.add_row(
             str(row.id),
             Text(row.address, style="bold" if row.alive else "dim"),
             *([Text(row.locality or "-")] if has_localities else []),
             _state(row),
-            format_numbers(leads) or "-",
+            listed if len(listed) <= LEADS_CHARACTERS_MAX else f"{len(leads)} groups",
             f"{row.primary_port} {row.replica_port} {row.peer_port}"
             + (f", TLS {row.tls_port}" if row.tls_port else ""),
             "-" if row.rtt_ms is None or row.id == report.node else f"{row.rtt_ms:.1f} ms",
@@ -118,6 +152,24 @@ def migrations_table(report: Report) -> Table:
             f"{migration.bytes_per_s / 1e6:.1f}",
             "-" if migration.remaining_s is None else format_duration(migration.remaining_s),
         )
+    return table
+
+
+def operations_table(report: Report) -> Table:
+    """Return a table of the long operations, except migrations."""
+    table = _table("operation", "of", "on node", "done", "amount", "remaining")
+    shown, more = most_telling(report.operations)
+    for each in shown:
+        table.add_row(
+            Text(each.kind, style="yellow"),
+            each.subject or "-",
+            str(each.node),
+            f"{each.share:.0%}",
+            format_amount(each.done, each.total, each.unit),
+            "-" if each.left_s is None else format_duration(each.left_s),
+        )
+    if more:
+        table.add_row(Text(f"and {more} more", style="dim"))
     return table
 
 

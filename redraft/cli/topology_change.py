@@ -6,17 +6,20 @@ another one; who waits for the cluster is told, and ends some time (`StallCheck`
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import trio
 
 from redraft.base.address import Address
 from redraft.base.errors import RedraftError
+from redraft.base.progress import BYTES, Countdown
 from redraft.cli.node_client import NoAnswerError, send_command
-from redraft.cli.status_report import Report, fetch_report, merge_with_others
+from redraft.cli.progress import Progress
+from redraft.cli.status_report import GroupRow, Report, fetch_report, merge_with_others
 
 POLL_S = 0.5
+MERGE_S = 2.0
+"""How often the other nodes are asked too: only the leaders know how far their snapshots are."""
 REPORT_TIMEOUT_S = 5.0
 SILENT_S = 15.0
 """How long the node may not answer before waiting is given up."""
@@ -81,40 +84,52 @@ async def wait_for_change(
     pending: Callable[[Report], str],
     *,
     stall_s: float,
+    concerns: Callable[[GroupRow], bool] = lambda group: group.reconfiguring,
     removed_node: int = 0,
 ) -> None:
     """Poll a node's reports until nothing is pending; print to stderr what is, when that changes.
 
     Reports of a topology older than `epoch` are ignored, as they don't have the change yet.  If the polled
     node is `removed_node`, it stops when the change is done, so no answer means done.  Raises NoAnswerError
-    if another node does not answer for SILENT_S, and ChangeStalledError.
+    if another node does not answer for SILENT_S, and ChangeStalledError.  `concerns` tells the groups that
+    are still to move, for the progress.
     """
-    stall = StallCheck(stall_s)
-    printed, polled_node, answered_s = "", 0, trio.current_time()
-    while True:
-        try:
-            report = await fetch_report(address, REPORT_TIMEOUT_S)
-        except NoAnswerError:
-            if removed_node and polled_node == removed_node:
-                return
-            if trio.current_time() - answered_s > SILENT_S:
-                raise
-        else:
-            polled_node, answered_s = report.node, trio.current_time()
-            text = pending(report)
-            if report.epoch >= epoch and not text:
-                return
-            if text:
-                text = stall.check(report, text, (text, await _snapshots_sent(report)))
-            if text and text != printed:
-                sys.stderr.write(f"waiting: {text}\n")
-            printed = text
-        await trio.sleep(POLL_S)
+    stall, countdown = StallCheck(stall_s), Countdown()
+    printed, polled_node = "", 0
+    answered_s = merged_s = trio.current_time()
+    merged: Report | None = None
+    with Progress("moving", unit=BYTES) as progress:
+        while True:
+            try:
+                report = await fetch_report(address, REPORT_TIMEOUT_S)
+            except NoAnswerError:
+                if removed_node and polled_node == removed_node:
+                    return
+                if trio.current_time() - answered_s > SILENT_S:
+                    raise
+            else:
+                polled_node, answered_s = report.node, trio.current_time()
+                text = pending(report)
+                if report.epoch >= epoch and not text:
+                    return
+                if text and (silent_nodes(report) or answered_s - merged_s >= MERGE_S):
+                    merged, merged_s = await merge_with_others(report), answered_s
+                    done, total = countdown.count(bytes_to_move(filter(concerns, merged.groups)))
+                    if total:
+                        progress.update(done, total)
+                if text:
+                    sent = [group.snapshot_sending for group in merged.groups] if merged else []
+                    text = stall.check(report, text, (text, sent))
+                if text and text != printed:
+                    progress.say(f"waiting: {text}")
+                printed = text
+            await trio.sleep(POLL_S)
 
 
-async def _snapshots_sent(report: Report) -> list[object]:
-    """Return how far the snapshots for new replicas are, which only the leaders of the groups know."""
-    if not silent_nodes(report):
-        return []
-    merged = await merge_with_others(report)
-    return [group.snapshot_sending for group in merged.groups]
+def bytes_to_move(groups: Iterable[GroupRow]) -> int:
+    """Return the size of groups, less the share of each that its slowest new replica has got."""
+    rest = 0.0
+    for group in groups:
+        shares = (done / total for done, total in group.snapshot_sending.values() if total)
+        rest += group.stored_bytes * (1 - min(1.0, min(shares, default=0.0)))
+    return round(rest)

@@ -11,6 +11,7 @@ from redraft.base.histogram import Histogram
 from redraft.monitoring.exposition import Family, histograms, labelled, single
 from redraft.monitoring.overview import reachable_leader
 from redraft.monitoring.redis_metrics import number_of, redis_metrics
+from redraft.node.operations import KINDS
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
@@ -47,6 +48,7 @@ def all_metrics(observer: Observer) -> Iterator[Family]:
     yield from _storage(observer)
     yield from _snapshots(observer.node)
     yield from _migrations(observer.node)
+    yield from _operations(observer.node)
     yield from _archive(info)
 
 
@@ -204,6 +206,26 @@ def _migrations(node: Node) -> Iterator[Family]:
     yield single("redraft_migration_remaining_keys", "Keys that this node has yet to copy.", remaining)
     yield single(
         "redraft_migration_sent_bytes_total", "What it has copied.", node.context.measurements.migrated_bytes
+    )
+
+
+def _operations(node: Node) -> Iterator[Family]:
+    current = node.operations.current()
+    by_kind = {kind: [each for each in current if each.kind == kind] for kind in KINDS}
+    counts = {kind: len(alike) for kind, alike in by_kind.items()}
+    shares = {
+        kind: sum(each.done for each in alike) / (sum(each.total for each in alike) or 1)
+        for kind, alike in by_kind.items()
+    }
+    times = {
+        kind: max((each.left_s or 0.0 for each in alike), default=0.0) for kind, alike in by_kind.items()
+    }
+    yield labelled("redraft_operations", "Long operations under way on this node.", "operation", counts)
+    yield labelled(
+        "redraft_operation_progress_ratio", "What is done of them, from 0 to 1.", "operation", shares
+    )
+    yield labelled(
+        "redraft_operation_remaining_seconds", "The longest time left; 0 if unknown.", "operation", times
     )
 
 

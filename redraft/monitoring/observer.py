@@ -122,7 +122,8 @@ class Observer:
             slot_uses_per_s=activity.rates(lambda each: each.slot_uses),
             led=dict(self._led_groups()),
             reads_per_s=activity.rates(lambda each: each.counts.reads),
-            migrations=msgspec.convert(node.migrations.status(), list[MigrationView]),
+            migrations=msgspec.convert(node.operations.migrations(), list[MigrationView]),
+            operations=node.operations.current(),
             controller=self._controller(),
             decisions=[
                 DecisionView(

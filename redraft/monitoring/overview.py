@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from redraft.base.units import format_duration
 from redraft.monitoring.activity import load_of, total_load
-from redraft.monitoring.units import format_duration
 from redraft.monitoring.vitals import (
     HISTORY_SECONDS,
     CommandFigures,
@@ -75,6 +75,7 @@ def overview_of(
         migrations=list(_migrations(node, vitals)),
         controller=next((each.controller for each in vitals if each.controller), None),
         decisions=sorted(decisions, key=lambda each: each.age_s)[:ROWS_MAX],
+        operations=[each for peer in sorted(current) for each in current[peer].operations],
     )
 
 

@@ -7,7 +7,8 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from redraft.monitoring.units import UNKNOWN, format_count, format_duration, format_ms, format_size
+from redraft.base.progress import format_amount, most_telling
+from redraft.base.units import UNKNOWN, format_count, format_duration, format_ms, format_size
 from redraft.monitoring.vitals import HISTORY_SECONDS, GroupView, NodeView, Overview
 
 Tone = Literal["", "good", "warn", "bad", "dim"]
@@ -67,14 +68,14 @@ class Screen(Struct):
 
 def screen_of(view: Overview) -> Screen:
     """Return what is shown."""
-    migrations = [_migrations(view)] if view.migrations else []
+    under_way = [each for each in (_migrations(view), _operations(view)) if each.rows]
     return Screen(
         Cell(view.health, _TONES.get(view.health, "warn")),
         f"cluster {view.cluster_id[:12]}, seen from node {view.node}",
         view.problems,
         _totals(view),
         _charts(view),
-        [_nodes(view), _groups(view), *migrations, _commands(view), _hot_slots(view), _controller(view)],
+        [_nodes(view), _groups(view), *under_way, _commands(view), _hot_slots(view), _controller(view)],
     )
 
 
@@ -236,6 +237,30 @@ def _migrations(view: Overview) -> Section:
             ]
         )
     return Section("Migrations", "", columns, rows)
+
+
+def _operations(view: Overview) -> Section:
+    columns = [
+        Column("operation", "word"),
+        Column("of", "word"),
+        Column("node", "word", 2),
+        Column("done"),
+        Column("amount", detail=3),
+        Column("remaining", detail=1),
+    ]
+    shown, more = most_telling(view.operations)
+    rows = [
+        [
+            Cell(each.kind, "warn"),
+            Cell(each.subject or UNKNOWN),
+            Cell(str(each.node)),
+            Cell(f"{each.share:.0%}", bar=each.share),
+            Cell(format_amount(each.done, each.total, each.unit)),
+            Cell(UNKNOWN if each.left_s is None else format_duration(each.left_s)),
+        ]
+        for each in shown
+    ]
+    return Section("Operations", f"and {more} more" if more else "", columns, rows)
 
 
 def _commands(view: Overview) -> Section:

@@ -10,6 +10,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from redraft.base.progress import Operation
+
 HISTORY_SECONDS: Final = 120
 
 
@@ -101,6 +103,7 @@ class Vitals(Struct):
     migrations: list[MigrationView]
     controller: ControllerView | None
     decisions: list[DecisionView]
+    operations: list[Operation] = []
 
 
 class NodeView(Struct):
@@ -160,3 +163,4 @@ class Overview(Struct):
     migrations: list[MigrationView]
     controller: ControllerView | None
     decisions: list[DecisionView]
+    operations: list[Operation] = []

@@ -28,6 +28,7 @@ from redraft.node.keys.change_feed import ChangeFeed
 from redraft.node.keys.eviction import Eviction
 from redraft.node.message_dispatch import message_handlers
 from redraft.node.node_api import NodeApi
+from redraft.node.operations import Operations
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links, PeerLink
@@ -226,6 +227,7 @@ class Node:
             first_start=first_start,
             founded_with_users=startup.access.founded_with_users,
         )
+        self.operations = Operations(self)
         self.api = NodeApi(self, startup)
         self._handlers = message_handlers(self)
         self._flush_cycle = FlushCycle(
@@ -353,6 +355,7 @@ class Node:
         self.reconciler.tick(now_ms)
         self.controller.tick(now_ms)
         self.semantics_upgrade.tick(now_ms)
+        self.operations.tick(now_ms)
 
     def _free_memory(self) -> None:
         """Free what replicas no longer use, a bit in each tick: all at once would hold up the clients."""

@@ -10,6 +10,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from redraft.base.databases import name_of
 from redraft.keyspace.group_votes import LOCKING, Phase
 from redraft.keyspace.keyspace import Keyspace
@@ -47,13 +49,14 @@ def status_of(node: Node) -> dict[str, Any]:
         "groups": [_group_status(node, node.gateways[group.group_id]) for group in cluster.groups],
         "topology": _group_status(node, node.gateways[TOPOLOGY_GROUP]),
         "moves": _migrations_status(node),
+        "operations": msgspec.to_builtins(node.operations.current()),
         "next_move": node.topology.current.next_migration_id,
     }
 
 
 def _migrations_status(node: Node) -> list[dict[str, Any]]:
     """All migrations of slots; how far one is only the node knows that carries it out."""
-    progress = {each["id"]: each for each in node.migrations.status()}
+    progress = {each["id"]: each for each in node.operations.migrations()}
     return [
         {
             "id": record.migration_id,
@@ -120,6 +123,7 @@ def _group_status(node: Node, gateway: GroupGateway) -> dict[str, Any]:
         "keys": applier.keyspace.key_count,
         "expires": applier.keyspace.expiring_count,
         "used_bytes": applier.keyspace.used_bytes,
+        "stored_bytes": applier.keyspace.stored_bytes,
         "expired_keys": applier.keyspace.expired_keys,
         "sessions": len(applier.sessions),
         "locks": _locks_status(node, applier),

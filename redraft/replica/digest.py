@@ -17,15 +17,15 @@ from redraft.engine.interface import Chunk, Engine, ReadView
 from redraft.replica.apply import Applier
 
 DIGEST_BYTES: Final = 16
-STEP_BYTES: Final = 4 << 20
-"""Hashed in one step, unless a single record is longer: some milliseconds."""
+STEP_BYTES: Final = 1 << 20
+"""Hashed in one step, unless a single record is longer: a millisecond or two."""
 _MODULUS: Final = 1 << (8 * DIGEST_BYTES)
 
 
 class DigestBuilder:
     """One digest that is being made."""
 
-    __slots__ = ("_engine", "_hashes", "_sum", "_view", "finished", "index")
+    __slots__ = ("_engine", "_hashes", "_sum", "_view", "finished", "index", "keys_read", "keys_total")
 
     def __init__(self, applier: Applier) -> None:
         """Begin one of the state as of now, without the keys: `open` it when the engine can be read."""
@@ -33,6 +33,7 @@ class DigestBuilder:
         self.index = applier.applied_index
         """The entry whose state it shows."""
         self.finished = False
+        self.keys_read, self.keys_total = 0, keyspace.key_count
         self._engine: Engine = keyspace.engine
         self._view: ReadView | None = None
         self._hashes: Iterator[tuple[int, int]] = iter(())
@@ -74,17 +75,24 @@ class DigestBuilder:
     def step(self, keys_max: int) -> None:
         """Add the next keys, once it is open."""
         assert self._view is not None
-        left = STEP_BYTES
+        if self._add_hashes():
+            chunks = self._view.read(keys_max)
+            self.keys_read += sum(len(chunk.keys) for chunk in chunks if not chunk.id)
+            self._hashes = _hashes_of(chunks)
+            if not chunks:
+                self.close()
+                self.finished = True
+
+    def _add_hashes(self) -> bool:
+        """Return whether all that was read has been added."""
+        left, total = STEP_BYTES, 0
         for size, number in self._hashes:
-            self._sum += number
+            total += number
             left -= size
             if left <= 0:
-                return
-        chunks = self._view.read(keys_max)
-        self._hashes = (each for chunk in chunks for each in _hashes_of(chunk))
-        if not chunks:
-            self.close()
-            self.finished = True
+                break
+        self._sum += total
+        return left > 0
 
     def close(self) -> None:
         """Close the read view."""
@@ -97,10 +105,16 @@ class DigestBuilder:
         return f"{self._sum % _MODULUS:0{2 * DIGEST_BYTES}x}"
 
 
-def _hashes_of(chunk: Chunk) -> Iterator[tuple[int, int]]:
-    where = b"%d %d" % (chunk.slot, chunk.id)
-    for key, record in zip(chunk.keys, chunk.records, strict=True):
-        yield len(record), _hash(where, key, record)
+def _hashes_of(chunks: list[Chunk]) -> Iterator[tuple[int, int]]:
+    """Yield the length of each record with `_hash(where, key, record)`, which would take twice as long."""
+    for chunk in chunks:
+        where = b"%d %d" % (chunk.slot, chunk.id)
+        begin = blake2b(b"%d:%b" % (len(where), where), digest_size=DIGEST_BYTES).copy
+        for key, record in zip(chunk.keys, chunk.records, strict=True):
+            digest = begin()
+            digest.update(b"%d:%b%d:" % (len(key), key, len(record)))
+            digest.update(record)
+            yield len(record), int.from_bytes(digest.digest())
 
 
 def _hash(*fields: bytes) -> int:

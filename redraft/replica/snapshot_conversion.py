@@ -38,7 +38,7 @@ _COUNTS: Final = struct.Struct(">QQQ")
 class SnapshotBuilder:
     """The blocks of one snapshot, in order; `header` names its last entry."""
 
-    __slots__ = ("_blocks", "_encoder", "_engine", "_is_open", "_view", "finished", "header")
+    __slots__ = ("_blocks", "_encoder", "_engine", "_is_open", "_view", "finished", "header", "keys_read")
 
     def __init__(self, applier: Applier, group: int, term: int, configuration: bytes) -> None:
         """Begin a snapshot as of the last applied entry, whose term is given.
@@ -64,6 +64,7 @@ class SnapshotBuilder:
         self.header = header
         self.finished = False
         """Whether `step` has returned all blocks."""
+        self.keys_read = 0
         self._engine = engine
         self._view = engine.open_read_view()
         self._is_open = True
@@ -104,6 +105,7 @@ class SnapshotBuilder:
     def _read_chunks(self, keys_max: int) -> Iterator[bytes]:
         """Return the blocks of the next keys; after the last ones the footer."""
         chunks = self._view.read(keys_max)
+        self.keys_read += sum(len(chunk.keys) for chunk in chunks if not chunk.id)
         if not chunks:
             self._close_view()
             return iter((self._encoder.footer(),))

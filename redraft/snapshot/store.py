@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from redraft.base.errors import CorruptionError, StorageFailedError
+from redraft.base.progress import BYTES, ProgressLog
 from redraft.snapshot.format import Decoder, Header, Item, SnapshotCorruptionError
 from redraft.snapshot.worker import Worker
 from redraft.wal.file_system import EXHAUSTED, FileSystem
@@ -116,11 +117,12 @@ class SnapshotStore:
 
         Raises StorageFailedError if it can't be read for lack of open files or memory: it may be whole.
         """
-        decoder = Decoder()
+        decoder, progress = Decoder(), ProgressLog(f"loading {snapshot.path.name}", snapshot.size, BYTES)
         try:
             fd = self._files.open(snapshot.path)
             try:
                 for offset in range(0, snapshot.size, READ_BYTES):
+                    progress.update(offset)
                     yield from decoder.feed(self._files.read(fd, READ_BYTES, offset))
             finally:
                 self._files.close(fd)

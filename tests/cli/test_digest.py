@@ -7,6 +7,7 @@ import trio
 import trio.testing
 
 from redraft.base.address import Address
+from redraft.base.progress import Operation
 from redraft.cli import digest
 from redraft.cli.node_client import NoAnswerError
 from redraft.cli.status_report import GroupRow, NodeRow, Report
@@ -34,29 +35,75 @@ async def test_digest_names_a_node_that_does_not_answer(
     assert trio.current_time() < 2 * digest.SILENCE_MAX_S
 
 
-async def test_digest_asks_again_until_each_group_was_free_once(
-    autojump_clock: trio.testing.MockClock,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+class Nodes:
+    """One node with groups of `size` bytes and 1,000 keys; it reads `rate` keys between two polls."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, groups: int, size: int, rate: int) -> None:
+        self.rows = {
+            group: GroupRow(id=group, voters=[1], keys=1000, stored_bytes=size)
+            for group in range(1, groups + 1)
+        }
+        self.rate, self.requests, self.busy = rate, list[list[int]](), set[int]()
+        self.read: dict[int, int] = {}
+        monkeypatch.setattr(digest, "send_command", self.send_command)
+        monkeypatch.setattr(digest, "fetch_report", self.fetch_report)
+
+    async def send_command(self, _address: Address, _timeout_s: float, *words: str) -> object:
+        groups = list(map(int, words[2:]))
+        self.requests.append(groups)
+        for group in groups:
+            row = self.rows[group]
+            row.digest_index, row.digest = len(self.requests), digest.BUSY if group in self.busy else ""
+            if not row.digest:
+                self.read[group] = 0
+        self.busy -= set(groups)
+        return [[group, len(self.requests)] for group in groups]
+
+    async def fetch_report(self, *_arguments: object) -> Report:
+        for group in list(self.read):
+            self.read[group] += self.rate
+            if self.read[group] >= 1000:
+                del self.read[group]
+                self.rows[group].digest = "ab"
+        operations = [Operation("digest", "", done, 1000, "keys", group) for group, done in self.read.items()]
+        nodes = [NodeRow(id=1, address="127.0.0.1:1")]
+        return Report(node=1, nodes=nodes, groups=list(self.rows.values()), operations=operations)
+
+
+async def test_digest_asks_again_for_a_busy_group_only(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """In each round another group is busy, or somebody else has requested a newer digest of it."""
-    rounds = iter(range(1, 10))
-    index = 0
-
-    async def send_command(*_arguments: object) -> object:
-        nonlocal index
-        index = next(rounds)
-        return [[1, index], [2, index]]
-
-    async def fetch_report(*_arguments: object) -> Report:
-        rows = [GroupRow(id=group, voters=[1], digest_index=index, digest="ab") for group in (1, 2)]
-        busy = rows[index % 2]
-        busy.digest_index, busy.digest = (index, digest.BUSY) if index < 2 else (index + 1, "cd")
-        return Report(node=1, nodes=[NodeRow(id=1, address="127.0.0.1:1")], groups=rows)
-
-    monkeypatch.setattr(digest, "send_command", send_command)
-    monkeypatch.setattr(digest, "fetch_report", fetch_report)
+    nodes = Nodes(monkeypatch, groups=3, size=1000, rate=100)
+    nodes.busy = {2}
     entries, digests = await digest._compare(Address("127.0.0.1", 1), 300)
-    assert entries == {1: 1, 2: 2}
-    assert "Starting over, as a replica of group 2 " in capsys.readouterr().err
-    assert digests == {1: {1: "ab"}, 2: {1: "ab"}}
+    assert nodes.requests == [[1, 2, 3], [2]]
+    assert entries == {1: 1, 2: 2, 3: 1}
+    assert digests == {group: {1: "ab"} for group in (1, 2, 3)}
+
+
+async def test_digest_of_large_groups_takes_them_in_turn_and_as_long_as_they_move(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes = Nodes(monkeypatch, groups=3, size=digest.NODE_BYTES_MAX, rate=10)
+    await digest._compare(Address("127.0.0.1", 1), 2)
+    assert nodes.requests == [[1], [2], [3]]
+    nodes.rate = 0
+    with pytest.raises(digest.DigestError, match="group 1-3 have made no progress for 2 s"):
+        await digest._compare(Address("127.0.0.1", 1), 2)
+
+
+async def test_digest_asks_again_when_a_replica_has_lost_its_digest(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As after a restart."""
+    nodes = Nodes(monkeypatch, groups=1, size=1000, rate=10)
+
+    async def restart() -> None:
+        await trio.sleep(1)
+        nodes.read.clear()
+        nodes.rows[1].digest_index, nodes.rows[1].applied_index = 0, 5
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(restart)
+        entries, _digests = await digest._compare(Address("127.0.0.1", 1), 300)
+    assert entries == {1: 2}

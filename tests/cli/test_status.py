@@ -11,6 +11,8 @@ import trio
 from rich.console import Console
 
 from redraft.base.address import Address
+from redraft.base.progress import Operation
+from redraft.base.units import format_duration
 from redraft.cli import status_lags
 from redraft.cli.status_lags import lags_of
 from redraft.cli.status_report import (
@@ -24,7 +26,6 @@ from redraft.cli.status_report import (
     read_report,
 )
 from redraft.cli.status_view import format_numbers, print_report, stdout_console
-from redraft.monitoring.units import format_duration
 
 HERE = Address("127.0.0.1", 6379)
 
@@ -52,6 +53,26 @@ def test_merged_reports_have_the_leaders_view() -> None:
     for others in ([stale, fresh], [fresh, stale]):
         report = merge_reports(first, others)
         assert [(each.id, each.role, each.term) for each in report.groups] == [(1, "leader", 5), (2, "", 0)]
+
+
+def test_status_of_many_groups_lists_those_that_need_attention() -> None:
+    groups = [
+        GroupRow(number, leader=1 + number % 2, role="leader", keys=10, stored_bytes=10**9, lags={3: 0})
+        for number in range(1, 129)
+    ]
+    groups[76].lags, groups[99].leader = {3: 7}, 0
+    operations = [Operation("digest", f"group {number}", 0, 10, "keys") for number in range(50)]
+    operations.append(Operation("snapshot", "group 77 to node 3", 10**8, 10**9, "bytes", 77, 1, 95))
+    report = Report(nodes=[NodeRow(1), NodeRow(2)], groups=groups, operations=operations)
+    lines = [" ".join(line.split()) for line in drawn(report).splitlines()]
+    assert len(lines) < 32
+    assert any(
+        "128 groups with 1,280 keys and 128 GB" in line and "126 are in sync" in line for line in lines
+    )
+    assert [line.split()[0] for line in lines if "3 in sync" in line or "3 -7" in line] == ["100", "77"]
+    assert "snapshot group 77 to node 3 1 10% 100 MB of 1.00 GB 1m 35s" in lines
+    assert any("64 groups" in line for line in lines)
+    assert lines[-1] == "and 39 more"
 
 
 def test_status_is_not_cut_in_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,11 +7,12 @@ from rich.console import Console
 
 from redraft.accel.pyscan import key_slot
 from redraft.accel.usage import uses_of
+from redraft.base.units import format_count, format_ms, format_size
 from redraft.cli.top_view import TopView
 from redraft.monitoring import overview
 from redraft.monitoring.screen import screen_of
-from redraft.monitoring.units import format_count, format_ms, format_size
 from redraft.node.runtime.measurements import SlotUses
+from redraft.node.storage import digest_scheduler
 from tests.monitoring.watched_cluster import WatchedCluster
 
 
@@ -121,6 +122,22 @@ def test_overview_has_migrations_and_the_reasons_of_the_controller():
         metrics = site.metrics(site.cluster.leader(1))
         assert metrics["redraft_migrations"] == 1
         assert metrics["redraft_migration_sent_bytes_total"] > 10_000
+
+
+def test_a_long_operation_shows_everywhere_with_its_time_left(site, monkeypatch):
+    monkeypatch.setattr(digest_scheduler, "STEP_KEYS", 1)
+    monkeypatch.setattr(digest_scheduler, "TICK_STEPS_MAX", 1)
+    site.client().call("MSET", *(word for number in range(250) for word in (f"{{b}}{number}", 1)))
+    assert [group for group, _ in site.client().call("REDRAFT", "DIGEST", 1, 99)] == [1]
+    site.run(2000)
+    (row,) = site.cluster.nodes[2].api.status()["operations"]
+    assert (row["kind"], row["group"], row["node"], row["total"]) == ("digest", 1, 2, 250)
+    assert row["left_s"] == pytest.approx((250 - row["done"]) / 50, rel=0.1)  # a key in each tick
+    assert site.metrics(2)["redraft_operation_remaining_seconds", "digest"] == pytest.approx(row["left_s"])
+    (section,) = [each for each in screen_of(site.overview()).sections if each.title == "Operations"]
+    assert [cells[2].text for cells in section.rows] == ["1", "2", "3"]
+    site.run(4000)
+    assert site.metrics(2)["redraft_operations", "digest"] == 0
 
 
 def test_top_fits_any_terminal_and_shows_text_as_text(site):

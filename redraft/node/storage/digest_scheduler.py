@@ -1,35 +1,37 @@
 """Digests of the replicas here, each as of the entry that requested it.
 
 The entry is in the group's log, so every replica makes its digest of the same state.  It is made from a read
-view, a slice in each tick, and is shown in REDRAFT STATUS until the next one.  An engine on disk first writes
-a checkpoint of that state.  A replica whose state is being written can't be read as of another entry: its
-digest is "busy", and has to be requested again.
+view, and is shown in REDRAFT STATUS until the next one.  An engine on disk first writes a checkpoint of that
+state.  A replica whose state is being written can't be read as of another entry: its digest is "busy", and
+has to be requested again.  A request replaces the one before it.  The replicas of a node are read one after
+the other, for a part of each tick.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from redraft.node.storage.slice_size import SliceSize
+from redraft.node.storage.slice_size import SLICE_MS
 from redraft.replica.digest import DigestBuilder
 
 if TYPE_CHECKING:
     from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.replica import Replica
 
-STEP_KEYS: Final = 2000
-"""Keys hashed in one tick at most."""
+STEP_KEYS: Final = 200
+"""Keys read between two looks at the clock."""
+TICK_STEPS_MAX: Final = 100
 BUSY: Final = "busy"
 
 
 class Digests:
     """Makes the digests of a node's replicas."""
 
-    __slots__ = ("_builders", "_latest", "_slice", "_snapshots")
+    __slots__ = ("_builders", "_latest", "_now_ms", "_snapshots")
 
     def __init__(self, snapshots: SnapshotScheduler, now_ms: Callable[[], float]) -> None:
-        self._slice = SliceSize(now_ms, STEP_KEYS)
+        self._now_ms = now_ms
         self._snapshots = snapshots
         self._builders: dict[int, DigestBuilder] = {}
         self._latest: dict[int, tuple[int, str]] = {}
@@ -47,10 +49,15 @@ class Digests:
         """Whether a group's state is being read for a digest."""
         return group in self._builders
 
+    def progress(self) -> Iterator[tuple[int, int, int]]:
+        """Yield the group, the keys read and all keys of each one that is under way."""
+        return ((group, each.keys_read, each.keys_total) for group, each in self._builders.items())
+
     def begin(self, replica: Replica) -> None:
         """The last applied entry requests a digest."""
         group, index = replica.group.group_id, replica.applier.applied_index
-        if group in self._builders or self._snapshots.is_read(replica):
+        self.cancel(group)
+        if self._snapshots.is_read(replica):
             self._latest[group] = index, BUSY
             return
         self._latest[group] = index, ""
@@ -65,15 +72,21 @@ class Digests:
             builder.open()
 
     def tick(self) -> None:
-        """Hash the next slice of each."""
-        for group, builder in list(self._builders.items()):
-            if builder.is_open:
-                with self._slice.measured() as keys:
-                    builder.step(keys)
+        """Hash the next slice of the oldest ones."""
+        if not self._builders:
+            return
+        until_ms = self._now_ms() + SLICE_MS
+        for _ in range(TICK_STEPS_MAX):
+            group = next((group for group, each in self._builders.items() if each.is_open), None)
+            if group is None:
+                return
+            builder = self._builders[group]
+            builder.step(STEP_KEYS)
             if builder.finished:
                 del self._builders[group]
-                if self._latest[group][0] == builder.index:  # none was requested since
-                    self._latest[group] = builder.index, builder.hexdigest
+                self._latest[group] = builder.index, builder.hexdigest
+            if self._now_ms() >= until_ms:
+                return
 
     def cancel(self, group: int) -> None:
         """The replica's state is about to be replaced, or dropped."""

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.progress import ProgressLog
 from redraft.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
 from redraft.engine.disk_store import damage_note
 from redraft.engine.registry import STORES, opener
@@ -24,8 +25,6 @@ from redraft.snapshot.store import SnapshotStore
 
 STEP_KEYS: Final = 5000
 STEP_BYTES: Final = 4 << 20
-PROGRESS_BYTES: Final = 256 << 20
-"""Amount of written data after which progress is logged."""
 SUFFIX_DAMAGED: Final = ".damaged"
 """Suffix of a group's directory that is damaged and no longer used."""
 
@@ -125,15 +124,13 @@ def _write_snapshot(
     builder = SnapshotBuilder.of_checkpoint(engine)
     writing = store.create(group, builder.header.index)
     failed: list[OSError | None] = []
-    logged = 0
+    progress = ProgressLog(f"group {group}: converting", sum(engine.sizes), "keys")
     try:
         while not builder.finished and not is_stopped() and writing.error is None:
             for block in builder.step(STEP_KEYS, STEP_BYTES):
                 writing.write(block)
             _do_work(store)
-            if writing.size - logged >= PROGRESS_BYTES:
-                logged = writing.size
-                log.info("group %d: %d MB of the snapshot written", group, logged >> 20)
+            progress.update(builder.keys_read)
         if builder.finished:
             writing.finish(failed.append)
             _do_work(store)

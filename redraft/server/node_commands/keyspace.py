@@ -16,6 +16,7 @@ from typing import Final
 from redraft.accel.words import split_request
 from redraft.base.databases import split_database
 from redraft.base.resp import CommandError, encode_request
+from redraft.commands import arguments
 from redraft.commands.collections.member_scan import SCAN_COUNT_MAX
 from redraft.commands.errors import READ_ONLY, SLOT_UNSERVED
 from redraft.commands.generic.keyspace_commands import format_cursor, parse_cursor
@@ -196,12 +197,14 @@ def _skip_unserved(cursor: bytes, group_of_slot: Sequence[int], scope: frozenset
 
 
 def digest(connection: Session, args: list[bytes]) -> Value | Reply:
-    """REDRAFT DIGEST: make every replica compute a digest of its state at the same entry.
+    """REDRAFT DIGEST [group ...]: make every replica compute a digest of its state at the same entry.
 
-    Replies with [[group, index of the entry], ...].
+    Replies with [[group, index of the entry], ...], without the groups that do not exist.
     """
-    request = encode_request(args)
-    requests = [(group, request) for group in _scope(connection, write=True)]
+    request, named = encode_request(args[:2]), set(map(arguments.non_negative, args[2:]))
+    requests = [(group, request) for group in _scope(connection, write=True) if group in named or not named]
+    if not requests:
+        return []
 
     def then(replies: list[bytes]) -> None:
         failure = merge_errors(replies, write=True)

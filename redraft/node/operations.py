@@ -1,0 +1,73 @@
+"""The long operations of a node, with their progress and time left.  Only reads; nothing is decided by it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+from redraft.base.progress import BYTES, SAMPLE_S, Countdown, Operation, TimeLeft
+from redraft.engine.disk_engine import DiskEngine
+
+if TYPE_CHECKING:
+    from redraft.node.node import Node
+
+KINDS: Final = ("snapshot", "migration", "rebalance", "backup", "digest", "defrag", "freeing")
+"""They are labels of metrics."""
+
+
+class Operations:
+    """Takes a sample every second, so that the first who asks gets an estimate."""
+
+    __slots__ = ("_countdowns", "_node", "_sampled_ms", "_times_left")
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._times_left: dict[tuple[str, str], TimeLeft] = {}
+        self._countdowns: dict[str, Countdown] = {}
+        self._sampled_ms = 0.0
+
+    def tick(self, now_ms: float) -> None:
+        """Take a sample if one is due."""
+        if now_ms - self._sampled_ms >= 1000 * SAMPLE_S:
+            self._sampled_ms = now_ms
+            self.current()
+
+    def current(self) -> list[Operation]:
+        """Return what is under way."""
+        context, operations = self._node.context, list(self._find())
+        known, self._times_left = self._times_left, {}
+        for each in operations:
+            name = each.kind, each.subject
+            time_left = self._times_left[name] = known.get(name) or TimeLeft()
+            each.node, each.total = context.node_id, max(each.total, each.done)
+            each.left_s = time_left.estimate(context.now_ms() / 1000, each.done, each.total)
+        return operations
+
+    def migrations(self) -> list[dict[str, Any]]:
+        """Return the status of each migration that is carried out here, with `remaining_s`."""
+        left_s = {each.subject: each.left_s for each in self.current()}
+        return [
+            each | {"remaining_s": left_s[f"migration {each['id']}"]}
+            for each in self._node.migrations.status()
+        ]
+
+    def _find(self) -> Iterator[Operation]:
+        node, snapshots = self._node, self._node.snapshots
+        for group in node.leaders.led:
+            for peer, (done, total) in snapshots.sender.progress(group).items():
+                yield Operation("snapshot", f"group {group} to node {peer}", done, total, BYTES, group)
+        for each in node.migrations.status():
+            yield Operation("migration", f"migration {each['id']}", each["keys"], each["keys_to_do"], "keys")
+        for group, done, total in snapshots.digests.progress():
+            yield Operation("digest", f"group {group}", done, total, "keys", group)
+        yield from self._count_down("defrag", len(snapshots.defrag.progress.waiting), "groups")
+        engines = (replica.applier.keyspace.engine for replica in node.replicas.values())
+        on_disk = (each for each in engines if isinstance(each, DiskEngine))
+        deleted = sum(each.written_tombstones - each.collected_tombstones for each in on_disk)
+        yield from self._count_down("freeing", deleted, "slots and collections")
+
+    def _count_down(self, kind: str, rest: int, unit: str) -> Iterator[Operation]:
+        if rest:
+            yield Operation(kind, "", *self._countdowns.setdefault(kind, Countdown()).count(rest), unit)
+        else:
+            self._countdowns.pop(kind, None)
