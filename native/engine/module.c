@@ -300,6 +300,14 @@ METHOD(cache_members, 3) {
     Py_RETURN_NONE;
 }
 
+METHOD(limit_keys, 1) {
+    int64_t bytes_max;
+    if (!is_cache(t) || !as_bytes_count(args[0], &bytes_max)) return NULL;
+    t->cache->key_bytes_max = bytes_max;
+    cache_evict_keys(t);
+    Py_RETURN_NONE;
+}
+
 METHOD(evict_members, 1) {
     int64_t bytes_max;
     if (!is_cache(t) || !as_bytes_count(args[0], &bytes_max)) return NULL;
@@ -396,6 +404,7 @@ static PyMethodDef methods[] = {
     ROW(lookup), ROW(lookup_many), ROW(write), ROW(write_many), ROW(rank), ROW(read),
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),
+    ROW(limit_keys),
     ROW(first_expiring), ROW(pause_expiry),
     ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(execute), ROW(expire_due),
     {0},

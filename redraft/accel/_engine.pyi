@@ -68,6 +68,9 @@ class Table:
     def cache_members(self, slot: int, number: int, source: Table, /) -> None:
         """Take all members of a collection from another table, without a write to the memtable."""
 
+    def limit_keys(self, bytes_max: int, /) -> None:
+        """Set `key_bytes_max` of a cache, and evict keys down to it."""
+
     def evict_members(self, bytes_max: int, /) -> bool:
         """Evict collections without writes in the memtable; return whether the rest is within the limit."""
 

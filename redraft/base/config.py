@@ -15,6 +15,8 @@ from redraft.base.address import Address, AnnouncedAddress, TlsPorts
 from redraft.base.entry_settings import EntrySettings, published_classes
 from redraft.base.errors import ConfigError
 from redraft.base.limits import (
+    ENGINE_MEMORY_BYTES_MIN,
+    MEMORY_BUDGET_BYTES_MIN,
     NODES_MAX,
     PEER_PORT_OFFSET,
     PORT_MAX,
@@ -299,6 +301,12 @@ def _check_times(config: Config) -> None:
 
 
 def _check_sizes(config: Config) -> None:
+    for name, low in (
+        ("engine_memory_bytes", ENGINE_MEMORY_BYTES_MIN),
+        ("memory_budget", MEMORY_BUDGET_BYTES_MIN),
+    ):
+        if 0 < (value := getattr(config, name)) < low:
+            raise ConfigError(f"{SETTING_BY_NAME[name].flag} must be at least {low}, not {value}.")
     for small, large, reason in (
         ("entry_bytes_max", "append_bytes_max", "or a full entry would always be sent alone"),
         ("append_bytes_max", "inflight_bytes_max", "or nothing could be sent"),

@@ -142,6 +142,10 @@ SCRIPT_TRIES_MIN: Final = 4  # however long they take
 INTERPRETERS_MAX: Final = 8  # scripts under way on a node, each with `script_memory_limit`
 IDLE_INTERPRETER_BYTES_MAX: Final = 16 * MIB
 
+# Memory.
+MEMORY_BUDGET_BYTES_MIN: Final = 16 * MIB
+ENGINE_MEMORY_BYTES_MIN: Final = 64 * KIB
+
 # The node's main loop.
 TICK_MS: Final = 20  # the resolution of all timers of the node
 APPLY_SLICE_BYTES: Final = 256 * KIB  # whole entries applied before the node looks at its sockets again

@@ -418,12 +418,12 @@ class Settings(KeyspaceSettings):
         choices=("hash", "btree", "rocksdb"),
     )
     engine_memory_bytes: int = setting(
-        32 * MIB,
+        0,
         SIZE,
         STORAGE,
-        """With a disk engine: memory for the recent writes of a group, before they are written to the engine.
-        Up to twice as much can be used. Its caches of keys and of collections each have this size too.""",
-        low=64 * KIB,
+        """With a disk engine: a fixed size for the memtable of each group, of which up to twice as much can
+        be used. Its caches of keys and of collections each have this size too. 0: the groups share
+        `memory_budget`.""",
     )
 
     election_timeout_ms: int = setting(
@@ -680,6 +680,15 @@ class Settings(KeyspaceSettings):
         60, SECONDS, CLIENTS, "See `pubsub_output_buffer_soft_limit`.", low=0, live=True
     )
 
+    memory_budget: int = setting(
+        0,
+        SIZE_OR_SHARE,
+        MEMORY,
+        """[Memory](engines.md#memory) for the node's memtables, caches and buffers; the keys of the engine
+        `hash` are not part of it. `50%` is a share of the container's limit or the machine's memory. 0: 40%
+        of the container's limit, but at most 25% of the machine's memory or of `ulimit -v`.""",
+        live=True,
+    )
     maxmemory: int = setting(
         0,
         SIZE,
@@ -720,7 +729,8 @@ class Settings(KeyspaceSettings):
         128 * MIB,
         SIZE,
         LOG,
-        "The most memory for log entries that followers still lack; older ones are read from disk.",
+        """The most memory for log entries that followers still lack; older ones are read from disk. They take
+        at most a tenth of `memory_budget`.""",
         low=0,
     )
     log_tail_bytes: int = setting(

@@ -25,8 +25,9 @@ from redraft.base.address import Address
 from redraft.base.config import Config
 from redraft.base.config_loader import load_config
 from redraft.base.errors import ConfigError, DirectoryError
-from redraft.base.limits import NODES_MAX
+from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN, NODES_MAX
 from redraft.base.settings import SETTING_BY_NAME, SETTINGS
+from redraft.base.system_memory import system_memory
 
 HOST = "127.0.0.1"
 SHAPE_FILE = "local.json"
@@ -149,7 +150,9 @@ class LocalDirectory:
         groups = (
             {"groups": self.shape.groups} if self._groups_given else {}
         )  # the controller may split groups
+        budget = max(system_memory().budget(0) // self.shape.nodes, MEMORY_BUDGET_BYTES_MIN)
         return {
+            "memory_budget": budget,
             **extra,
             **_own_listeners(number, extra),
             "listen": addresses[number - 1].client,

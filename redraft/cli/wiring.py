@@ -24,8 +24,10 @@ from redraft.archive.writer import ArchiveWriter
 from redraft.base.address import Address
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
+from redraft.base.system_memory import system_memory
 from redraft.commands import semantics
 from redraft.engine.registry import opener
+from redraft.engine.rocksdb import BLOCK_CACHE
 from redraft.monitoring.observer import Observer
 from redraft.node.control.acl_file import Users, configured_users
 from redraft.node.driver import Driver
@@ -95,6 +97,7 @@ async def serve(config: Config, stop: trio.Event, security: Security | None = No
                 storage = _replica_storage(config, directory.engine_path, worker)
                 after_worker.callback(storage.close)
                 node = _node(config, cluster, bootstrap, directory, node_log, store, storage, users)
+                node.memory.attach(system_memory, log_cache=node_log.entry_cache, block_cache=BLOCK_CACHE)
                 peers.admit = JoinHandler(node.requests.submit, bootstrap, reactor.wake)
                 with closing(node):
                     driver = Driver(node, reactor, node_log, worker, failed=_end_soon)

@@ -20,6 +20,7 @@ from redraft.accel.table import Table
 from redraft.engine.cached_member_map import CachedMemberMap, MemberLoader
 from redraft.engine.disk_engine import MEMTABLE_BYTES_MAX, DiskEngine, parse_prefix, prefix_of
 from redraft.engine.disk_store import DiskStore, Write
+from redraft.engine.interface import Cached
 from redraft.engine.memtable import Layer, pack_position
 from redraft.engine.native_hash_engine import NativeMemberMap
 from redraft.engine.native_layer import KEYS, NativeLayer
@@ -27,21 +28,32 @@ from redraft.engine.python_hash_engine import LAZY_FREE_MAX
 
 ITEM_OVERHEAD_BYTES: Final = 72
 """The memory of an item in C besides its name and value: its header, and entries in cache and memtable."""
+COLLECTIONS_BYTES_MAX: Final = 256 << 20
+"""Of a group that shares its limit: they may be a single collection, which is freed in one go."""
 ABSENT_SHARE: Final = 4
 """The keys that the store is known to lack may take a quarter of `memtable_bytes_max`."""
 
 
-def open_disk_engine(store: DiskStore, memtable_bytes_max: int = MEMTABLE_BYTES_MAX) -> DiskEngine:
+def open_disk_engine(store: DiskStore, memtable_bytes_max: int = 0) -> DiskEngine:
     """Return the engine for a store: with the cache in C, unless the C extensions are not in use."""
-    return (DiskEngine if NATIVE is None else CachedDiskEngine)(store, memtable_bytes_max)
+    kind = DiskEngine if NATIVE is None else CachedDiskEngine
+    return kind(store, memtable_bytes_max or MEMTABLE_BYTES_MAX)
 
 
 class CachedDiskEngine(DiskEngine):
     """Implements `redraft.engine.interface.DurableEngine`."""
 
     __slots__ = (
-        "__weakref__", "_absent", "_absent_bytes", "_checkpointed", "_frozen", "_frozen_bytes", "_written",
-        "loader", "table",
+        "__weakref__",
+        "_absent",
+        "_absent_bytes",
+        "_checkpointed",
+        "_frozen",
+        "_frozen_bytes",
+        "_owed_bytes_max",
+        "_written",
+        "loader",
+        "table",
     )  # fmt: skip
 
     def __init__(self, store: DiskStore, memtable_bytes_max: int = MEMTABLE_BYTES_MAX) -> None:
@@ -58,6 +70,8 @@ class CachedDiskEngine(DiskEngine):
         self._absent: set[bytes] = set()
         """Keys that the store does not have."""
         self._absent_bytes = 0
+        self._owed_bytes_max: int | None = None
+        """The size to which `evict` could not shrink the collections; the next checkpoint does."""
         self.loader = MemberLoader(self.table, memtable_bytes_max)
         # The garbage collector can't see what C refers to, so that must not close a cycle.
         self.table.become_cache(
@@ -179,6 +193,30 @@ class CachedDiskEngine(DiskEngine):
         written, immutable = super()._written_layers(prefix)
         return written or _layer_of(self._written, prefix), immutable or _layer_of(self._frozen, prefix)
 
+    # ---- memory ----
+
+    def limit_caches(self, bytes_max: int) -> None:
+        """See `DurableEngine.limit_caches`."""
+        super().limit_caches(bytes_max)
+        self.loader.bytes_max = min(bytes_max // 2, COLLECTIONS_BYTES_MAX)
+        self.table.limit_keys(max(bytes_max, self.table.cache_bytes()[1]))  # `evict` shrinks it in steps
+
+    def cached_bytes(self) -> tuple[int, int, int]:
+        """See `DurableEngine.cached_bytes`."""
+        _, keys, collections = self.table.cache_bytes()
+        return keys, collections, self.cache.bytes + self._range_caches_bytes + self._absent_bytes
+
+    def evict(self, kind: Cached, bytes_max: int) -> None:
+        """See `DurableEngine.evict`."""
+        if kind is Cached.KEYS:
+            self.table.limit_keys(bytes_max)
+            self.table.limit_keys(max(bytes_max, self.cache_bytes_max))
+        elif kind is Cached.COLLECTIONS:
+            self._owed_bytes_max = None if self.table.evict_members(bytes_max) else bytes_max
+        elif self.cached_bytes()[kind] > bytes_max:
+            super().evict(kind, bytes_max)
+            self._forget_absent()
+
     # ---- checkpoints ----
 
     @property
@@ -189,12 +227,15 @@ class CachedDiskEngine(DiskEngine):
     def begin_checkpoint(self, checkpoint: bytes) -> None:
         """See `DurableEngine.begin_checkpoint`."""
         super().begin_checkpoint(checkpoint)
-        self.table.evict_members(self.memtable_bytes_max)  # first the collections that were not written
+        bytes_max = self.loader.bytes_max
+        if self._owed_bytes_max is not None:
+            bytes_max, self._owed_bytes_max = min(bytes_max, self._owed_bytes_max), None
+        self.table.evict_members(bytes_max)  # first the collections that were not written
         self._checkpointed = self._written, dict(self.state.slot_versions)
         self._frozen, self._frozen_bytes = self._written.clone(), self.table.cache_bytes()[0]
         self._written = Table()
         self.table.set_memtables(self._written, self._frozen)
-        self.table.evict_members(self.memtable_bytes_max)
+        self.table.evict_members(bytes_max)
         self.loader.cancel()
 
     @property

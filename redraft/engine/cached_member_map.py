@@ -29,11 +29,11 @@ STEP_BYTES_MAX: Final = 64 << 10
 class MemberLoader:
     """Loads collections that are used often into the cache: one at a time, a step with each miss."""
 
-    __slots__ = ("_bytes_max", "_cache", "_has_room", "_loaded", "_low", "_misses", "collection")
+    __slots__ = ("_cache", "_has_room", "_loaded", "_low", "_misses", "bytes_max", "collection")
 
     def __init__(self, cache: Table, bytes_max: int) -> None:
         self._cache = cache
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         self._misses: dict[tuple[int, int], int] = {}
         self._has_room = True
         """False while the cache is full of collections that can't be evicted before a checkpoint."""
@@ -45,13 +45,13 @@ class MemberLoader:
 
     def count_miss(self, slot: int, number: int, size: int, memory_bytes: int) -> None:
         """Count a command on a collection that is not cached, and begin to load it if that pays."""
-        if memory_bytes > self._bytes_max or not self._has_room:
+        if memory_bytes > self.bytes_max or not self._has_room:
             return
         if len(self._misses) >= COUNTED_MAX:
             self._misses.clear()
         misses = self._misses[slot, number] = self._misses.get((slot, number), 0) + 1
         if self.collection is None and misses >= MISSES_MIN + size // NAMES_PER_MISS:
-            self._has_room = self._cache.evict_members(self._bytes_max - memory_bytes)
+            self._has_room = self._cache.evict_members(self.bytes_max - memory_bytes)
             if self._has_room:
                 self.collection, self._low = (slot, number), b""
 
@@ -77,7 +77,7 @@ class MemberLoader:
         """Forget what was loaded, and that there was no room."""
         if self.collection is not None:
             self._loaded.drop_members(*self.collection)
-            self._loaded.free_garbage(self._bytes_max)
+            self._loaded.free_garbage(self.bytes_max)
         self.collection, self._has_room = None, True
 
 

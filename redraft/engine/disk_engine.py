@@ -370,7 +370,7 @@ class DiskEngine(LayeredStore):
     @property
     def write_stalled(self) -> bool:
         """See `Engine.write_stalled`."""
-        return self.dirty_bytes > 2 * self.memtable_bytes_max
+        return self.dirty_bytes > self.stall_bytes
 
     @property
     def checkpointing(self) -> bool:

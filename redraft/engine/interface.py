@@ -15,6 +15,7 @@ An engine decides nothing: expiry, types and slot ownership are up to its caller
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import IntEnum
 from typing import Protocol, Self, TypeGuard
 from zlib import crc32
 
@@ -272,6 +273,16 @@ class Engine(Protocol):
         """Release files and memory."""
 
 
+class Cached(IntEnum):
+    """The kinds of things that an engine on disk caches."""
+
+    KEYS = 0
+    COLLECTIONS = 1
+    """Whole ones."""
+    MEMBERS = 2
+    """Single members and ranges of other collections, and the names of keys that the store lacks."""
+
+
 class DurableEngine(Engine, Protocol):
     """An engine on disk, which is brought up to date by checkpoints.
 
@@ -282,6 +293,19 @@ class DurableEngine(Engine, Protocol):
 
     durable_index: int
     """The last log entry in the newest checkpoint on disk."""
+    stall_bytes: int
+    """The `dirty_bytes` beyond which writes are stalled."""
+    cache_bytes_max: int
+    """See `limit_caches`."""
+
+    def limit_caches(self, bytes_max: int) -> None:
+        """Let the caches grow up to a size; who shares it among engines keeps them smaller by `evict`."""
+
+    def cached_bytes(self) -> tuple[int, int, int]:
+        """Return the memory of the caches, by the kinds of `Cached`."""
+
+    def evict(self, kind: Cached, bytes_max: int) -> None:
+        """Shrink a cache to a size or below.  Written collections stay until the next checkpoint begins."""
 
     @property
     def checkpoint(self) -> bytes | None:

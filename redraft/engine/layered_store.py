@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from redraft.engine.disk_store import DiskStore, StoreView, Write, prefix_end
-from redraft.engine.interface import Bounds
+from redraft.engine.interface import Bounds, Cached
 from redraft.engine.lazy_copy import LazyCopy, StoredLayer, newest_of
 from redraft.engine.memtable import ENTRY_OVERHEAD_BYTES, Layer, Memtable
 from redraft.engine.range_cache import RangeCache, ReadRange
@@ -25,6 +25,8 @@ SCAN_NAMES_MAX: Final = 2000
 """Names read by one `scan_prefix`: about 2 ms."""
 RANGE_CACHE_SHARE: Final = 2
 """The range caches may take half of `memtable_bytes_max`, and one read-ahead a thousandth of that."""
+DICT_CACHE_BYTES_MAX: Final = 32 << 20
+"""The caches in Python are dropped as a whole, which takes some 10 ms at this size."""
 COPY_LAYERS_MAX: Final = 8
 """A lazy copy of a lazy copy has its layers and some more."""
 
@@ -42,17 +44,22 @@ class LayeredStore:
         "_range_caches_bytes",
         "_store",
         "cache",
+        "cache_bytes_max",
         "last_stored_collection",
         "memtable",
         "memtable_bytes_max",
         "range_caches",
         "read_ahead_bytes_max",
+        "stall_bytes",
         "super_version",
     )  # fmt: skip
 
     def __init__(self, store: DiskStore, memtable_bytes_max: int) -> None:
         self._store = store
         self.memtable_bytes_max = memtable_bytes_max
+        """Also the limit of each cache in Python."""
+        self.stall_bytes = 2 * memtable_bytes_max
+        self.cache_bytes_max = memtable_bytes_max
         self.memtable = Memtable()
         """The writes since the newest checkpoint began."""
         self._immutable: Memtable | None = None
@@ -82,6 +89,23 @@ class LayeredStore:
         self.cache.bytes += size + ENTRY_OVERHEAD_BYTES
         if self.cache.bytes > self.memtable_bytes_max:
             self.cache = Memtable()
+            self.install_super_version()
+
+    def limit_caches(self, bytes_max: int) -> None:
+        """See `DurableEngine.limit_caches`."""
+        self.cache_bytes_max = bytes_max
+        self.memtable_bytes_max = min(bytes_max // 2, DICT_CACHE_BYTES_MAX)
+        self.read_ahead_bytes_max = self.memtable_bytes_max // RANGE_CACHE_SHARE // 1000
+
+    def cached_bytes(self) -> tuple[int, int, int]:
+        """See `DurableEngine.cached_bytes`: here keys are cached like members."""
+        return 0, 0, self.cache.bytes + self._range_caches_bytes
+
+    def evict(self, kind: Cached, bytes_max: int) -> None:
+        """See `DurableEngine.evict`."""
+        if kind is Cached.MEMBERS and self.cached_bytes()[kind] > bytes_max:
+            self.cache, self._range_caches_bytes = Memtable(), 0
+            self.range_caches.clear()
             self.install_super_version()
 
     def install_super_version(self) -> None:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from rocksdict import (
+    BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
     Checkpoint,
@@ -55,8 +56,9 @@ FILTER_BITS: Final = 10
 It avoids reading most files: a new key costs 5.7 us, without it 12.2.
 """
 CACHE_BYTES: Final = 64 << 20
-"""The block cache, which all stores of a process share."""
-_CACHE: Final = Cache(CACHE_BYTES)
+"""The size of the block cache until a node's budget sets it."""
+SYNC_BYTES: Final = 1 << 20
+"""Files are written back in steps of this size: dirty pages count against a container's limit."""
 FILES_PART: Final = 64
 """A store keeps one of so many parts of the process's open files; RocksDB itself needs 20 at least."""
 OPEN_TABLES_MAX: Final = 4096
@@ -68,6 +70,25 @@ BATCH: Final = "batch.new"
 """The file of a batch that is being written."""
 
 redirect_syncs(importlib.import_module("rocksdict.rocksdict"))
+
+
+class BlockCache:
+    """The blocks of all stores of a process: data, indexes and filters."""
+
+    def __init__(self) -> None:
+        self.cache = Cache(CACHE_BYTES)
+
+    @property
+    def bytes(self) -> int:
+        """The memory in use."""
+        return self.cache.get_usage()
+
+    def limit(self, bytes_max: int) -> None:
+        """Set the capacity."""
+        self.cache.set_capacity(bytes_max)
+
+
+BLOCK_CACHE: Final = BlockCache()
 
 
 def _files_max() -> int:
@@ -83,13 +104,19 @@ def _options() -> Options:
     options.set_write_buffer_size(BUFFER_BYTES)
     options.set_max_write_buffer_number(4)
     options.set_avoid_unnecessary_blocking_io(True)
+    options.set_bytes_per_sync(SYNC_BYTES)
     options.set_paranoid_checks(True)
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX)
     options.set_keep_log_file_num(2)
     options.set_max_background_jobs(2)
     tables = BlockBasedOptions()
     tables.set_bloom_filter(FILTER_BITS, False)
-    tables.set_block_cache(_CACHE)
+    tables.set_block_cache(BLOCK_CACHE.cache)
+    # Indexes and filters grow with the data.  In parts of 4 KiB they are cached and evicted like data.
+    tables.set_cache_index_and_filter_blocks(True)
+    tables.set_index_type(BlockBasedIndexType.two_level_index_search())
+    tables.set_partition_filters(True)
+    tables.set_pin_top_level_index_and_filter(True)
     options.set_block_based_table_factory(tables)
     return options
 

@@ -27,6 +27,9 @@ SMALL_GROUP_RECENT_KEYS: Final = 25_000
 SMALL_GROUP_SLOTS: Final = 2048
 """A group with fewer slots is small.  A node may have hundreds of those, but only eight others."""
 
+KEY_BYTES: Final = 21
+"""The memory for a key in a full generation."""
+
 Generations = tuple[int, bytes, bytes]
 """The last index of the previous generation, and the dumps of that and of the current one."""
 
@@ -56,6 +59,11 @@ class RecentWrites:
         self.current = KeyIndexes(by_bucket=precision < Precision.KEY)
         self._previous = KeyIndexes()
         self._previous_index = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        """About how much memory it takes."""
+        return (len(self._previous) + max(len(self._previous), len(self.current))) * KEY_BYTES
 
     def has_changed(self, slot: int, key: bytes, index: int) -> bool:
         """Whether an entry after `index` may have changed a key, given that one has changed its slot."""

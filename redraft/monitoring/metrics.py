@@ -68,6 +68,8 @@ def _node(observer: Observer) -> Iterator[Family]:
     yield single("redraft_ready", "Whether /readyz succeeds.", not observer.why_not_ready())
     yield single("redraft_semantics_version", "The version that the cluster uses.", node.context.semantics)
     yield single("redraft_over_memory", "Whether maxmemory makes writes fail.", node.health.over_memory)
+    yield single("redraft_memory_budget_bytes", "For memtables, caches and buffers.", node.memory.bytes)
+    yield labelled("redraft_memory_budget_used_bytes", "What is in use of it.", "part", node.memory.parts())
     yield single(
         "redraft_controller_active",
         "Whether this node's controller decides.",

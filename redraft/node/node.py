@@ -50,6 +50,7 @@ from redraft.node.runtime.steady_wall_clock import SteadyWallClock
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.storage.hosted_replicas import HostedReplicas
 from redraft.node.storage.log_archiver import LogArchiver
+from redraft.node.storage.memory_budget import MemoryBudget
 from redraft.node.storage.reloads import Reloads
 from redraft.node.storage.replica_loader import ReplicaLoader
 from redraft.node.storage.replica_storage import ReplicaStorage
@@ -138,6 +139,7 @@ class Node:
             archived_index=self.archiver.pinned_index,
         )
         self.hosted.before_release = self._before_release
+        self.memory = MemoryBudget(context, replicas, links, self.snapshots.checkpoints)
         self.reloads = Reloads(self.hosted, self.snapshots)
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
         long_reads = LongReads(context.now_ms)
@@ -304,6 +306,7 @@ class Node:
         self.health.measure()
         if self.health.over_memory != was_over_memory:
             self.heartbeat.open_round()  # leaders decide about -OOM
+        self.memory.review()
         self.key_usage.resize()
         self.change_feed.refresh()
 
@@ -338,6 +341,7 @@ class Node:
         self.reloads.tick()
         self.context.pacer.tick(now_ms, self.replicas)
         self.snapshots.tick(now_ms)
+        self.memory.tick(now_ms)
         if now_ms - self._balanced_ms >= BALANCE_MS:
             self._balanced_ms = now_ms
             self.health.measure_lag()
@@ -395,6 +399,7 @@ class Node:
             self.requests.drained
             and not (self.work.to_free or self.work.to_apply or self._was_thrifty or self.links.has_deferred)
             and self.snapshots.idle
+            and self.memory.idle
             and self.migrations.idle
             and self.users.idle
             and not self.work.timers.next_tick

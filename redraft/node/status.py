@@ -182,6 +182,10 @@ def info_of(node: Node) -> dict[str, dict[str, object]]:
             "used_memory": node.health.used_bytes(),
             "mem_cluster_links": sum(map(node.links.queued_bytes, node.links.by_peer)),
             "lazyfree_pending_objects": len(node.work.to_free),
+            "memory_limit": min(node.memory.system),
+            "memory_budget": node.memory.bytes,
+            "memory_budget_used": sum((parts := node.memory.parts()).values()),
+            **{f"memory_budget_{part}": size for part, size in parts.items()},
         },
         "persistence": {
             "aof_current_size": sum(replica.raft.log.bytes for replica in node.replicas.values()),

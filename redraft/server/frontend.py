@@ -190,6 +190,11 @@ class FrontEnd(Services):
         """Whether more is kept for clients than `maxmemory_clients`."""
         return self.memory.is_over
 
+    @property
+    def held_bytes(self) -> int:
+        """The memory of the clients' buffers."""
+        return self.memory.held_bytes
+
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Redirect the last commands of a request: their group does not serve their slots."""
         self.redirects.refused(request, replies)

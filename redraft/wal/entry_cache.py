@@ -50,6 +50,10 @@ class EntryCache:
         """Sequence of the batch that contains each append."""
         self._discarded: list[list[Entry]] = []
 
+    def limit(self, bytes_max: int) -> None:
+        """Set the limit for the next `evict`."""
+        self._limit = bytes_max
+
     @staticmethod
     def cost(count: int, data_bytes: int) -> int:
         """Memory for `count` entries with `data_bytes` of data."""

@@ -238,6 +238,11 @@ class WriteAheadLog:
 
     # ---- maintenance ----
 
+    @property
+    def entry_cache(self) -> EntryCache:
+        """The cache of all groups' entries."""
+        return self._cache
+
     def uncache(self, group: int, index: int) -> None:
         """Free the memory of a group's durable entries up to `index`, which are unlikely to be read again.
 

@@ -29,6 +29,11 @@ class Clients(Protocol):
         """Whether no more large replies should be made, as clients have not read those that are there."""
         ...
 
+    @property
+    def held_bytes(self) -> int:
+        """The memory of the clients' buffers."""
+        ...
+
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Take back a request that ends in commands whose slots its group does not serve."""
         ...
@@ -47,6 +52,7 @@ class NoClients:
 
     waiting = False
     over_memory = False
+    held_bytes = 0
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Answer that the commands were not executed: nobody sends them to another group."""

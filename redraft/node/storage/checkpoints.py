@@ -1,7 +1,7 @@
 """Checkpoints of engines on disk: written by the worker, one at a time on a node; others wait in memory.
 
-A checkpoint is of the entry that was applied last when it began.  It is due when an engine has much in memory
-that is not on disk, or when `snapshot_scheduler` wants to cut the log, or to make a snapshot of it.  One that
+A checkpoint is of the entry that was applied last when it began.  It is due when the memtables are large
+(`memtables`), or when `snapshot_scheduler` wants to cut the log, or to make a snapshot of it.  One that
 fails, because the disk is full, is tried again until it is written; apply waits when too much gathers
 meanwhile.  Between checkpoints the engines delete what was dropped, a bit at a time.
 """
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import TICK_MS
 from redraft.engine.interface import DurableEngine, is_durable
+from redraft.node.storage.memtables import Memtables
 from redraft.replica.snapshot_conversion import encode_checkpoint
 
 if TYPE_CHECKING:
@@ -27,6 +28,8 @@ RETRY_MS: Final = 2000.0
 """How long after a failure (a full disk) a checkpoint is tried again."""
 GARBAGE_MS: Final = 50.0
 """Between two runs that delete what was dropped: the log's syncs come first."""
+LOG_FACTOR_MAX: Final = 4
+"""For a large memtable a log grows by up to so many times `snapshot_log_bytes`, which a start replays."""
 
 log = logging.getLogger("redraft.node")
 
@@ -53,6 +56,7 @@ class Checkpoints:
         "_work",
         "_worker",
         "_written",
+        "memtables",
     )  # fmt: skip
 
     def __init__(
@@ -71,6 +75,7 @@ class Checkpoints:
         self._work = work
         self._written = written
         self._failed = failed
+        self.memtables = Memtables(replicas, work)
         self._replica: Replica | None = None
         """Whose checkpoint is being written, by `_engine`."""
         self._engine: DurableEngine | None = None
@@ -93,25 +98,52 @@ class Checkpoints:
     @property
     def idle(self) -> bool:
         """Whether there is nothing to do."""
-        return self.may_begin and not self._garbage
+        return self.may_begin and not (self._garbage or self._due or self.memtables.due())
+
+    def applied(self, replica: Replica) -> None:
+        """A replica on disk has applied entries."""
+        group, dirty_bytes = replica.group.group_id, replica.applier.keyspace.engine.dirty_bytes
+        self.memtables.applied(group, dirty_bytes)
+        if dirty_bytes > self._context.config.engine_memory_bytes > 0:
+            self._due.add(group)
+
+    def log_bytes_allowed(self, replica: Replica) -> int:
+        """Return how far a log may grow beyond `snapshot_log_bytes`: while its memtable grows with it.
+
+        Fewer and larger checkpoints write less.  Those of a few keys that change often are cheap anyway.
+        """
+        config = self._context.config
+        factor = 1 if config.engine_memory_bytes else LOG_FACTOR_MAX
+        return min(2 * replica.applier.keyspace.engine.dirty_bytes, factor * config.snapshot_log_bytes)
 
     def request(self, group: int) -> None:
         """Write a checkpoint of a group soon: its engine has much in memory."""
         self._due.add(group)
 
     def tick(self, now_ms: float) -> None:
-        """Begin what is due, or try again what failed."""
+        """Try again what failed, or delete garbage."""
         if self._engine is not None:
             if self._retry_ms and (now_ms >= self._retry_ms or not self._is_current):
                 self._retry_ms = 0.0
                 self._submit(self._engine)
             return
-        while self._due and self.may_begin:
-            replica = self._replicas.get(self._due.pop())
-            if replica is not None and not replica.raft.is_uninitialized:
-                self.begin(replica)
         if self._garbage and self.may_begin and now_ms >= self._next_collection_ms:
             self._collect_garbage(self._garbage.pop())
+
+    def begin_due(self) -> None:
+        """Begin the checkpoints that free memory, if the worker has time."""
+        if self.may_begin:
+            for group in self.memtables.due():
+                self._begin_if_possible(group)
+        while self._due and self.may_begin:
+            self._begin_if_possible(self._due.pop())
+
+    def _begin_if_possible(self, group: int) -> None:
+        replica = self._replicas.get(group)
+        if replica is not None and not replica.raft.is_uninitialized:
+            engine = replica.applier.keyspace.engine
+            if is_durable(engine) and not engine.checkpointing:
+                self.begin(replica)
 
     def begin(self, replica: Replica, then: Then | None = None) -> None:
         """Write a checkpoint of a replica; `then` is called when it is on disk, if the replica still is.
@@ -126,6 +158,8 @@ class Checkpoints:
         checkpoint = encode_checkpoint(
             replica.applier, replica.group.group_id, raft.log.term(index), configuration
         )
+        self._due.discard(replica.group.group_id)
+        self.memtables.checkpoint_begins(replica.group.group_id, engine.dirty_bytes)
         engine.begin_checkpoint(checkpoint)
         keyspace.open_collections.clear()  # they would keep in memory what is on disk soon
         self._queue.append((replica, engine, then))
@@ -173,6 +207,7 @@ class Checkpoints:
         self._replica = self._engine = self._then = None
         if current:  # its state was not replaced or dropped meanwhile
             engine.finish_checkpoint()
+            self.memtables.checkpoint_ended(group)
             replica.applier.keyspace.open_collections.clear()
             self._garbage.add(group)
             self._work.has_garbage(replica)

@@ -142,8 +142,8 @@ class SnapshotScheduler:
     def applied(self, replica: Replica) -> None:
         """A replica has applied entries: they may have filled its engine's memory, or asked for a digest."""
         keyspace = replica.applier.keyspace
-        if keyspace.engine.dirty_bytes > self._context.config.engine_memory_bytes:
-            self.checkpoints.request(replica.group.group_id)
+        if keyspace.engine.on_disk:
+            self.checkpoints.applied(replica)
         if keyspace.digest_requested:
             keyspace.digest_requested = False
             self.digests.begin(replica)
@@ -212,7 +212,9 @@ class SnapshotScheduler:
             if self._is_awaited(group):
                 return replica
             newest = self._store.newest.get(group)
-            size = newest.size if newest is not None and not replica.applier.keyspace.engine.on_disk else 0
+            size = newest.size if newest is not None else 0
+            if replica.applier.keyspace.engine.on_disk:
+                size = self.checkpoints.log_bytes_allowed(replica)
             limit = int(max(config.snapshot_log_bytes, size) * (1 + STAGGER * _turn(replica)))
             grown = (replica.raft.log.bytes - self._compactor.tail_bytes) / limit
             if grown >= most and self._would_free(replica, limit):

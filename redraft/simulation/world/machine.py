@@ -113,6 +113,7 @@ class _Clients(Redirects):
 
     __slots__ = ()
     over_memory = False
+    held_bytes = 0
 
     def published(self, _message: Published) -> int:
         """See `redraft.node.runtime.context.Clients`."""

@@ -1,0 +1,77 @@
+"""The caches of a node's engines on disk share one limit: evicts from them when they exceed it together.
+
+Each cache may grow to the whole limit.  The groups take turns to give up the same fraction of what they have,
+of the kind that takes the most memory on the node.  A group that needs its keys reads them again and an idle
+one does not, so the memory goes to the groups that use it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+from redraft.base.limits import KIB, MIB
+from redraft.engine.interface import Cached, DurableEngine, is_durable
+
+if TYPE_CHECKING:
+    from redraft.node.storage.checkpoints import Checkpoints
+    from redraft.replica.replica import Replica
+
+EVICTED_SHARE: Final = 16
+"""In its turn a group gives up one of so many parts."""
+EVICTED_BYTES_MIN: Final = 16 * KIB
+SHRINK_BYTES_MAX: Final = 2 * MIB
+"""What a tick evicts beyond what was added since the last one: a lower limit is reached in steps."""
+
+
+class EngineCaches:
+    """One node's."""
+
+    __slots__ = ("_checkpoints", "_hand", "_replicas", "bytes", "is_shrinking")
+
+    def __init__(self, replicas: Mapping[int, Replica], checkpoints: Checkpoints) -> None:
+        self._replicas = replicas
+        self._checkpoints = checkpoints
+        self._hand = 0
+        """The position of the engine whose turn it is."""
+        self.bytes = [0] * len(Cached)
+        """By kind, as of the last `limit`."""
+        self.is_shrinking = False
+        """Whether the next tick has more to evict."""
+
+    def limit(self, bytes_max: int, engine_bytes_max: int) -> None:
+        """Count, and evict towards `bytes_max`; not if it is 0.  Tell the engines their own limit."""
+        engines: list[tuple[int, DurableEngine]] = []
+        for group, replica in self._replicas.items():
+            if is_durable(engine := replica.applier.keyspace.engine):
+                engines.append((group, engine))
+                if bytes_max and engine.cache_bytes_max != engine_bytes_max:
+                    engine.limit_caches(engine_bytes_max)
+        before = sum(self.bytes)
+        sizes = [engine.cached_bytes() for _, engine in engines]
+        self.bytes = [sum(column) for column in zip(*sizes, strict=True)] or [0] * len(Cached)
+        target = max(bytes_max, before - SHRINK_BYTES_MAX)
+        self.is_shrinking = bytes_max > 0 and sum(self.bytes) > bytes_max
+        if self.is_shrinking:
+            for kind in sorted(Cached, key=self.bytes.__getitem__, reverse=True):
+                self._evict(engines, kind, target)
+            self.is_shrinking = target >= sum(self.bytes) > bytes_max
+
+    def _evict(self, engines: list[tuple[int, DurableEngine]], kind: Cached, target: int) -> None:
+        """Evict of one kind until all caches are within the target, or a whole round has freed nothing."""
+        fruitless = 0
+        pinned: list[tuple[int, int]] = []
+        while sum(self.bytes) > target and fruitless < len(engines):
+            self._hand = (self._hand + 1) % len(engines)
+            group, engine = engines[self._hand]
+            freed = 0
+            if size := engine.cached_bytes()[kind]:
+                step = min(max(size // EVICTED_SHARE, EVICTED_BYTES_MIN), SHRINK_BYTES_MAX)
+                engine.evict(kind, max(size - step, 0))
+                freed = size - engine.cached_bytes()[kind]
+                if not freed:
+                    pinned.append((size, group))
+            self.bytes[kind] -= freed
+            fruitless = 0 if freed else fruitless + 1
+        if pinned and self.bytes[kind] > target:  # collections that were written since the last checkpoint
+            self._checkpoints.request(max(pinned)[1])

@@ -1,0 +1,175 @@
+"""A node's memory budget (`memory_budget`): divides it among all that keeps data in memory by choice.
+
+Memtables, the log's entries, the messages to followers and the block cache each have a limit, a share of the
+budget.  The engines' caches get what is not in use, so they give way to the others, to clients' buffers and
+to the fixed memory of each replica.  The keys of the engine `hash` are no cache: `maxmemory` limits them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final, Protocol
+
+from redraft.base.limits import GIB, KIB
+from redraft.base.system_memory import SystemMemory
+from redraft.engine.interface import Cached
+from redraft.node.storage.engine_caches import EngineCaches
+
+if TYPE_CHECKING:
+    from redraft.node.peers.peer_links import Links
+    from redraft.node.runtime.context import NodeContext
+    from redraft.node.storage.checkpoints import Checkpoints
+    from redraft.replica.replica import Replica
+
+MEMTABLES_PERCENT: Final = 50
+BLOCK_CACHE_PERCENT: Final = 20
+LOG_CACHE_PERCENT: Final = 10
+APPENDS_PERCENT: Final = 10
+"""For entries that followers have not acknowledged."""
+CACHES_PERCENT_MIN: Final = 10
+REPLICAS_PERCENT_MAX: Final = 50
+"""The shares are of what the replicas' fixed memory leaves, but of half of the budget at least."""
+REPLICA_BYTES: Final = 1024 * KIB
+"""The fixed memory of a replica on disk (measured): arrays by slot, and an open store."""
+WINDOW_BYTES_MIN: Final = 64 * KIB
+"""Of one group's entries in flight to one follower."""
+REVIEW_MS: Final = 1000.0
+"""How often the replicas' fixed memory is counted, and the shares are set."""
+SYSTEM_REVIEW_MS: Final = 10_000.0
+"""How often the system's limits are read: a container may be resized."""
+
+
+class SharedCache(Protocol):
+    """A cache for all groups that keeps within a limit by itself."""
+
+    @property
+    def bytes(self) -> int: ...
+    def limit(self, bytes_max: int) -> None: ...
+
+
+class NoCache:
+    """Stands in where a node has no such cache."""
+
+    bytes = 0
+
+    def limit(self, bytes_max: int) -> None:
+        """Do nothing."""
+
+
+class MemoryBudget:
+    """One node's.  Until `attach` it assumes the same machine everywhere, so that simulations repeat."""
+
+    __slots__ = (
+        "_block_cache", "_caches", "_checkpoints", "_context", "_links", "_log_cache", "_next_review_ms",
+        "_next_system_ms", "_read_system", "_replicas", "_replicas_bytes", "_shared_bytes", "bytes", "system",
+    )  # fmt: skip
+
+    def __init__(
+        self, context: NodeContext, replicas: Mapping[int, Replica], links: Links, checkpoints: Checkpoints
+    ) -> None:
+        self._context = context
+        self._replicas = replicas
+        self._links = links
+        self._checkpoints = checkpoints
+        self._caches = EngineCaches(replicas, checkpoints)
+        self._log_cache: SharedCache = NoCache()
+        self._block_cache: SharedCache = NoCache()
+        self.system = SystemMemory(16 * GIB, 16 * GIB)
+        self._read_system: Callable[[], SystemMemory] = lambda: self.system
+        self._next_review_ms = self._next_system_ms = 0.0
+        self.bytes = 0
+        """The budget."""
+        self._replicas_bytes = 0
+        self._shared_bytes = 0
+        """What the shares are of."""
+        self.review()
+
+    def attach(
+        self, read_system: Callable[[], SystemMemory], *, log_cache: SharedCache, block_cache: SharedCache
+    ) -> None:
+        """Go by the limits of a real process, and take charge of its caches."""
+        self._read_system, self._log_cache, self._block_cache = read_system, log_cache, block_cache
+        self.system = read_system()
+        self.review()
+
+    @property
+    def idle(self) -> bool:
+        """Whether it needs no frequent ticks."""
+        return not self._caches.is_shrinking
+
+    def review(self) -> None:
+        """Set the shares by the settings and the replicas as they are now."""
+        config = self._context.config
+        self.bytes = self.system.budget(config.memory_budget)
+        self._replicas_bytes = sum(
+            keyspace.recent_writes.memory_bytes + REPLICA_BYTES
+            for replica in self._replicas.values()
+            if (keyspace := replica.applier.keyspace).engine.on_disk
+        )
+        self._shared_bytes = self.bytes - min(self._replicas_bytes, self.bytes * REPLICAS_PERCENT_MAX // 100)
+        self._log_cache.limit(min(config.log_cache_bytes, self._share(LOG_CACHE_PERCENT)))
+        self._block_cache.limit(self._share(BLOCK_CACHE_PERCENT))
+        self._limit_engines()
+        self._limit_appends()
+
+    def tick(self, now_ms: float) -> None:
+        """Every TICK_MS, after the snapshots had their turn: they would wait for ever under many writes."""
+        if now_ms >= self._next_system_ms:
+            self._next_system_ms, self.system = now_ms + SYSTEM_REVIEW_MS, self._read_system()
+        if now_ms >= self._next_review_ms:
+            self._next_review_ms = now_ms + REVIEW_MS
+            self.review()
+        else:
+            self._limit_engines()
+            self._limit_appends()
+        self._checkpoints.begin_due()
+
+    def parts(self) -> dict[str, int]:
+        """Return the bytes in use, by what uses them."""
+        cached = self._caches.bytes
+        return {
+            "memtables": self._checkpoints.memtables.bytes,
+            "keys": cached[Cached.KEYS],
+            "collections": cached[Cached.COLLECTIONS],
+            "members": cached[Cached.MEMBERS],
+            "block_cache": self._block_cache.bytes,
+            "log_cache": self._log_cache.bytes,
+            "links": sum(map(self._links.queued_bytes, self._links.by_peer)),
+            "clients": self._context.clients.held_bytes,
+            "replicas": self._replicas_bytes,
+        }
+
+    def _share(self, percent: int) -> int:
+        return self._shared_bytes * percent // 100
+
+    def _limit_engines(self) -> None:
+        if not self._replicas_bytes and self._context.config.engine == "hash":
+            return
+        config, memtables = self._context.config, self._checkpoints.memtables
+        if config.engine_memory_bytes:
+            memtables.limit(0)
+            self._caches.limit(0, 0)
+            return
+        # What is in memtables is applied again after a crash; the other half of the log is for its tails.
+        memtables.limit(min(self._share(MEMTABLES_PERCENT), config.log_bytes_max // 2))
+        unused = self.bytes - sum(self.parts().values()) + sum(self._caches.bytes)
+        self._caches.limit(max(unused, self._share(CACHES_PERCENT_MIN)), self.bytes)
+
+    def _limit_appends(self) -> None:
+        """Divide the share among the followers that lack entries, also those that are away."""
+        config, lacking = self._context.config, 0
+        leaders = [replica.raft for replica in self._replicas.values() if replica.raft.progress]
+        for raft in leaders:
+            last_index = raft.log.last_index
+            for progress in raft.progress.values():
+                lacking += progress.match_index < last_index
+        window = max(self._share(APPENDS_PERCENT) >> max(lacking - 1, 0).bit_length(), WINDOW_BYTES_MIN)
+        window = min(window, config.inflight_bytes_max)
+        for raft in leaders:
+            if raft.options.inflight_bytes_max != window:
+                raft.options = dataclasses.replace(
+                    raft.options,
+                    inflight_bytes_max=window,
+                    append_bytes_max=min(config.append_bytes_max, window),
+                )
