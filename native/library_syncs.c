@@ -54,24 +54,26 @@ static const void *dynamic_table(const library *of, Elf64_Sxword tag) {
     return (const void *)(address && address < of->base ? of->base + address : address);
 }
 
-static void redirect(const library *of, uintptr_t slot, sync_call *call) {
+static int redirect(const library *of, uintptr_t slot, any_call *call) {
     void *page = (void *)page_of(slot);
     int is_protected = of->read_only <= slot && slot < of->read_only_end;
-    if (is_protected && mprotect(page, 1, PROT_READ | PROT_WRITE) != 0) return;
-    *(sync_call **)slot = call;
+    if (is_protected && mprotect(page, 1, PROT_READ | PROT_WRITE) != 0) return 0;
+    *(any_call **)slot = call;
     if (is_protected) mprotect(page, 1, PROT_READ);
+    return 1;
 }
 
-static void redirect_all(const library *of, Elf64_Sxword table_tag, Elf64_Sxword size_tag) {
+static int redirect_all(const library *of, Elf64_Sxword table_tag, Elf64_Sxword size_tag, const char *name,
+                        any_call *call) {
     const Elf64_Rela *relocations = dynamic_table(of, table_tag);
     const Elf64_Sym *symbols = dynamic_table(of, DT_SYMTAB);
     const char *names = dynamic_table(of, DT_STRTAB);
+    int count = 0;
     for (size_t i = 0; i < dynamic_value(of, size_tag) / sizeof *relocations; i++) {
-        const char *name = names + symbols[ELF64_R_SYM(relocations[i].r_info)].st_name;
-        uintptr_t slot = of->base + relocations[i].r_offset;
-        if (strcmp(name, "fsync") == 0) redirect(of, slot, unlocked_fsync);
-        if (strcmp(name, "fdatasync") == 0) redirect(of, slot, unlocked_fdatasync);
+        if (strcmp(names + symbols[ELF64_R_SYM(relocations[i].r_info)].st_name, name) == 0)
+            count += redirect(of, of->base + relocations[i].r_offset, call);
     }
+    return count;
 }
 
 static int visit(struct dl_phdr_info *loaded, size_t size, void *argument) {
@@ -91,14 +93,20 @@ static int visit(struct dl_phdr_info *loaded, size_t size, void *argument) {
     return 1;
 }
 
+int redirect_calls(const char *path, const char *name, any_call *call) {
+    library wanted = {.path = path};
+    if (sizeof(void *) == sizeof(Elf64_Addr)) dl_iterate_phdr(visit, &wanted);
+    if (wanted.dynamic == NULL) return 0;
+    int count = redirect_all(&wanted, DT_RELA, DT_RELASZ, name, call);
+    if (dynamic_value(&wanted, DT_PLTREL) != DT_RELA) return count;
+    return count + redirect_all(&wanted, DT_JMPREL, DT_PLTRELSZ, name, call);
+}
+
 void redraft_redirect_syncs(const char *path) {
     holds_lock = (int (*)(void))dlsym(RTLD_DEFAULT, "PyGILState_Check");
     release_lock = (void *(*)(void))dlsym(RTLD_DEFAULT, "PyEval_SaveThread");
     acquire_lock = (void (*)(void *))dlsym(RTLD_DEFAULT, "PyEval_RestoreThread");
-    if (sizeof(void *) != sizeof(Elf64_Addr) || !holds_lock || !release_lock || !acquire_lock) return;
-    library wanted = {.path = path};
-    dl_iterate_phdr(visit, &wanted);
-    if (wanted.dynamic == NULL) return;
-    if (dynamic_value(&wanted, DT_PLTREL) == DT_RELA) redirect_all(&wanted, DT_JMPREL, DT_PLTRELSZ);
-    redirect_all(&wanted, DT_RELA, DT_RELASZ);
+    if (!holds_lock || !release_lock || !acquire_lock) return;
+    redirect_calls(path, "fsync", (any_call *)unlocked_fsync);
+    redirect_calls(path, "fdatasync", (any_call *)unlocked_fdatasync);
 }

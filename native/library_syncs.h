@@ -16,4 +16,8 @@ void redraft_unlock_in_syncs(int unlocks);
 
 /* cffi: end */
 
+typedef void any_call(void);
+/* Let a loaded library call `call` in place of the function with a name; return in how many places. */
+int redirect_calls(const char *path, const char *name, any_call *call);
+
 #endif

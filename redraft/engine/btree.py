@@ -27,7 +27,18 @@ from zlib import crc32
 import lmdb
 
 from redraft.base.errors import StorageFailedError
-from redraft.engine.disk_store import KeyRange, Write, fsync_path, new_directory, note_damage, read_failure
+from redraft.engine.disk_store import (
+    KeyRange,
+    Page,
+    PageRequest,
+    ReadGate,
+    Write,
+    fsync_path,
+    new_directory,
+    note_damage,
+    read_failure,
+    take_page,
+)
 
 PLAIN_BYTES_MAX: Final = 480
 """The length of the longest key that is stored as it is."""
@@ -39,6 +50,8 @@ MAP_BYTES_MIN: Final = 64 << 20
 MAP_FACTOR: Final = 8
 """A new map is this many times as large as the tree.  One write may copy all pages; while there is a view, no
 page is used again, and the map can't grow."""
+READERS_MAX: Final = 64
+"""Read transactions at once: of the node's thread, of views, and of the threads that prefetch."""
 DELETED_KEYS_MAX: Final = 20_000
 """Keys deleted by one `delete_ranges`."""
 
@@ -54,9 +67,10 @@ UNSYNCED: Final = "unsynced"
 class BTreeStore:
     """Implements `redraft.engine.disk_store.DiskStore`."""
 
-    __slots__ = ("_env", "_is_full", "_path", "_read", "_synced")
+    __slots__ = ("_env", "_gate", "_is_full", "_path", "_read", "_synced")
 
     needs_refresh = True
+    tells_waits = False
     copies_by_links = False
 
     def __init__(self, path: Path) -> None:
@@ -99,7 +113,7 @@ class BTreeStore:
                         map_size=map_bytes,
                         meminit=False,
                         readahead=False,
-                        max_readers=16,
+                        max_readers=READERS_MAX,
                         sync=self._synced,
                     )
                     break
@@ -109,6 +123,7 @@ class BTreeStore:
                     map_bytes = max(map_bytes // 2, least)
             self._read = self._env.begin()
         self._is_full = False
+        self._gate = ReadGate()
 
     def _is_tight(self, room_bytes: int) -> bool:
         """Whether the next write may not find enough room in the map."""
@@ -133,6 +148,21 @@ class BTreeStore:
             yield from _range(self._read, self._path, low, high, self._checked, reverse=reverse)
         except OSError as error:
             raise read_failure(self._path, error) from error
+
+    def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:  # noqa: ARG002
+        """See `DiskStore.get_many`: py-lmdb touches the pages of a value without the interpreter's lock."""
+        with self._gate, _errors(self._path), self._env.begin() as txn:
+            found = [txn.get(key if len(key) <= PLAIN_BYTES_MAX else _stored_key(key)) for key in keys]
+        checked = self._checked
+        return [
+            None if each is None else checked(key, each)[1] for key, each in zip(keys, found, strict=True)
+        ]
+
+    def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:  # noqa: ARG002
+        """See `DiskStore.read_page`."""
+        low, high, reverse, rows_max = request
+        with self._gate, _errors(self._path), self._env.begin() as txn:
+            return take_page(_range(txn, self._path, low, high, self._checked, reverse=reverse), rows_max, [])
 
     def write(self, batch: Iterable[Write]) -> None:
         """See `DiskStore.write`."""
@@ -260,6 +290,7 @@ class BTreeStore:
 
     def close(self) -> None:
         """See `DiskStore.close`."""
+        self._gate.close()
         self._read.abort()
         self._env.close()
 

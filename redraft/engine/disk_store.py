@@ -5,16 +5,20 @@ as of the last `refresh` or a newer one.  After a crash the store has every batc
 all or nothing of the next.  The directory exists durably before the store is opened; its files are the
 store's own.  A store reports damage as `StoreCorruptionError` and never returns damaged data.  `get` and
 `range` raise StorageFailedError if they can't read; everything else raises OSError.
+
+Any number of further threads may call `get_many` and `read_page` at any time, also while the store is closed.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
+import threading
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from redraft.base.errors import CorruptionError, StorageFailedError
 
@@ -22,6 +26,62 @@ Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes it."""
 KeyRange = tuple[bytes, bytes]
 """The keys in [low, high)."""
+
+
+class PageRequest(NamedTuple):
+    """The first keys of [low, high) from one end: so many, or fewer if they have `PAGE_BYTES_MAX`."""
+
+    low: bytes
+    high: bytes
+    reverse: bool
+    rows_max: int
+
+
+Page = tuple[list[tuple[bytes, bytes]], bool]
+"""Keys with their values, and whether the range has no more."""
+PAGE_BYTES_MAX: Final = 1 << 20
+
+
+def take_page(rows: Iterable[tuple[bytes, bytes]], rows_max: int, taken: list[tuple[bytes, bytes]]) -> Page:
+    """Add rows to those that a page has so far, until it is full."""
+    size = sum(len(key) + len(value) for key, value in taken)
+    for row in rows:
+        taken.append(row)
+        size += len(row[0]) + len(row[1])
+        if len(taken) >= rows_max or size >= PAGE_BYTES_MAX:
+            return taken, False
+    return taken, True
+
+
+class ReadGate:
+    """Keeps a store open while threads read it: a context manager, which raises OSError once it is closed."""
+
+    __slots__ = ("_left", "_lock", "_readers", "is_open")
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._left = threading.Condition(self._lock)
+        self._readers = 0
+        self.is_open = True
+
+    def __enter__(self) -> None:
+        with self._lock:
+            if not self.is_open:
+                raise OSError(errno.EBADF, "The store is closed")
+            self._readers += 1
+
+    def __exit__(self, _kind: object, _error: object, _trace: object) -> None:
+        with self._lock:
+            self._readers -= 1
+            if not self.is_open:
+                self._left.notify_all()
+
+    def close(self) -> None:
+        """Let no further thread in, and wait for those that are."""
+        with self._lock:
+            self.is_open = False
+            while self._readers:
+                self._left.wait()
 
 
 class StoreCorruptionError(CorruptionError):
@@ -101,6 +161,16 @@ class DiskStore(Protocol):
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys in [low, high) and their values, in order."""
+
+    @property
+    def tells_waits(self) -> bool:
+        """Whether reads without `wait` raise BlockingIOError instead of waiting for the disk."""
+
+    def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:
+        """Return the values of keys as of the last `write`; other threads run while it waits for the disk."""
+
+    def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:
+        """Do the same for the first keys of a range."""
 
     def write(self, batch: Iterable[Write]) -> None:
         """Write a batch, whose keys are in order, atomically and durably.

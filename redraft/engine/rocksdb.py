@@ -6,6 +6,7 @@ fast as writing through RocksDB's memtable.  RocksDB verifies the checksums of a
 
 rocksdict keeps the interpreter's lock while it finishes and ingests a file, so the syncs in there are made to
 release it (`redraft.accel.library_syncs`).  RocksDB holds none of the mutexes that reads need during them.
+Its iterators keep the lock too, so they only take what the page cache has (`redraft.accel.library_reads`).
 """
 
 from __future__ import annotations
@@ -33,15 +34,20 @@ from rocksdict import (
     WriteOptions,
 )
 
+from redraft.accel import library_reads
 from redraft.accel.library_syncs import redirect_syncs, unlocked_syncs
 from redraft.engine.disk_store import (
     KeyRange,
+    Page,
+    PageRequest,
+    ReadGate,
     StoreCorruptionError,
     Write,
     fsync_path,
     new_directory,
     note_damage,
     read_failure,
+    take_page,
 )
 
 SLICE: Final = 500
@@ -69,7 +75,14 @@ RANGES_MAX: Final = 16384
 BATCH: Final = "batch.new"
 """The file of a batch that is being written."""
 
-redirect_syncs(importlib.import_module("rocksdict.rocksdict"))
+REFUSALS_MAX: Final = 256
+"""Of the reads for one page; then it is read with the interpreter's lock, however long that takes."""
+AHEAD_BYTES_PER_ROW: Final = 128
+"""What is read ahead for a page, after a refused read."""
+
+_LIBRARY: Final = importlib.import_module("rocksdict.rocksdict")
+redirect_syncs(_LIBRARY)
+_READS_ARE_REDIRECTED: Final = library_reads.redirect_reads(_LIBRARY)
 
 
 class BlockCache:
@@ -124,7 +137,7 @@ def _options() -> Options:
 class RocksDBStore:
     """Implements `redraft.engine.disk_store.DiskStore`."""
 
-    __slots__ = ("_db", "_filled", "_path", "_pause", "_write_options")
+    __slots__ = ("_db", "_filled", "_gate", "_path", "_pause", "_write_options", "tells_waits")
 
     needs_refresh = False
     copies_by_links = True
@@ -145,6 +158,8 @@ class RocksDBStore:
         with _errors(path):
             # Without options for the column family rocksdict reads them from the store, but loses some.
             self._db = Rdict(str(path), _options(), column_families={"default": _options()})
+            self.tells_waits = _READS_ARE_REDIRECTED and library_reads.tells_waits(path / "CURRENT")
+        self._gate = ReadGate()
 
     def get(self, key: bytes) -> bytes | None:
         """See `DiskStore.get`."""
@@ -161,6 +176,35 @@ class RocksDBStore:
             yield from _range(self._db.iter, self._path, low, high, reverse=reverse)
         except OSError as error:
             raise read_failure(self._path, error) from error
+
+    def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:
+        """See `DiskStore.get_many`: rocksdict releases the interpreter's lock for a list of keys."""
+        with self._gate, _errors(self._path):
+            get: Callable[[Any], Any] = self._db.get
+            values: list[bytes | None] = (
+                get(keys) if wait or not self.tells_waits else library_reads.without_waiting(get, keys)
+            )
+        return values
+
+    def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:
+        """See `DiskStore.read_page`."""
+        rows: list[tuple[bytes, bytes]] = []
+        with self._gate, _errors(self._path):
+            for _ in range(REFUSALS_MAX if self.tells_waits else 0):
+                try:
+                    return library_reads.without_waiting(self._fill_page, request, rows, may_open=wait)
+                except BlockingIOError:
+                    if not wait:
+                        raise
+                library_reads.wait_for_refused(request.rows_max * AHEAD_BYTES_PER_ROW)
+            return self._fill_page(request, rows)
+
+    def _fill_page(self, request: PageRequest, rows: list[tuple[bytes, bytes]]) -> Page:
+        """Read on after the rows that there are; an iterator that has met an error yields no more."""
+        low, high, reverse, rows_max = request
+        if rows:
+            low, high = (low, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", high)
+        return take_page(_rows(self._db.iter(), low, high, reverse=reverse), rows_max, rows)
 
     def write(self, batch: Iterable[Write]) -> None:
         """See `DiskStore.write`."""
@@ -237,6 +281,7 @@ class RocksDBStore:
 
     def close(self) -> None:
         """See `DiskStore.close`: an unfinished bulk load may be lost."""
+        self._gate.close()
         with contextlib.suppress(OSError, StoreCorruptionError), _errors(self._path):
             self._db.close()
 
@@ -281,23 +326,26 @@ class RocksDBView:
 def _range(
     create: Callable[[], Any], path: Path, low: bytes, high: bytes, *, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys in [low, high).  Bounds are checked here: rocksdict frees its own ones too early."""
     with _errors(path):
-        iterator = create()
-        if reverse:
-            iterator.seek_for_prev(high)
-            if iterator.valid() and iterator.key() == high:
-                iterator.prev()
-        else:
-            iterator.seek(low)
-        step = iterator.prev if reverse else iterator.next
-        while iterator.valid():
-            key = iterator.key()
-            if not low <= key < high:
-                return
-            yield key, iterator.value()
-            step()
-        iterator.status()
+        yield from _rows(create(), low, high, reverse=reverse)
+
+
+def _rows(iterator: Any, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys in [low, high).  Bounds are checked here: rocksdict frees its own ones too early."""
+    if reverse:
+        iterator.seek_for_prev(high)
+        if iterator.valid() and iterator.key() == high:
+            iterator.prev()
+    else:
+        iterator.seek(low)
+    step = iterator.prev if reverse else iterator.next
+    while iterator.valid():
+        key = iterator.key()
+        if not low <= key < high:
+            return
+        yield key, iterator.value()
+        step()
+    iterator.status()
 
 
 class _errors:  # noqa: N801 - reads like a keyword

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from redraft.engine.disk_store import KeyRange, Write
+from redraft.engine.disk_store import KeyRange, Page, PageRequest, Write, take_page
 
 
 class MemoryStore:
@@ -15,6 +15,7 @@ class MemoryStore:
     __slots__ = ("_items", "copies")
 
     needs_refresh = False
+    tells_waits = False
     copies_by_links = True
 
     def __init__(
@@ -32,6 +33,14 @@ class MemoryStore:
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """See `DiskStore.range`."""
         return iter(sorted((item for item in self._items.items() if low <= item[0] < high), reverse=reverse))
+
+    def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:  # noqa: ARG002
+        """See `DiskStore.get_many`."""
+        return list(map(self._items.get, keys))
+
+    def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:  # noqa: ARG002
+        """See `DiskStore.read_page`."""
+        return take_page(self.range(request.low, request.high, reverse=request.reverse), request.rows_max, [])
 
     def write(self, batch: Iterable[Write]) -> None:
         """See `DiskStore.write`."""
