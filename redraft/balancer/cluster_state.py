@@ -14,8 +14,9 @@ Must not know: how facts are gathered, and what is desirable; the rules do.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from statistics import median_low
 
 import msgspec
 
@@ -47,6 +48,8 @@ class NodeFacts(msgspec.Struct, frozen=True):
     """The share of `maxmemory` in use, 0 without that limit."""
     recent_cpu: float = 0.0
     """As `cpu`, but the median of the same seconds as `lasting`."""
+    free_bytes: float | None = None
+    """On its disk; None if that is not known."""
 
 
 class RangeFacts(msgspec.Struct, frozen=True):
@@ -74,6 +77,10 @@ class GroupFacts(msgspec.Struct, frozen=True):
     """Size and load by slots, if known; () assumes that they are spread evenly over the group's slots."""
     configuration: tuple[int, ...] = ()
     """The voters of its Raft configuration (of both halves while joint), () if unknown."""
+    median_slot: int = 0
+    """The first slot of the upper half of its data; 0 assumes that all its slots are equal."""
+    upper_share: float = 0.0
+    """The share of its data in the slots from there on."""
 
 
 class ClusterFacts(msgspec.Struct, frozen=True):
@@ -90,6 +97,10 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     """Whether the leader of a group that has all slots may follow its clients."""
     wall_ms: float = 0.0
     """The Unix time."""
+    splits_in_place: bool = False
+    """Whether a split copies nothing."""
+    on_disk: bool = False
+    """Whether the engine keeps its data on disk."""
 
 
 class ClusterState:
@@ -113,6 +124,7 @@ class ClusterState:
         self._classify_nodes()
         self.domains = failure_domains(facts.topology.nodes, self._preferred_nodes())
         self._count_replicas()
+        self._weigh_replicas()
         self._find_changes()
 
     def _classify_nodes(self) -> None:
@@ -165,7 +177,37 @@ class ClusterState:
                     self.hosted[voter] = [record]
         self.replicas.update({node: len(groups) for node, groups in self.hosted.items()})
 
+    def _weigh_replicas(self) -> None:
+        known, limits = self.facts.groups, self.thresholds
+        sizes = {each.group_id: known[each.group_id].bytes for each in self.groups if each.group_id in known}
+        mean = sum(sizes.values()) / len(sizes) if sizes else 0.0
+        self.sizes = {each.group_id: sizes.get(each.group_id, mean) for each in self.groups}
+        """By group: its bytes, or the mean if they are not known."""
+        self.total_bytes = mean * len(self.groups)
+        self.is_large = (
+            self.facts.splits_in_place
+            and self.total_bytes > limits.large_bytes
+            and (self.facts.may_gather or len(self.groups) < limits.groups_max)
+        )
+        """Whether replicas are balanced by their bytes.  Otherwise migrations keep groups about equal."""
+        self.weights = dict.fromkeys(self.sizes, 1.0)
+        """By group: what a replica counts for; 1 for a typical one."""
+        if self.is_large:
+            typical = median_low([size for size in sizes.values() if size >= limits.least_bytes] or [mean])
+            self.weights = {group: size / typical for group, size in self.sizes.items()}
+        self.load: defaultdict[int, float] = defaultdict(float)
+        """By node: the weight of its replicas."""
+        for node, groups in self.hosted.items():
+            self.load[node] = sum([self.weights[record.group_id] for record in groups])
+
     def _find_changes(self) -> None:
+        self.sending: Counter[int] = Counter()
+        """By node: the new replicas that it fills."""
+        self.receiving: Counter[int] = Counter()
+        self.incoming_bytes: defaultdict[int, float] = defaultdict(float)
+        for record in self.groups:
+            if record.reconfiguring and (known := self.facts.groups.get(record.group_id)) is not None:
+                self._count_transfers(record.group_id, known.configuration, record.voters)
         self.reconfiguring = {record.group_id for record in self.groups if record.reconfiguring}
         self.migrations_of: dict[int, list[MigrationRecord]] = {}
         """By group."""
@@ -185,12 +227,23 @@ class ClusterState:
                     self.by_id[group].voters, known.configuration if known is not None else ()
                 )
 
+    def _count_transfers(self, group: int, present: Sequence[int], voters: Sequence[int]) -> None:
+        for node in voters:
+            if node not in present and node in self.alive:
+                self.sending[self._sender(present, voters)] += 1
+                self.receiving[node] += 1
+                self.incoming_bytes[node] += self.sizes[group]
+
+    def _sender(self, present: Sequence[int], voters: Sequence[int]) -> int:
+        """Return who leads while new replicas are filled: the first of the voters that has one already."""
+        return next((node for node in (*voters, *present) if node in present and node in self.alive), 0)
+
     # ---- queries ----
 
     @property
-    def changes_left(self) -> int:
-        """How many more changes may be begun."""
-        return self.thresholds.changes_at_once - self.changes
+    def may_change(self) -> bool:
+        """Whether an operator's limit for the whole cluster allows one more change."""
+        return not 0 < self.thresholds.changes_at_once <= self.changes
 
     def is_stable(self, record: GroupRecord) -> bool:
         """Whether a group has a leader, all its voters answer, and it is not being changed."""
@@ -206,10 +259,48 @@ class ClusterState:
         """Whether a group is stable and shares no node with a group that is being changed."""
         return self.is_stable(record) and self.changing_nodes.isdisjoint(record.voters)
 
+    def can_reconfigure(self, record: GroupRecord) -> bool:
+        """Whether a group can be split, or a replica of it moved, beside the changes in progress."""
+        if self.thresholds.changes_at_once:
+            return self.may_change and self.can_change(record)
+        return self.is_stable(record)
+
+    def can_send(self, record: GroupRecord, voters: Sequence[int]) -> bool:
+        """Whether the node that would fill the new one of these voters may do so now."""
+        return self.sending[self._sender(record.voters, voters)] < self.thresholds.sends_per_node
+
+    def can_receive(self, node: int) -> bool:
+        """Whether a node may be given one more replica now, to balance it."""
+        if self.thresholds.changes_at_once and node in self.changing_nodes:
+            return False
+        return self.receiving[node] < self.thresholds.receives_per_node
+
+    def can_move(self, record: GroupRecord, source: int, target: int) -> bool:
+        """Whether a replica can begin to move now."""
+        return (
+            self.can_reconfigure(record)
+            and self.can_receive(target)
+            and self.can_send(record, self.replace_voter(record, source, target))
+        )
+
+    def has_space(self, node: int, record: GroupRecord) -> bool:
+        """Whether a node's disk has room for a replica of a group, after those that are on their way."""
+        facts, size = self.facts.nodes[node], self.sizes[record.group_id]
+        if facts.free_bytes is None:
+            return True
+        added = self.incoming_bytes[node] + size
+        return facts.free_bytes - added >= max(
+            size, (facts.stored_bytes + added) * self.thresholds.disk_reserve
+        )
+
+    def takers(self, record: GroupRecord) -> set[int]:
+        """Return the nodes that could hold one more replica of a group, now or later."""
+        return {node for node in self.usable if node not in record.voters and self.has_space(node, record)}
+
     def receivers(self) -> list[int]:
-        """Return the nodes that can be given a replica to balance them, those with the fewest first."""
-        ready = (self.usable & self.unloaded) - self.changing_nodes
-        return sorted(ready, key=lambda node: (self.replicas[node], node))
+        """Return the nodes that can be given a replica to balance them, those with the least first."""
+        ready = filter(self.can_receive, self.usable & self.unloaded)
+        return sorted(ready, key=lambda node: (self.load[node], node))
 
     def has_majority(self, voters: Sequence[int]) -> bool:
         """Whether more than half of these voters are alive."""
@@ -256,6 +347,10 @@ class ClusterState:
         assert len(set(voters)) == len(voters), "a node has at most one replica of a group"
         self.replicas.subtract(record.voters)
         self.replicas.update(voters)
+        for nodes, sign in ((record.voters, -1), (voters, 1)):
+            for node in nodes:
+                self.load[node] += sign * self.weights[record.group_id]
+        self._count_transfers(record.group_id, record.voters, voters)
         self.leads[record.voters[0]] -= 1
         self.leads[voters[0]] += 1
         self.changing_groups.add(record.group_id)

@@ -32,6 +32,7 @@ from redraft.balancer.group_weights import format_amount
 from redraft.balancer.load_reports import Traffic
 from redraft.balancer.plan import Action, Decision, DecisionKind, RuleResult
 from redraft.balancer.slot_choice import BYTES
+from redraft.balancer.split import is_too_large
 from redraft.topology.records import Gathering, GroupRecord
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.slots import SLOTS, contiguous_ranges, ranges_of, slot_count, slots_in
@@ -66,13 +67,17 @@ class _Move(NamedTuple):
 
 
 def spread(cluster: ClusterState) -> RuleResult:
-    """Give each group an equal range of the gathered slots."""
+    """Give each group an equal range of the gathered slots, or leave a large group to be split."""
     home, state = _home(cluster), cluster.facts.topology.gathering
     if home is None or not cluster.facts.may_gather:
         return RuleResult()
     why = "spreading has begun" if state.spreading else _why_spread(cluster)
     if not why:
         return RuleResult()
+    if cluster.facts.splits_in_place and not cluster.changes and is_too_large(cluster, home):
+        reason = f"{why}: group {home.group_id} is no longer kept whole, and will be split"
+        ended = SetGathering(replace(state, home=0, spreading=False))
+        return RuleResult([Decision(DecisionKind.SPREAD, ended, reason)])
     owned = slots_in(home.slots)
     moves = [
         _Move(home, record.group_id, slots)

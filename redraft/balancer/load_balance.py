@@ -6,6 +6,9 @@ down to the mean, to groups that stay below `fill` times the mean in every measu
 keep at least `lean` times the mean.  So no migration creates a surplus or a light group: slots never move
 back, and changes of load between the thresholds move nothing.
 
+A large cluster is balanced by splits and by moving replicas instead, which copy no single keys.  Only where
+operators lay out the groups is a light one still filled: they may have created it for that.
+
 Groups are compared only while all of them are known; groups whose slots have just changed are left alone.
 """
 
@@ -36,12 +39,14 @@ class Transfer(NamedTuple):
 
 def move_slots(cluster: ClusterState) -> RuleResult:
     """Move slots from the groups with the largest surplus, or to light groups."""
+    if cluster.is_large and cluster.facts.may_gather:
+        return RuleResult()
     weights = weigh_groups(cluster)
     if weights is None:
         return RuleResult((), ["groups can't be compared yet: the size and load of some are unknown."])
     decisions = []
-    while cluster.changes_left > 0:
-        found = _from_surplus(cluster, weights) or _to_light(cluster, weights)
+    while cluster.may_change:
+        found = (None if cluster.is_large else _from_surplus(cluster, weights)) or _to_light(cluster, weights)
         if found is None:
             break
         transfer, choice = found

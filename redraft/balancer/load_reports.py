@@ -1,10 +1,11 @@
 """The load report that every node sends to the leader of the topology group once a second.
 
-    report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu]
-    group   = [group_id, term, keys, bytes, writes, reads, [voter, ...]]
+    report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes]
+    group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share]
     traffic = [commands, compound, cluster]
 
-A report ends before `traffic` until the cluster uses the semantics of release 0.3.
+Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
+`median_slot`.
 
 Reads are executed on whichever node receives them, so each node reports its own and the receiver adds them
 up.  Everything else about a group counts only from its leader.  `term` is 0 in the reports of other nodes,
@@ -32,6 +33,10 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     reads: float = 0.0
     voters: tuple[int, ...] = ()
     """The voters of its Raft configuration, of both halves while joint."""
+    median_slot: int = 0
+    """The first slot of the upper half of its data; 0 if that is not known."""
+    upper_share: float = 0.0
+    """The share of its data in the slots from there on."""
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True):
@@ -61,15 +66,21 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """The share of `maxmemory` in use, 0 without that limit."""
     recent_cpu: float = 0.0
     """As `cpu`, but only since the last report."""
+    free_bytes: int | None = None
+    """On its disk."""
 
 
+_GROUP_FIELDS_OF_0_2: Final = 7
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(NodeReport)
 
 
 def encode_report(report: NodeReport) -> bytes:
     """Return a report as bytes."""
-    return _encoder.encode((report.cpu, report.full, report.groups) if report.traffic is None else report)
+    if report.traffic is not None:
+        return _encoder.encode(report)
+    groups = [msgspec.structs.astuple(group)[:_GROUP_FIELDS_OF_0_2] for group in report.groups]
+    return _encoder.encode((report.cpu, report.full, groups))
 
 
 def decode_report(data: bytes) -> NodeReport:

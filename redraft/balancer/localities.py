@@ -22,7 +22,7 @@ def follow_localities(cluster: ClusterState) -> RuleResult:
 def _move_replicas(cluster: ClusterState) -> list[Decision]:
     decisions = []
     for record in cluster.groups:
-        if cluster.changes_left > 0 and cluster.can_change(record) and (move := _best_move(cluster, record)):
+        if cluster.can_reconfigure(record) and (move := _best_move(cluster, record)):
             source, target = move
             voters = cluster.replace_voter(record, source, target)
             where = {node.node_id: node.locality or "no locality" for node in cluster.facts.topology.nodes}
@@ -36,13 +36,14 @@ def _move_replicas(cluster: ClusterState) -> list[Decision]:
 
 def _best_move(cluster: ClusterState, record: GroupRecord) -> tuple[int, int] | None:
     """Return (source, target): from a node with many replicas to one with few."""
-    domains, counts = cluster.domains, cluster.replicas
+    domains, counts = cluster.domains, cluster.load
     moves = [
         (source, target)
         for source in record.voters
         if (better := domains.substitutes(record.voters, source) & cluster.usable)
+        and (better := {node for node in better if cluster.has_space(node, record)})
         for target in domains.best(better, set(record.voters) - {source})
-        if target not in cluster.changing_nodes
+        if cluster.can_move(record, source, target)
     ]
     return min(moves, key=lambda move: (counts[move[1]] - counts[move[0]], move), default=None)
 

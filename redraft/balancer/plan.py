@@ -7,13 +7,13 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from redraft.base.settings import CONTROLLER_KINDS
-from redraft.topology.group_changes import SplitGroup
+from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.state import Place, SetGathering
 
 
 class DecisionKind(StrEnum):
-    """What a decision is for, by priority; each kind can be switched off."""
+    """What a decision is for; each kind can be switched off."""
 
     RESTORE = "restore"
     """A group lacks a replica: the node that had it is dead, or the group never had enough."""
@@ -35,12 +35,14 @@ class DecisionKind(StrEnum):
     """Some groups are larger, or get more requests, than others."""
     SPLIT = "split"
     """A group is too large, or gets too many requests, for one leader; or a node leads no group."""
+    MERGE = "merge"
+    """A group has become nearly empty."""
 
 
 assert tuple(DecisionKind) == CONTROLLER_KINDS, "the setting that switches kinds off knows all of them"
 
 
-Action = Place | BeginMigration | CancelMigration | SplitGroup | SetGathering
+Action = Place | BeginMigration | CancelMigration | SplitGroup | MergeGroups | SetGathering
 """Commands on the topology."""
 
 

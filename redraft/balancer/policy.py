@@ -3,6 +3,7 @@
 The rules are tried by priority, and the plan has the decisions of the first one that has any:
 
     restore    replace the replicas of dead nodes; rules below wait while some can't be replaced yet
+    split      split groups that are too large
     drain      move replicas off drained nodes
     localities move replicas apart that share a failure domain, and leaders to where they should be
     spread     give gathered slots back to all groups, when one leader is not enough
@@ -11,12 +12,13 @@ The rules are tried by priority, and the plan has the decisions of the first one
     replicas   spread replicas evenly over the nodes
     leaders    spread preferred leaders evenly over the nodes, while no replica or slot is moving
     slots      move slots from groups with much data or load to groups with little
-    split      split groups that are too large for one leader, and give nodes without a group one to lead
+    split      split groups that are too busy for one leader, and give nodes without a group one to lead
+    merge      merge groups that have become nearly empty
 
-Changes (replicas that move, migrations of slots, splits) never overlap on a group or a node, and there are no
-more of them than `changes_at_once`; only `restore` has its own limit (`redraft.balancer.repair`), and a step
-of gathering or spreading is several migrations.  While the nodes are busy, nothing is drained or balanced.
-Equal facts give equal plans, ties included.
+A group has one change at a time: a replica that moves, a migration of slots, or a split.  Replicas move at
+once as far as each node may send and receive them (`sends_per_node`, `receives_per_node`); migrations share
+no node with other changes, except in a step of gathering or spreading.  While the nodes are busy, nothing is
+drained or balanced.  Equal facts give equal plans, ties included.
 
 A plan is small and soon out of date.  Whoever carries it out asks for the next one with new facts; a decision
 that was lost or refused is found again.
@@ -36,8 +38,10 @@ from redraft.balancer.localities import follow_localities
 from redraft.balancer.plan import DecisionKind, Plan, RuleResult
 from redraft.balancer.repair import restore
 from redraft.balancer.replica_balance import drain, spread_leaders, spread_replicas
-from redraft.balancer.split import split
+from redraft.balancer.split import merge, split_for_leaders, split_large
 from redraft.balancer.thresholds import Thresholds
+
+_Rule = Callable[[ClusterState], RuleResult]
 
 
 def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
@@ -47,7 +51,7 @@ def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
     for kind, rule in _RULES:
         if kind in thresholds.switched_off or (kind in _UNDO_GATHERING and is_gathered(cluster)):
             continue
-        reason = "" if kind is DecisionKind.RESTORE else _why_wait(cluster, kind)
+        reason = "" if kind is DecisionKind.RESTORE else _why_wait(cluster, rule)
         if reason:
             held += [] if reason in held else [reason]
             continue
@@ -58,19 +62,20 @@ def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
     return Plan((), tuple(held))
 
 
-def _why_wait(cluster: ClusterState, kind: DecisionKind) -> str:
+def _why_wait(cluster: ClusterState, rule: _Rule) -> str:
     """Return why a rule may not begin changes now, "" if it may."""
-    if cluster.changes_left <= 0:
+    if not cluster.may_change:
         return f"changes in progress: {cluster.changes}; others wait for them."
-    if cluster.mean_cpu >= cluster.thresholds.busy_cpu and kind not in _WHILE_BUSY:
+    if cluster.mean_cpu >= cluster.thresholds.busy_cpu and rule not in _WHILE_BUSY:
         return f"the nodes use {cluster.mean_cpu:.0%} of their cores: nothing is drained or balanced."
     return ""
 
 
 _UNDO_GATHERING: Final = (DecisionKind.SLOTS, DecisionKind.SPLIT)
-_WHILE_BUSY: Final = (DecisionKind.LOCALITIES, DecisionKind.SPREAD, DecisionKind.GATHER, DecisionKind.FOLLOW)
-_RULES: Final[tuple[tuple[DecisionKind, Callable[[ClusterState], RuleResult]], ...]] = (
+_WHILE_BUSY: Final = (split_large, follow_localities, spread, gather, follow)
+_RULES: Final[tuple[tuple[DecisionKind, _Rule], ...]] = (
     (DecisionKind.RESTORE, restore),
+    (DecisionKind.SPLIT, split_large),
     (DecisionKind.DRAIN, drain),
     (DecisionKind.LOCALITIES, follow_localities),
     (DecisionKind.SPREAD, spread),
@@ -79,5 +84,6 @@ _RULES: Final[tuple[tuple[DecisionKind, Callable[[ClusterState], RuleResult]], .
     (DecisionKind.REPLICAS, spread_replicas),
     (DecisionKind.LEADERS, spread_leaders),
     (DecisionKind.SLOTS, move_slots),
-    (DecisionKind.SPLIT, split),
+    (DecisionKind.SPLIT, split_for_leaders),
+    (DecisionKind.MERGE, merge),
 )

@@ -1,8 +1,9 @@
 """Replaces lost replicas: those of dead nodes, and those that groups with too few never had.
 
-The groups closest to losing their majority come first, one replica at a time each.  A group without a
-majority is left alone: its configuration can't be changed, and the data on its remaining replicas must not be
-given up.  Where no node can take a replica, the placement stays as it is: the old node may come back.
+The groups closest to losing their majority come first, one replica at a time each.  As many are replaced at
+once as the nodes can send and receive, so more nodes repair a loss sooner.  A group without a majority is
+left alone: its configuration can't be changed, and the data on its remaining replicas must not be given up.
+Where no node can take a replica, the placement stays as it is: the old node may come back.
 
 A group that is being reconfigured is left to finish, unless it is to get a replica on a dead node, which
 would never finish.  Migrations of the group's slots are cancelled first, as a group has one change at a time.
@@ -35,17 +36,20 @@ def restore(cluster: ClusterState) -> RuleResult:
     reconfiguring = len(cluster.reconfiguring)
     for lost in _lost_replicas(cluster):
         record = lost.record
-        if cluster.usable.issubset(record.voters):
+        takers = cluster.takers(record)
+        if not takers:
             without_target += lost.dead > 0
             continue
         migrations = cluster.migrations_of.get(record.group_id, ())
         if migrations:
             decisions += [_cancel(record, lost.dead, each) for each in migrations if _can_cancel(each)]
         counted = record.group_id in cluster.reconfiguring
-        if migrations or (reconfiguring >= cluster.thresholds.restores_at_once and not counted):
+        is_over_limit = 0 < cluster.thresholds.restores_at_once <= reconfiguring and not counted
+        target = 0 if migrations or is_over_limit else _target(cluster, lost, takers)
+        if not target:
             waiting += 1
             continue
-        decisions.append(_replace(cluster, lost, _target(cluster, lost)))
+        decisions.append(_replace(cluster, lost, target))
         reconfiguring += not counted
     held = [f"groups that lack a replica and wait for others to be restored: {waiting}."] if waiting else []
     if without_target:
@@ -76,24 +80,37 @@ def _lost_replicas(cluster: ClusterState) -> list[LostReplica]:
     return sorted(found, key=lambda lost: (lost.spare, lost.record.group_id))
 
 
-def _target(cluster: ClusterState, lost: LostReplica) -> int:
-    """Return the node with the fewest replicas in the best failure domains; one under load comes last."""
-    free = cluster.domains.best(cluster.usable, set(lost.record.voters) - {lost.dead})
-    return min(free, key=lambda node: (node not in cluster.unloaded, cluster.replicas[node], node))
+def _target(cluster: ClusterState, lost: LostReplica, takers: set[int]) -> int:
+    """Return the node with the least data in the best failure domains, 0 if the replica has to wait.
+
+    A node under load comes last.
+    """
+    record, limits = lost.record, cluster.thresholds
+    best = cluster.domains.best(takers, set(record.voters) - {lost.dead})
+    for node in sorted(best, key=lambda node: (node not in cluster.unloaded, cluster.load[node], node)):
+        if limits.restores_at_once:
+            return node
+        if cluster.receiving[node] < limits.receives_per_node:
+            return node if cluster.can_send(record, _new_voters(cluster, lost, node)) else 0
+    return 0
+
+
+def _new_voters(cluster: ClusterState, lost: LostReplica, target: int) -> tuple[int, ...]:
+    record = lost.record
+    return cluster.replace_voter(record, lost.dead, target) if lost.dead else (*record.voters, target)
 
 
 def _replace(cluster: ClusterState, lost: LostReplica, target: int) -> Decision:
     record, dead = lost.record, lost.dead
     has = cluster.format_replicas(target)
+    voters = _new_voters(cluster, lost, target)
     if dead:
-        voters = cluster.replace_voter(record, dead, target)
         dead_s = cluster.facts.nodes[dead].dead_ms / 1000
         reason = (
             f"group {record.group_id}: node {dead} has been dead for {dead_s:.0f} s: replace its replica by "
             f"one on node {target} ({has})"
         )
     else:
-        voters = (*record.voters, target)
         reason = (
             f"group {record.group_id} has {len(record.voters)} of {cluster.replication_factor} replicas: "
             f"add one on node {target} ({has})"

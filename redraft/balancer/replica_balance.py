@@ -1,9 +1,9 @@
 """Balances replicas and preferred leaders: off drained nodes, evenly over the others.
 
-These rules count replicas, they don't weigh them; that groups are about equal in size and load is up to
-`redraft.balancer.load_balance`.  A replica moves from a node with more to one with fewer, at least
-`replicas_apart` apart, so every move makes the numbers more equal and nothing moves back and forth, whatever
-happens in between.  No move undoes what `redraft.balancer.localities` does.
+These rules count replicas; in a large cluster each counts by its bytes (`ClusterState.weights`).  A replica
+moves from a node with more to one with less, about `replicas_apart` times its weight apart, so every move
+makes the nodes more equal and nothing moves back and forth, whatever happens in between.  No move undoes what
+`redraft.balancer.localities` does, and none fills a disk.
 
 A node with more replicas than another has one that the other lacks, so a single move is always enough.  For
 preferred leaders it may take a chain of groups from node to node; the shortest is chosen (`_leader_chain`).
@@ -12,28 +12,37 @@ preferred leaders it may take a chain of groups from node to node; the shortest 
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from redraft.balancer.cluster_state import ClusterState
 from redraft.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.topology.records import GroupRecord
 from redraft.topology.state import Place
 
+LIGHTEST: Final = 0.125
+"""A replica with less weight is not moved for balance: it would change nothing."""
+
 # ---- draining ----
 
 
 def drain(cluster: ClusterState) -> RuleResult:
-    """Move replicas off drained nodes; where no other node can take them, at least leadership."""
+    """Move replicas off drained nodes; where no other node can take them, at least leadership.
+
+    Urgent while replicas wait for other moves: balancing would move some that their own move makes needless.
+    """
     decisions: list[Decision] = []
     held: list[str] = []
+    waits = False
     for node in cluster.draining:
         stuck = 0
         for record in sorted(cluster.hosted.get(node, ()), key=lambda each: each.voters[0] != node):
-            ready = cluster.changes_left > 0 and cluster.can_change(record)
-            target = _target(cluster, record, node) if ready else 0
-            if target:
+            takers = cluster.takers(record)
+            target = _target(cluster, record, node, takers) if cluster.is_stable(record) else 0
+            if target and cluster.can_move(record, node, target):
                 decisions.append(_move_drained(cluster, record, node, target))
-            elif cluster.usable.issubset(record.voters):
+            elif target:
+                waits = True
+            elif not takers:
                 stuck += 1
                 if len(decisions) < cluster.thresholds.leader_changes_at_once:
                     decisions += _prefer_another(cluster, record, node)
@@ -41,13 +50,15 @@ def drain(cluster: ClusterState) -> RuleResult:
             held.append(
                 f"{stuck} replicas stay on node {node}, which is drained: no other node can take them."
             )
-    return RuleResult(decisions, held)
+    return RuleResult(decisions, held, urgent=waits)
 
 
-def _target(cluster: ClusterState, record: GroupRecord, source: int) -> int:
-    """Return the node with the fewest replicas that can be given this one, 0 if there is none."""
-    best = cluster.domains.best(cluster.usable, set(record.voters) - {source})
-    return next((node for node in cluster.receivers() if node in best), 0)
+def _target(cluster: ClusterState, record: GroupRecord, source: int, takers: set[int]) -> int:
+    """Return the node with the least that should get this replica, now or later; 0 if there is none."""
+    best = cluster.unloaded.intersection(cluster.domains.best(takers, set(record.voters) - {source}))
+    return min(
+        best, key=lambda node: (round(cluster.load[node]), not cluster.can_receive(node), node), default=0
+    )
 
 
 def _move_drained(cluster: ClusterState, record: GroupRecord, node: int, target: int) -> Decision:
@@ -78,8 +89,10 @@ def _prefer_another(cluster: ClusterState, record: GroupRecord, node: int) -> li
 class ReplicaMove(NamedTuple):
     """A replica that could move to another node; the least of several is the best one."""
 
-    replicas: int
-    """How many the target has."""
+    load: float
+    """How much the target has."""
+    lightness: int
+    """Large replicas even the nodes out with the fewest moves."""
     leads: bool
     """The source is the group's preferred leader, and should stay it to keep leaders even."""
     bytes: float
@@ -88,38 +101,70 @@ class ReplicaMove(NamedTuple):
 
 
 def spread_replicas(cluster: ClusterState) -> RuleResult:
-    """Move replicas from the nodes with the most to those with the fewest."""
+    """Move replicas off nodes whose disks fill up, and from those with the most to those with the least."""
     decisions: list[Decision] = []
-    while cluster.changes_left > 0:
-        found = _next_move(cluster)
+    while cluster.may_change:
+        found = _move_for_space(cluster) or _next_move(cluster)
         if found is None:
             break
         source, best = found
         record = cluster.by_id[best.group_id]
-        reason = (
-            f"group {record.group_id}: node {source} has {cluster.format_replicas(source)} and node "
-            f"{best.target} has {best.replicas}: move one"
-        )
+        has = f"node {source} has {cluster.format_replicas(source)}"
+        if _lacks_space(cluster, source):
+            has += " on a disk that is nearly full,"
+        reason = f"group {record.group_id}: {has} and node {best.target} has {cluster.replicas[best.target]}"
+        if cluster.is_large:
+            reason += f", with {cluster.load[best.target] / cluster.load[source]:.0%} of its data"
         voters = cluster.replace_voter(record, source, best.target)
         cluster.set_placement(record, voters)
-        decisions.append(Decision(DecisionKind.REPLICAS, Place(record.group_id, voters), reason))
+        decisions.append(
+            Decision(DecisionKind.REPLICAS, Place(record.group_id, voters), f"{reason}: move one")
+        )
     return RuleResult(decisions)
+
+
+def _lacks_space(cluster: ClusterState, node: int) -> bool:
+    facts = cluster.facts.nodes[node]
+    least = facts.stored_bytes * cluster.thresholds.disk_reserve / 2
+    return facts.free_bytes is not None and facts.free_bytes < least
+
+
+def _move_for_space(cluster: ClusterState) -> tuple[int, ReplicaMove] | None:
+    """One replica at a time leaves such a node: how much that frees shows only afterwards."""
+    for source in cluster.regular:
+        if _lacks_space(cluster, source) and source not in cluster.changing_nodes:
+            best = _best_move(cluster, source, cluster.receivers(), evens_out=False)
+            if best is not None:
+                return source, best
+    return None
 
 
 def _next_move(cluster: ClusterState) -> tuple[int, ReplicaMove] | None:
     """Return the next source and its best move."""
-    counts, apart = cluster.replicas, cluster.thresholds.replicas_apart
     alive = [node for node in cluster.regular if node in cluster.alive]
-    sources, targets = _sources_and_targets(cluster, alive)
-    ready = [node for node in sources if node not in cluster.changing_nodes]
-    for source in sorted(ready, key=lambda node: -counts[node]):
-        fewer = [node for node in targets if counts[source] - counts[node] >= apart]
+    found = _first_move(cluster, *_sources_and_targets(cluster, alive))
+    if found is None and cluster.is_large and not cluster.changes:
+        return _first_move(cluster, alive, cluster.receivers())  # huge groups or small disks skew the mean
+    return found
+
+
+def _first_move(
+    cluster: ClusterState, sources: list[int], targets: list[int]
+) -> tuple[int, ReplicaMove] | None:
+    load = cluster.load
+    for source in sorted(sources, key=lambda node: -load[node]):
+        fewer = [node for node in targets if load[source] - load[node] >= _gap(cluster, 1.0)]
         if not fewer:
             return None
-        best = _best_move(cluster, source, fewer)
+        best = _best_move(cluster, source, fewer, evens_out=True)
         if best is not None:
             return source, best
     return None
+
+
+def _gap(cluster: ClusterState, weight: float) -> float:
+    """Return how far two nodes must be apart for a replica to move.  Half of it allows for unequal sizes."""
+    return (cluster.thresholds.replicas_apart - 0.5) * weight
 
 
 def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[int], list[int]]:
@@ -131,7 +176,7 @@ def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[
     """
     if cluster.domains.has_localities:
         return alive, cluster.receivers()
-    counts = cluster.replicas
+    counts = {node: round(cluster.load[node]) for node in alive}
     low, more = divmod(sum(counts[node] for node in cluster.usable), len(cluster.usable) or 1)
     high = low + (more > 0)
     surplus = sum(max(0, counts[node] - high) for node in alive)
@@ -142,26 +187,35 @@ def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[
     return sources, [node for node in cluster.receivers() if counts[node] < get_below]
 
 
-def _best_move(cluster: ClusterState, source: int, targets: list[int]) -> ReplicaMove | None:
+def _best_move(
+    cluster: ClusterState, source: int, targets: list[int], *, evens_out: bool
+) -> ReplicaMove | None:
     best: ReplicaMove | None = None
+    load = cluster.load
     for record in cluster.hosted.get(source, ()):
-        target = _first_suitable(cluster, record, source, targets)
-        if not target or (best is not None and cluster.replicas[target] > best.replicas):
+        weight = cluster.weights[record.group_id]
+        if weight < LIGHTEST or not cluster.can_reconfigure(record):
             continue
-        if cluster.can_change(record):
+        target = _first_suitable(cluster, record, source, targets)
+        if not target or (best is not None and load[target] > best.load):
+            continue
+        if evens_out and load[source] - load[target] < _gap(cluster, weight):
+            continue
+        if cluster.can_move(record, source, target):
             keeps = record.voters[0] == source and cluster.leads[source] <= cluster.leads[target] + 1
-            size = cluster.facts.groups[record.group_id].bytes
-            this = ReplicaMove(cluster.replicas[target], keeps, size, record.group_id, target)
+            size = cluster.sizes[record.group_id]
+            this = ReplicaMove(load[target], -round(weight), keeps, size, record.group_id, target)
             best = this if best is None else min(best, this)
     return best
 
 
 def _first_suitable(cluster: ClusterState, record: GroupRecord, source: int, targets: list[int]) -> int:
-    """Return the first target that suits the group as well as the source does, 0 if none does."""
+    """Return the first target with room that suits the group as well as the source does, 0 if none does."""
+    roomy = (node for node in targets if node not in record.voters and cluster.has_space(node, record))
     if not cluster.domains.has_localities:
-        return next((node for node in targets if node not in record.voters), 0)
+        return next(roomy, 0)
     suitable = cluster.domains.substitutes(record.voters, source, or_equal=True)
-    return next(filter(suitable.__contains__, targets), 0)
+    return next(filter(suitable.__contains__, roomy), 0)
 
 
 # ---- leaders ----

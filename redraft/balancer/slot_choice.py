@@ -9,12 +9,14 @@ A `Weight` is the size and load of some slots, one number for each of `MEASURES`
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 from redraft.balancer.cluster_state import GroupFacts
 from redraft.balancer.thresholds import Thresholds
-from redraft.topology.slots import SlotRanges, ranges_of, slot_count
+from redraft.topology.slots import SlotRanges, ranges_of, slot_count, slots_in, subtract_ranges
 
 MEASURES: Final = ("bytes", "requests", "keys")
 """By priority, where several exceed their mean equally."""
@@ -76,6 +78,30 @@ def choose_for_migration(
     small = (min(caps[BYTES], limits.bytes_per_move_max), caps[1], caps[2])
     choice = choose_slots(owned, facts, measure, amount, small, limits.slots_per_move_max)
     return choice if choice.slots else choose_slots(owned, facts, measure, amount, caps, 1)
+
+
+def median_slot(slots: Sequence[int], sizes: Sequence[float]) -> tuple[int, float]:
+    """Return the first slot of the upper half by size, and the share of that half; zeros if there is none."""
+    sums = list(accumulate(sizes))
+    if len(sums) < 2 or not sums[-1]:
+        return 0, 0.0
+    half = sums[-1] / 2
+    reached = bisect_left(sums, half)
+    last_below = min(
+        (at for at in (reached, reached - 1) if 0 <= at < len(sums) - 1), key=lambda at: abs(sums[at] - half)
+    )
+    return slots[last_below + 1], 1 - sums[last_below] / sums[-1]
+
+
+def upper_half(owned: SlotRanges, facts: GroupFacts) -> tuple[SlotRanges, float]:
+    """Return the slots from the median of a group's data on, and their share; none if it has one slot."""
+    if facts.median_slot:
+        upper = tuple(subtract_ranges(owned, ((0, facts.median_slot - 1),)))
+        if 0 < slot_count(upper) < slot_count(owned):
+            return upper, facts.upper_share
+    slots = sorted(slots_in(owned))
+    half = slots[(len(slots) + 1) // 2 :]
+    return tuple(ranges_of(half)), len(half) / (len(slots) or 1)
 
 
 def smallest_slot(owned: SlotRanges, facts: GroupFacts, measure: int) -> float:

@@ -1,53 +1,111 @@
-"""Splits groups that are too large for one leader, onto nodes that lead few groups.
+"""Keeps groups small enough to be moved and restored quickly: splits large ones, merges nearly empty ones.
 
-A split gives load another core and other disks, so it needs nodes with room for one more group; the new group
-gets half of what made the old one too large.  The groups are balanced first
-(`redraft.balancer.load_balance`): where slots can move to a lighter group, no new one is needed.
+A split leaves both groups on the nodes of the old one, and copies nothing.  Moving replicas and leaders
+(`redraft.balancer.replica_balance`) then gives them other disks and cores.  A group is split
 
-Where there are fewer groups than nodes that could lead one, a node that leads none is given half of the
-largest group, if that half is worth a migration.  This creates no more groups than there are nodes, and the
-controller never merges groups, so it ends.
+- when it is larger than `split_size`, before anything but lost replicas is moved;
+- when it gets more requests than one leader can serve, while some node leads few groups;
+- when there are fewer groups than nodes, and half of it is worth another leader.
+
+It ends: each split by size leaves both groups a good part (`split_part`), so a slot that is too large by
+itself is left alone.  No merge undoes a split: it takes a smaller part (`merge_part`), makes no group that
+is near a reason for a split, and leaves as many groups as nodes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from redraft.balancer.cluster_state import ClusterState
 from redraft.balancer.group_weights import format_amount, is_steady
 from redraft.balancer.plan import Decision, DecisionKind, RuleResult
-from redraft.balancer.slot_choice import BYTES, NO_CAPS, REQUESTS, choose_for_migration, weight_of
-from redraft.topology.group_changes import SplitGroup
+from redraft.balancer.slot_choice import BYTES, REQUESTS, upper_half, weight_of
+from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.records import GroupRecord
-from redraft.topology.slots import slot_count
+from redraft.topology.slots import merge_ranges, slot_count
+
+TOO_LARGE: Final = "is too large"
+"""What a plan says of a group that should be split and can't be."""
+MERGED_MAX: Final = 0.875
+"""A merge makes no group with more than this share of the size or the requests at which it would be split."""
 
 
-def split(cluster: ClusterState) -> RuleResult:
-    """Split the groups that are the furthest above the limits, while nodes have room for more groups."""
+def split_size(cluster: ClusterState) -> float:
+    """Return the size at which a group is split."""
+    facts, limits = cluster.facts, cluster.thresholds
+    if not (facts.may_gather and facts.splits_in_place):
+        return limits.split_bytes
+    nodes = max(len(cluster.regular), cluster.replication_factor)
+    per_node = cluster.total_bytes * cluster.replication_factor / nodes
+    has_use = facts.on_disk or nodes > cluster.replication_factor
+    least = limits.split_bytes_min if has_use else limits.split_bytes_min_in_memory
+    return min(limits.split_bytes, max(least, per_node / limits.replicas_per_node))
+
+
+def is_too_large(cluster: ClusterState, record: GroupRecord) -> bool:
+    """Whether a group should be split for its size, and can be."""
+    facts, size = cluster.facts.groups.get(record.group_id), split_size(cluster)
+    return facts is not None and facts.bytes >= size and not _why_whole(cluster, record, size)
+
+
+def _why_whole(cluster: ClusterState, record: GroupRecord, size: float) -> str:
+    """Return why a group of at least this size is not split, "" if it is."""
+    facts, limits = cluster.facts.groups[record.group_id], cluster.thresholds
+    if len(cluster.groups) >= limits.groups_max:
+        return f"the cluster may have no more groups than {limits.groups_max} (controller-groups-max)"
+    if drained := set(cluster.draining).intersection(record.voters):
+        return f"it has a replica on node {min(drained)}, which is drained"
+    slots, share = upper_half(record.slots, facts)
+    if not slots or min(share, 1 - share) * facts.bytes < limits.split_part * size:
+        return "nearly all of that is in one slot"
+    return ""
+
+
+def split_large(cluster: ClusterState) -> RuleResult:
+    """Split the largest groups; urgent while some will be split in a moment, as the halves move better."""
     decisions: list[Decision] = []
-    limits = cluster.thresholds
-    bounds = {BYTES: limits.split_bytes, REQUESTS: limits.split_requests}
-    for ratio, record, measure in _groups_above(cluster, bounds):
-        if _can_split(cluster, record, len(decisions)):
-            has = weight_of(cluster.facts.groups[record.group_id])[measure]
-            why = f"{format_amount(has, measure)}, {ratio:.2f} times the limit"
-            decisions += _split(cluster, record, measure, _new_voters(cluster), why)
-    return RuleResult(decisions or _split_for_idle_node(cluster))
+    limits, size = cluster.thresholds, split_size(cluster)
+    room = min(limits.splits_at_once, limits.groups_max - len(cluster.groups))
+    whole: dict[str, list[int]] = {}
+    soon = False
+    for ratio, record, _measure in _groups_above(cluster, {BYTES: size}):
+        if why := _why_whole(cluster, record, size):
+            whole.setdefault(why, []).append(record.group_id)
+        elif cluster.facts.topology.gathering.home or not cluster.is_stable(record):
+            continue
+        elif cluster.facts.groups[record.group_id].steady_ms < limits.sized_after_ms:
+            soon = True
+        elif len(decisions) < room and cluster.can_reconfigure(record):
+            has = format_amount(cluster.sizes[record.group_id], BYTES)
+            decisions += _split(cluster, record, f"{has}, {ratio:.2f} times the limit")
+    held = [
+        f"group {groups[0]} {TOO_LARGE}, with {format_amount(cluster.sizes[groups[0]], BYTES)}"
+        f"{f' (and so are {len(groups) - 1} others)' if len(groups) > 1 else ''}, but is not split: {why}."
+        for why, groups in whole.items()
+    ]
+    return RuleResult(decisions, held, urgent=soon)
 
 
-def _split_for_idle_node(cluster: ClusterState) -> list[Decision]:
-    """Give half of the largest group to a node that is no group's preferred leader."""
+def split_for_leaders(cluster: ClusterState) -> RuleResult:
+    """Split a group that is too busy for one leader, or the largest one if a node has none to lead."""
     limits = cluster.thresholds
-    least = (limits.least_bytes, limits.least_requests, limits.least_keys)
-    voters = _new_voters(cluster)
-    if not voters or cluster.leads[voters[0]] or len(cluster.groups) >= len(cluster.usable):
-        return []
-    bounds = {at: 2 * worth for at, worth in enumerate(least)}
-    for _ratio, record, measure in _groups_above(cluster, bounds):
-        if _can_split(cluster, record, 0):
-            why = format_amount(weight_of(cluster.facts.groups[record.group_id])[measure], measure)
-            return _split(cluster, record, measure, voters, why)
-    return []
+    able = cluster.unloaded.intersection(cluster.domains.best(cluster.usable, ()))
+    node = min(able, key=lambda node: (cluster.leads[node], node), default=0)
+    if not node or cluster.changes or len(cluster.groups) >= limits.groups_max:
+        return RuleResult()
+    found = []
+    if cluster.leads[node] < limits.groups_led_max and len(cluster.usable) > 1:
+        found += _groups_above(cluster, {REQUESTS: limits.split_requests})
+    if not cluster.leads[node] and len(cluster.groups) < len(cluster.usable):
+        least = (limits.least_bytes, limits.least_requests, limits.least_keys)
+        found += _groups_above(cluster, {at: 2 * worth for at, worth in enumerate(least)})
+    for _ratio, record, measure in found:
+        has = format_amount(weight_of(cluster.facts.groups[record.group_id])[measure], measure)
+        why = f"{has}, and node {node} is the preferred leader of {cluster.leads[node] or 'no'} groups"
+        if is_steady(cluster, record) and (decisions := _split(cluster, record, why)):
+            return RuleResult(decisions)
+    return RuleResult()
 
 
 def _groups_above(cluster: ClusterState, bounds: Mapping[int, float]) -> list[tuple[float, GroupRecord, int]]:
@@ -62,45 +120,58 @@ def _groups_above(cluster: ClusterState, bounds: Mapping[int, float]) -> list[tu
     return sorted(found, key=lambda each: (-each[0], each[1].group_id, each[2]))
 
 
-def _can_split(cluster: ClusterState, record: GroupRecord, created: int) -> bool:
-    room = cluster.changes_left > 0 and len(cluster.groups) + created < cluster.thresholds.groups_max
-    return room and is_steady(cluster, record) and slot_count(record.slots) > 1
-
-
-def _split(
-    cluster: ClusterState, record: GroupRecord, measure: int, voters: tuple[int, ...], why: str
-) -> list[Decision]:
-    facts = cluster.facts.groups[record.group_id]
-    half = weight_of(facts)[measure] / 2
-    choice = choose_for_migration(record.slots, facts, measure, half, NO_CAPS, cluster.thresholds)
-    if not voters or not choice.slots:
+def _split(cluster: ClusterState, record: GroupRecord, why: str) -> list[Decision]:
+    slots, share = upper_half(record.slots, cluster.facts.groups[record.group_id])
+    if not slots or not set(cluster.draining).isdisjoint(record.voters):
         return []
-    reason = (
-        f"group {record.group_id} has {why}: split off {slot_count(choice.slots)} slots with "
-        f"{format_amount(choice.weight[measure], measure)} as a new group on node {voters[0]}, which is the "
-        f"preferred leader of {cluster.leads[voters[0]] or 'no'} groups"
-    )
-    cluster.replicas.update(voters)
-    cluster.leads[voters[0]] += 1
-    cluster.begin_change({*record.voters, *voters}, record.group_id)
-    return [Decision(DecisionKind.SPLIT, SplitGroup(record.group_id, choice.slots, voters), reason)]
+    reason = f"group {record.group_id} has {why}: split off {slot_count(slots)} slots with {share:.0%} of it"
+    cluster.begin_change(record.voters, record.group_id)
+    return [Decision(DecisionKind.SPLIT, SplitGroup(record.group_id, slots, record.voters), reason)]
 
 
-def _new_voters(cluster: ClusterState) -> tuple[int, ...]:
-    """Return the voters for a new group, the leader first; () if too few nodes have room for one."""
-    limits, wanted = cluster.thresholds, min(cluster.replication_factor, len(cluster.regular))
-    ready = cluster.usable - cluster.changing_nodes
-    located = ready.intersection(cluster.domains.best(cluster.usable, ()))
-    leaders = [node for node in located & cluster.unloaded if cluster.leads[node] < limits.groups_led_max]
-    replicas_max = limits.groups_led_max * wanted
-    others = [node for node in ready if cluster.replicas[node] < replicas_max]
-    if not leaders:
-        return ()
-    leader = min(leaders, key=lambda node: (cluster.leads[node], cluster.replicas[node], node))
-    followers = sorted(
-        (node for node in others if node != leader),
-        key=lambda node: (node not in cluster.unloaded, cluster.replicas[node], node),
-    )
-    voters = cluster.domains.extend((leader,), followers, wanted)
-    is_crowded = any(cluster.domains.substitutes(voters, voter) & cluster.usable for voter in voters)
-    return voters if len(voters) == wanted and not is_crowded else ()
+def merge(cluster: ClusterState) -> RuleResult:
+    """Merge a nearly empty group into another one, by a migration of the few keys that it has."""
+    facts, limits = cluster.facts, cluster.thresholds
+    fewest = max(limits.groups_min, len(facts.topology.nodes))
+    if not facts.may_gather or cluster.changes or len(cluster.groups) <= fewest:
+        return RuleResult()
+    size = split_size(cluster)
+    small = (min(limits.least_bytes, limits.merge_part * size), limits.least_requests, limits.least_keys)
+    stable = [each for each in cluster.groups if each.slots and cluster.is_stable(each)]
+    for record in sorted(stable, key=lambda each: cluster.sizes[each.group_id]):
+        weight = weight_of(facts.groups[record.group_id])
+        if (
+            all(has < bound for has, bound in zip(weight, small, strict=True))
+            and is_steady(cluster, record)
+            and record.group_id != facts.topology.gathering.home
+            and (target := _merge_target(cluster, record, stable, size))
+        ):
+            has = format_amount(weight[BYTES], BYTES)
+            reason = f"group {record.group_id} has only {has}: merge it into group {target}"
+            return RuleResult([Decision(DecisionKind.MERGE, MergeGroups(record.group_id, target), reason)])
+    return RuleResult()
+
+
+def _merge_target(
+    cluster: ClusterState, source: GroupRecord, others: Sequence[GroupRecord], size: float
+) -> int:
+    """Return the smallest group that can take another, one with adjacent slots if any; 0 if none can."""
+    known, limits = cluster.facts.groups, cluster.thresholds
+    added = known[source.group_id]
+
+    def fits(record: GroupRecord) -> bool:
+        facts = known[record.group_id]
+        return (
+            record is not source
+            and cluster.usable.issuperset(record.voters)
+            and facts.steady_ms >= limits.sized_after_ms
+            and facts.bytes + added.bytes <= MERGED_MAX * size
+            and facts.requests + added.requests <= MERGED_MAX * limits.split_requests
+        )
+
+    def cost(record: GroupRecord) -> tuple[bool, float]:
+        both = (*record.slots, *source.slots)
+        return len(merge_ranges(both)) == len(both), known[record.group_id].bytes
+
+    best = min(filter(fits, others), key=cost, default=None)
+    return best.group_id if best else 0

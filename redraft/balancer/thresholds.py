@@ -2,7 +2,7 @@
 
 Nothing moves back and forth because there is a gap between two thresholds: one says from where on the
 balancer acts, the other how far it goes (`surplus` and `fill`, `deficit` and `lean`); or one says when slots
-are gathered, the other when they are spread.
+are gathered or groups split, the other when they are spread or merged.
 
 `REDRAFT CONTROLLER` shows the thresholds by the names of the fields here, and docs/controller.md lists them.
 """
@@ -29,12 +29,23 @@ class Thresholds:
     """A node that has not answered for this long is dead: its replicas are replaced.  Longer than a restart
     or a reboot takes, as every new replica costs a snapshot."""
 
-    restores_at_once: int = 4
-    """Replicas are replaced while fewer groups than this are being reconfigured."""
+    sends_per_node: int = 2
+    """New replicas that one node fills at a time, as the leader of their groups.  With two, one is sent while
+    the other begins or ends."""
 
-    changes_at_once: int = 1
-    """Other changes (replicas that move, migrations of slots, splits) are begun while fewer than this are in
-    progress.  Two of them never share a node, however many are allowed."""
+    receives_per_node: int = 4
+    """New replicas that one node is given at a time."""
+
+    restores_at_once: int = 0
+    """Unless 0: replicas are replaced while fewer groups than this are being reconfigured, on any nodes."""
+
+    changes_at_once: int = 0
+    """Unless 0: other changes (replicas that move, migrations of slots, splits) are begun while fewer than
+    this are in progress, and two of them never share a node."""
+
+    disk_reserve: float = 0.1
+    """A node is given a replica only if this share of its data, and the size of the replica, stay free on its
+    disk.  With less than half of this share free, it gives replicas away."""
 
     leader_changes_at_once: int = 4
     """Preferred leaders changed by one plan; each change costs its group one transfer of leadership."""
@@ -79,18 +90,47 @@ class Thresholds:
     bytes_per_move_max: float = 1 * GIB
     """Bytes in one migration, except that one slot always fits."""
 
+    large_bytes: float = 1 * GIB
+    """With more data than this, in all groups together, a cluster whose groups can be split is balanced by
+    the bytes of its replicas, and no longer by migrations."""
+
     split_bytes: float = 8 * GIB
-    """A group of this size is split, if there are nodes with few groups."""
+    """A group of this size is split."""
+
+    replicas_per_node: int = 10
+    """With an adaptive layout a group is split earlier: when so many of its size would be a node's data."""
+
+    split_bytes_min: float = 512 * MIB
+    """But not below this size: more groups make batches smaller, and more transactions distributed."""
+
+    split_bytes_min_in_memory: float = 2 * GIB
+    """The same while all nodes have all groups in memory.  More groups would give them nothing, and when a
+    node joins there are no files to be cleaned after a split."""
+
+    split_part: float = 0.125
+    """A split by size leaves both groups at least this share of the size at which groups are split."""
+
+    merge_part: float = 0.0625
+    """A group with less than this share of that size, and less than `least_bytes`, is merged into another."""
+
+    sized_after_ms: float = 3000.0
+    """A group's size counts for a split once it has owned the same slots for this long."""
+
+    splits_at_once: int = 4
+    """Splits by size in one plan."""
 
     split_requests: float = 50_000.0
     """A group with this many requests per second is split, if there are nodes with few groups: its leader is
     one process on one core."""
 
     groups_led_max: int = 4
-    """A node that is the preferred leader of this many groups is given no new one by a split."""
+    """A node that is the preferred leader of this many groups is no reason for a split by requests."""
 
     groups_max: int = GROUPS_MAX
     """Groups are split only while there are fewer than this."""
+
+    groups_min: int = GROUPS_MAX
+    """Groups are merged only while there are more than this, and more than nodes."""
 
     least_commands: float = 20.0
     """Fewer commands per second, in the whole cluster, are no reason to gather, spread or follow."""
@@ -137,7 +177,7 @@ class Thresholds:
     """Each such time without a change takes back one doubling, so no rest is longer than this."""
 
     def __post_init__(self) -> None:
-        for name in ("restores_at_once", "changes_at_once", "leader_changes_at_once", "slots_per_move_max"):
+        for name in ("sends_per_node", "receives_per_node", "leader_changes_at_once", "slots_per_move_max"):
             _require(getattr(self, name) >= 1, f"{name} must be at least 1; to stop a kind, switch it off.")
         for name in ("replicas_apart", "leaders_apart"):
             _require(getattr(self, name) >= 2, f"{name} must be at least 2, or replicas would move forever.")
@@ -153,6 +193,9 @@ class Thresholds:
             and self.gather_node_share > max(0.5, self.spread_node_share)
             and self.gather_compound_share > self.spread_compound_share,
             "the thresholds for gathering and for spreading must leave a gap, or slots would move back.",
+        )
+        _require(
+            self.merge_part < self.split_part, "merge_part must be below split_part, or splits are undone."
         )
         _require(self.least_commands > 0, "least_commands must be more than 0.")
         _require(0 < self.busy_cpu <= 1, "busy_cpu is a share of a core: it must be between 0 and 1.")

@@ -69,8 +69,9 @@ USERS = "Users and passwords"
 TLS = "TLS"
 CONTROLLER_KINDS = (
     "restore", "drain", "localities", "spread", "gather", "follow", "replicas", "leaders", "slots", "split",
+    "merge",
 )  # fmt: skip
-"""The kinds of decisions of the controller (`redraft.balancer.plan.DecisionKind`), by priority."""
+"""The kinds of decisions of the controller (`redraft.balancer.plan.DecisionKind`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -370,21 +371,47 @@ class Settings(KeyspaceSettings):
         low=1000,
         live=True,
     )
-    controller_restores_at_once: int = setting(
-        4,
+    controller_sends_per_node: int = setting(
+        2,
         COUNT,
         CONTROLLER,
-        "The number of groups whose lost replicas are replaced at the same time.",
+        "The number of new replicas to which one node sends its groups at the same time.",
         low=1,
         live=True,
     )
-    controller_changes_at_once: int = setting(
-        1,
+    controller_receives_per_node: int = setting(
+        4,
         COUNT,
         CONTROLLER,
-        """The number of other changes at the same time: moves of replicas, migrations of slots, splits. Two
-        of them never share a node.""",
+        "The number of new replicas that the controller gives one node at the same time.",
         low=1,
+        live=True,
+    )
+    controller_restores_at_once: int = setting(
+        0,
+        COUNT,
+        CONTROLLER,
+        """The number of groups in the whole cluster whose lost replicas are replaced at the same time. 0: as
+        many as the limits per node allow.""",
+        low=0,
+        live=True,
+    )
+    controller_changes_at_once: int = setting(
+        0,
+        COUNT,
+        CONTROLLER,
+        """The number of other changes in the whole cluster at the same time: moves of replicas, migrations of
+        slots, splits. Two of them never share a node. 0: as many as the limits per node allow.""",
+        low=0,
+        live=True,
+    )
+    controller_split_bytes: int = setting(
+        0,
+        SIZE,
+        CONTROLLER,
+        """The size at which a group is split. 0: a tenth of a node's data, between 512 MiB and 8 GiB
+        ([details](controller.md#the-size-of-groups)).""",
+        low=0,
         live=True,
     )
     controller_groups_max: int = setting(
@@ -392,7 +419,7 @@ class Settings(KeyspaceSettings):
         COUNT,
         CONTROLLER,
         """The controller splits groups only while there are fewer than this. 0: it keeps the number that was
-        chosen by `groups`, and a cluster of one group; if `groups` was never given, the limit is 1024.""",
+        chosen by `groups`, and a single group unless the layout is adaptive; otherwise the limit is 1024.""",
         low=0,
         high=GROUPS_MAX,
         live=True,

@@ -60,6 +60,7 @@ class Operations:
             yield Operation("migration", f"migration {each['id']}", each["keys"], each["keys_to_do"], "keys")
         for group, done, total in snapshots.digests.progress():
             yield Operation("digest", f"group {group}", done, total, "keys", group)
+        yield from self._count_down("rebalance", node.controller.remaining().moves, "replicas")
         yield from self._count_down("defrag", len(snapshots.defrag.progress.waiting), "groups")
         engines = (replica.applier.keyspace.engine for replica in node.replicas.values())
         on_disk = (each for each in engines if isinstance(each, DiskEngine))

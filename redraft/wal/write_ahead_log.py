@@ -197,6 +197,13 @@ class WriteAheadLog:
         """Whether there is space for an entry that unlocks keys; it leaves some to garbage collection."""
         return self._has_room(size, self._options.reserve_bytes * 3 // 4)
 
+    def free_bytes(self) -> int | None:
+        """Return the free space of the log's disk, None if it fails."""
+        try:
+            return self._files.free_bytes(self._directory)
+        except OSError:
+            return None
+
     def _has_spare_room(self, size: int) -> bool:
         """Whether garbage collection, which frees space, may write `size` bytes: into half of the reserve."""
         return not self._waiting and self._has_room(size, self._options.reserve_bytes // 2)

@@ -1,7 +1,7 @@
 """A simulated cluster that carries out the balancer's plans and checks every action.
 
 Groups settle and slots arrive after some steps.  Each action must hold what a plan promises: the topology
-accepts it; a group and a node have one change at a time; there are no more changes than allowed; no majority
+accepts it; a group has one change at a time; no node sends or receives more than allowed; no majority
 is given up; no replica or slot moves back; and leaders are more even after each plan.
 """
 
@@ -15,12 +15,13 @@ from msgspec.structs import replace
 from redraft.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts, RangeFacts
 from redraft.balancer.plan import Action, Decision, DecisionKind, Plan
 from redraft.balancer.policy import make_plan
+from redraft.balancer.slot_choice import median_slot
 from redraft.balancer.thresholds import Thresholds
-from redraft.topology.group_changes import SplitGroup
+from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.placement import place_replicas
 from redraft.topology.records import FORMAT, GroupRecord, MigrationRecord, NodeRecord, Topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
-from redraft.topology.slots import SLOTS, contiguous_ranges, ranges_of
+from redraft.topology.slots import SLOTS, contiguous_ranges, ranges_of, slots_in
 from redraft.topology.state import Place, Refused, Settled, apply
 
 Load = list[float]
@@ -101,7 +102,12 @@ class SimulatedCluster:
         """By slot; slots that are not in it are empty."""
         self.noise: random.Random | None = None
         self.noise_share = 0.0
-        self.reports_ranges = False
+        self.reports_ranges = self.reports_medians = False
+        self.in_place = self.adaptive = self.on_disk = False
+        """As `ClusterFacts.splits_in_place`, `may_gather` and `on_disk`."""
+        self.disks: dict[int, float] = {}
+        """By node: the size of its disk, if it is reported."""
+        self.moving_max = 0
         self.migrations: dict[int, tuple[MigrationRecord, float]] = {}
         self.loads: dict[int, Load] = {}
         self.configuration = {group.group_id: group.voters for group in topology.groups}
@@ -138,13 +144,24 @@ class SimulatedCluster:
     def alive(self, node: int) -> bool:
         return node not in self.died_ms
 
+    def stored(self) -> dict[int, float]:
+        """Return the bytes of each node."""
+        stored = {node.node_id: 0.0 for node in self.topology.nodes}
+        for group, load in self.loads.items():
+            for node in self.configuration[group]:
+                stored[node] += load[0]
+        return stored
+
     def facts(self) -> ClusterFacts:
+        stored = self.stored()
         nodes = {
             node.node_id: NodeFacts(
                 node.node_id,
                 self.now_ms - self.died_ms[node.node_id] + 1 if node.node_id in self.died_ms else 0.0,
                 self.cpu.get(node.node_id, 0.1),
                 node.node_id in self.full,
+                stored_bytes=stored[node.node_id],
+                free_bytes=self.disks[node.node_id] - stored[node.node_id] if self.disks else None,
             )
             for node in self.topology.nodes
         }
@@ -156,7 +173,15 @@ class SimulatedCluster:
             ),
             migrations=tuple(move for move, _due in self.migrations.values()),
         )
-        return ClusterFacts(topology, nodes, groups, self.leader_locality)
+        return ClusterFacts(
+            topology,
+            nodes,
+            groups,
+            self.leader_locality,
+            self.adaptive,
+            splits_in_place=self.in_place,
+            on_disk=self.on_disk,
+        )
 
     def _told(self, group: GroupRecord) -> GroupFacts:
         held, requests, keys = self.loads.get(group.group_id, (0.0, 0.0, 0.0))
@@ -174,7 +199,11 @@ class SimulatedCluster:
                 for slot in range(first, last + 1)
                 if (load := self.slot_load.get(slot)) is not None
             )
-        return GroupFacts(group.group_id, leader, keys, held, requests, steady, ranges, voters)
+        median = (0, 0.0)
+        if self.reports_medians:
+            slots = sorted(slots_in(group.slots))
+            median = median_slot(slots, [self.slot_load.get(slot, (0, 0, 0))[2] for slot in slots])
+        return GroupFacts(group.group_id, leader, keys, held, requests, steady, ranges, voters, *median)
 
     # ---- actions ----
 
@@ -193,8 +222,23 @@ class SimulatedCluster:
             self._do(decision.kind, decision.action)
         if any(decision.kind is DecisionKind.LEADERS for decision in plan.decisions):
             assert self._unevenness() < uneven, "leaders are more even after each plan, so it ends"
+        self._check_transfers()
         self._pass_time()
         return plan
+
+    def _check_transfers(self) -> None:
+        limits, sending, receiving = self.thresholds, Counter[int](), Counter[int]()
+        for group in self.topology.groups:
+            present = self.configuration[group.group_id]
+            for node in filter(self.alive, set(group.voters) - set(present)):
+                sending[next((each for each in group.voters if each in present and self.alive(each)), 0)] += 1
+                receiving[node] += 1
+        self.moving_max = max(self.moving_max, receiving.total())
+        if self.strict and not limits.restores_at_once:
+            assert max(sending.values(), default=0) <= limits.sends_per_node
+            assert max(receiving.values(), default=0) <= limits.receives_per_node
+        for node, stored in self.stored().items() if self.disks else ():
+            assert stored <= self.disks[node], "a disk overflows"
 
     def _unevenness(self) -> int:
         return sum(count * count for count in self.leads().values())
@@ -240,23 +284,28 @@ class SimulatedCluster:
             case Place():
                 self._place(kind, action)
             case BeginMigration():
+                assert self._busy().isdisjoint(self._nodes_of({action.source, action.target}))
                 self._begin_change({action.source, action.target}, set())
                 self._move(action.slots, action.source, action.target)
             case SplitGroup():
                 self._split(action)
+            case MergeGroups():
+                self._merge(action)
             case CancelMigration():
                 del self.migrations[action.migration_id]
 
     def _begin_change(self, groups: set[int], nodes: set[int]) -> None:
-        assert self.changes_in_progress() < self.thresholds.changes_at_once, "too much at once"
-        touched = set(nodes)
+        if limit := self.thresholds.changes_at_once:
+            assert self.changes_in_progress() < limit, "too much at once"
+            assert self._busy().isdisjoint(nodes | self._nodes_of(groups)), "two changes on a node"
         for group in groups:
             assert not self._changing(group), "one change of a group at a time"
             record = self.topology.group(group)
             assert record is not None
             assert all(map(self.alive, record.voters)), "only groups with all voters alive are changed"
-            touched.update(record.voters)
-        assert touched.isdisjoint(self._busy()), "two changes on a node"
+
+    def _nodes_of(self, groups: set[int]) -> set[int]:
+        return {node for each in self.topology.groups if each.group_id in groups for node in each.voters}
 
     def _place(self, kind: DecisionKind, action: Place) -> None:
         before = self.topology.group(action.group_id)
@@ -264,7 +313,7 @@ class SimulatedCluster:
         risky = set(before.voters) != set(action.voters)
         if risky and kind is DecisionKind.RESTORE:
             moving = sum(group.reconfiguring for group in self.topology.groups)
-            assert moving < self.thresholds.restores_at_once + action.replacing
+            assert moving < (self.thresholds.restores_at_once or SLOTS) + action.replacing
             assert not self._changing(action.group_id) or action.replacing
             assert len(set(before.voters) - set(action.voters)) <= 1, "one replica at a time"
             assert len(action.voters) >= len(before.voters)
@@ -315,14 +364,28 @@ class SimulatedCluster:
         self.next_move += 1
 
     def _split(self, action: SplitGroup) -> None:
+        """It takes no time, and copies nothing."""
         self._begin_change({action.group_id}, set(action.voters))
-        new = GroupRecord(len(self.topology.groups) + 1, (), action.voters)
-        assert new.group_id <= self.thresholds.groups_max
-        assert len(set(action.voters)) == len(action.voters)
+        parent = self.topology.group(action.group_id)
+        assert parent is not None
+        assert action.voters == parent.voters
+        assert set() < slots_in(action.slots) < slots_in(parent.slots)
+        assert len(self.topology.groups) < self.thresholds.groups_max
+        new = GroupRecord(max(self.configuration) + 1, (), action.voters)
         self.topology = replace(self.topology, groups=(*self.topology.groups, new))
         self.configuration[new.group_id] = action.voters
         self.loads[new.group_id] = [0.0, 0.0, 0.0]
-        self._move(action.slots, action.group_id, new.group_id)
+        self._arrive(MigrationRecord(0, action.slots, action.group_id, new.group_id))
+
+    def _merge(self, action: MergeGroups) -> None:
+        self._begin_change({action.source, action.target}, set())
+        source = self.topology.group(action.source)
+        assert source is not None
+        self.bytes_moved += self.loads[action.source][0]
+        self._arrive(MigrationRecord(0, source.slots, action.source, action.target))
+        others = tuple(each for each in self.topology.groups if each.group_id != action.source)
+        self.topology = replace(self.topology, groups=others)
+        del self.loads[action.source]
 
     def _due(self) -> float:
         return self.now_ms + STEPS_OF_A_CHANGE * STEP_MS
@@ -355,11 +418,10 @@ class SimulatedCluster:
         held = self._held(move.slots)
         groups = []
         for group in self.topology.groups:
-            slots = {slot for first, last in group.slots for slot in range(first, last + 1)}
             if group.group_id == move.source:
-                groups.append(replace(group, slots=tuple(ranges_of(slots - going))))
+                groups.append(replace(group, slots=tuple(ranges_of(slots_in(group.slots) - going))))
             elif group.group_id == move.target:
-                groups.append(replace(group, slots=tuple(ranges_of(slots | going))))
+                groups.append(replace(group, slots=tuple(ranges_of(slots_in(group.slots) | going))))
             else:
                 groups.append(group)
         self.topology = replace(self.topology, groups=tuple(groups))

@@ -40,7 +40,7 @@ def at_rest(cluster: SimulatedCluster) -> None:
 
 
 def thresholds(rng: random.Random) -> Thresholds:
-    return Thresholds(changes_at_once=rng.choice((1, 3, 16)), restores_at_once=rng.choice((1, 4)))
+    return Thresholds(changes_at_once=rng.choice((0, 0, 1, 3, 16)), restores_at_once=rng.choice((0, 1, 4)))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -262,7 +262,7 @@ def test_cluster_comes_to_rest_after_random_faults(seed: int) -> None:
     rng = random.Random(seed)
     nodes, groups = rng.randint(4, 14), rng.randint(1, 40)
     limits = Thresholds(
-        dead_after_ms=10_000, changes_at_once=rng.choice((1, 4)), restores_at_once=rng.choice((1, 4))
+        dead_after_ms=10_000, changes_at_once=rng.choice((0, 1, 4)), restores_at_once=rng.choice((0, 1, 4))
     )
     cluster = SimulatedCluster(topology_of(nodes, scattered(rng, nodes, groups)), limits)
     cluster.strict = False

@@ -69,9 +69,9 @@ def test_balanced_cluster_has_an_empty_plan() -> None:
 def test_restore_has_the_highest_priority() -> None:
     """With one node dead, one drained and one empty, only the dead one's replicas are replaced."""
     topology = topology_of(7, rotated(7, 12, on=6))
-    plan = plan_of(topology, dead={1: DEAD_MS}, draining=(2,))
+    plan = plan_of(topology, Thresholds(restores_at_once=4), dead={1: DEAD_MS}, draining=(2,))
     assert kinds(plan) == {DecisionKind.RESTORE}
-    assert len(plan.decisions) == LIMITS.restores_at_once
+    assert len(plan.decisions) == 4
     assert plan.held
     for group, voters in placed(plan).items():
         assert set(voters) - set(topology.groups[group - 1].voters) == {7}
@@ -130,7 +130,7 @@ def test_dead_node_that_comes_back_is_filled_again() -> None:
 def test_node_that_comes_back_keeps_replicas_not_yet_replaced() -> None:
     """Moves in progress finish; no others begin."""
     cluster = SimulatedCluster(
-        topology_of(5, rotated(5, 10)), Thresholds(dead_after_ms=5000, restores_at_once=1)
+        topology_of(5, rotated(5, 10)), Thresholds(dead_after_ms=5000, restores_at_once=1, changes_at_once=1)
     )
     cluster.died_ms[2] = cluster.now_ms
     while not cluster.replica_moves:
@@ -146,9 +146,9 @@ def test_node_that_comes_back_keeps_replicas_not_yet_replaced() -> None:
 
 
 def test_drained_node_loses_its_replicas_one_by_one() -> None:
-    """In the end it is empty and the others are even."""
+    """If an operator says so.  In the end it is empty and the others are even."""
     topology = topology_of(5, rotated(5, 10))
-    plan = plan_of(topology, draining=(3,))
+    plan = plan_of(topology, Thresholds(changes_at_once=1), draining=(3,))
     assert kinds(plan) == {DecisionKind.DRAIN}
     assert len(plan.decisions) == 1
     cluster = SimulatedCluster(topology)
@@ -172,7 +172,7 @@ def test_change_in_progress_postpones_the_next() -> None:
     """Replicas are balanced after a migration of slots has ended."""
     topology = topology_of(6, rotated(6, 10, on=5))
     move = MigrationRecord(7, ((0, 99),), 1, 2)
-    plan = plan_of(topology, moves=(move,))
+    plan = plan_of(topology, Thresholds(changes_at_once=1), moves=(move,))
     assert not plan.decisions
     assert "in progress: 1" in plan.held[0]
     several = Thresholds(changes_at_once=8)
@@ -254,7 +254,7 @@ def test_thresholds_that_would_never_come_to_rest_are_refused() -> None:
     with pytest.raises(ValueError, match="fill must be between 1 and surplus"):
         Thresholds(fill=1.6)
     with pytest.raises(ValueError, match="switch it off"):
-        Thresholds(changes_at_once=0)
+        Thresholds(sends_per_node=0)
     with pytest.raises(ValueError, match="would move forever"):
         Thresholds(replicas_apart=1)
 
@@ -267,8 +267,8 @@ def test_node_without_a_group_gets_half_of_the_largest() -> None:
     assert decision.kind is DecisionKind.SPLIT
     assert isinstance(decision.action, SplitGroup)
     assert decision.action.group_id == 2
-    assert decision.action.voters[0] == 4
-    assert "preferred leader of no groups" in decision.reason
+    assert decision.action.voters == topology.groups[1].voters
+    assert "node 4 is the preferred leader of no groups" in decision.reason
     small = dict.fromkeys(sizes, 2 * LIMITS.least_bytes - 1)
     assert not plan_of(topology, sizes=small).decisions
     assert not plan_of(topology_of(4, rotated(4, 4)), sizes=sizes | {4: 200 * MIB}).decisions

@@ -175,6 +175,9 @@ class Disk:
     def has_room(self, _size: int) -> bool:
         return not self.full
 
+    def free_bytes(self) -> int | None:
+        return None
+
     def has_reserved_room(self, _size: int) -> bool:
         return True
 

@@ -218,7 +218,7 @@ def test_facts_are_what_the_nodes_have() -> None:
     group = facts.groups[1]
     assert group.leader == cluster.leader(1)
     assert group.keys == 40
-    assert group.bytes == cluster.nodes[group.leader].replicas[1].applier.keyspace.used_bytes
+    assert group.bytes == cluster.nodes[group.leader].replicas[1].applier.keyspace.stored_bytes
     assert group.requests == pytest.approx(2.0, rel=0.25)
     assert sorted(group.configuration) == [1, 2, 3]
     assert group.steady_ms >= 39_000

@@ -131,7 +131,13 @@ class ClusterStats:
     def _node(self, node_id: int, report: NodeReport, now_ms: float) -> NodeFacts:
         seconds = [each for each in self._traffic.get(node_id, ()) if now_ms - each.ms <= TRAFFIC_MS]
         facts = NodeFacts(
-            node_id, 0.0, report.cpu, report.full, stored_bytes=report.stored_bytes, memory=report.memory
+            node_id,
+            0.0,
+            report.cpu,
+            report.full,
+            stored_bytes=report.stored_bytes,
+            memory=report.memory,
+            free_bytes=report.free_bytes,
         )
         if 2 * len(seconds) <= TRAFFIC_REPORTS:
             return facts
@@ -163,6 +169,8 @@ class ClusterStats:
                 known[1].writes + reads[group_id],
                 now_ms - self._steady[group_id].since_ms,
                 configuration=known[1].voters,
+                median_slot=known[1].median_slot,
+                upper_share=known[1].upper_share,
             )
             for group_id in (record.group_id for record in topology.groups)
             if (known := leaders.get(group_id)) is not None

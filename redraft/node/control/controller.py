@@ -24,6 +24,8 @@ from redraft.balancer.gathering import describe
 from redraft.balancer.load_reports import Traffic, decode_report, encode_report
 from redraft.balancer.plan import Decision, DecisionKind
 from redraft.balancer.policy import make_plan
+from redraft.balancer.remaining import Remaining, remaining
+from redraft.balancer.split import TOO_LARGE, split_size
 from redraft.balancer.thresholds import Thresholds
 from redraft.base.limits import GROUPS_MAX
 from redraft.commands.semantics import RELEASE_0_3
@@ -47,6 +49,8 @@ if TYPE_CHECKING:
 
 REPORT_MS: Final = 1000.0
 """How often a node reports its load."""
+WARN_MS: Final = 3_600_000.0
+"""How often it is logged that groups are too large."""
 DECISIONS_KEPT: Final = 64
 """Decisions that are kept to be shown."""
 
@@ -67,8 +71,22 @@ class Controller:
     """One node's: it always reports, and decides while the node leads the topology group."""
 
     __slots__ = (
-        "_context", "_leaders", "_links", "_load", "_planned_ms", "_replicas",
-        "_reported_ms", "_startup", "_stats", "_submit", "_topology", "_unanswered", "held", "recent",
+        "_context",
+        "_leaders",
+        "_links",
+        "_load",
+        "_moving",
+        "_planned_ms",
+        "_replicas",
+        "_reported_ms",
+        "_startup",
+        "_stats",
+        "_submit",
+        "_topology",
+        "_unanswered",
+        "_warn_at_ms",
+        "held",
+        "recent",
         "take_traffic",
     )  # fmt: skip
 
@@ -94,8 +112,8 @@ class Controller:
         self._startup = startup
         self._load = LoadReporter(context, replicas, health)
         self._stats = ClusterStats(topology.known_members, heartbeat)
-        self._reported_ms = self._planned_ms = 0.0
-        self._unanswered = 0
+        self._reported_ms = self._planned_ms = self._warn_at_ms = 0.0
+        self._unanswered = self._moving = 0
         self.recent: deque[DecisionRecord] = deque(maxlen=DECISIONS_KEPT)
         self.held: tuple[str, ...] = ()
         """What the last plan has put off, and why."""
@@ -114,17 +132,20 @@ class Controller:
         self._stats.add_report(peer, report, self._context.now_ms())
 
     def tick(self, now_ms: float) -> None:
-        """Report, and decide, when it is time."""
+        """Report, and decide, when it is time or a replica has arrived."""
         if now_ms - self._reported_ms >= REPORT_MS:
             self._reported_ms = now_ms
             self._report(now_ms)
-        if now_ms - self._planned_ms >= self._context.config.controller_interval_ms:
+        moving, before = len(self._topology.reconfiguring), self._moving
+        self._moving = moving
+        if moving < before or now_ms - self._planned_ms >= self._context.config.controller_interval_ms:
             self._planned_ms = now_ms
             self._decide(now_ms)
 
     def _report(self, now_ms: float) -> None:
         own = self._context.node_id
-        report = self._load.measure(now_ms, self.take_traffic())
+        copies = any(group in self._replicas for group in self._topology.reconfiguring)
+        report = self._load.measure(now_ms, self.take_traffic(), copies=copies)
         leader = self._leaders.leader_of(TOPOLOGY_GROUP)
         self._stats.add_report(own, report, now_ms)
         if leader and leader != own:
@@ -146,8 +167,17 @@ class Controller:
         if self._context.config.controller and not self._unanswered:
             plan = make_plan(facts, self._thresholds())
             self.held = tuple(plan.held)
+            self._warn(now_ms)
             for decision in plan.decisions:
                 self._carry_out(decision)
+
+    def _warn(self, now_ms: float) -> None:
+        """Log, now and then, that groups are too large and stay so."""
+        if now_ms >= self._warn_at_ms:
+            for reason in self.held:
+                if TOO_LARGE in reason:
+                    self._warn_at_ms = now_ms + WARN_MS
+                    log.warning("controller: %s", reason)
 
     def _facts(self, now_ms: float) -> ClusterFacts:
         config, adapts = self._context.config, self.adapts
@@ -157,6 +187,8 @@ class Controller:
             may_gather=adapts and (config.controller_layout == "adaptive" or not self._startup.groups_chosen),
             may_follow=adapts,
             wall_ms=self._context.clock.wall_ms(),
+            splits_in_place=self._context.semantics >= RELEASE_0_3,
+            on_disk=config.engine != "hash",
         )
 
     @property
@@ -168,18 +200,19 @@ class Controller:
         return is_wanted and self._context.semantics >= RELEASE_0_3
 
     def _thresholds(self) -> Thresholds:
-        return replace(thresholds_of(self._context.config), groups_max=self._groups_max())
+        founded = len(self._startup.initial_topology.groups)
+        return replace(thresholds_of(self._context.config), groups_max=self._groups_max(), groups_min=founded)
 
     def _groups_max(self) -> int:
         """Up to how many groups there may be by splits.
 
         Commands use keys of one group together, so a split can break programs that ran before: who chose the
-        number of groups keeps it.  One group is always somebody's choice, as the default is more.
+        number of groups keeps it.  So does who has merged them into one, which fixes the layout.
         """
         given = self._context.config.controller_groups_max
         if given:
             return given
-        if sum(not group.dropping for group in self._topology.current.groups) == 1:
+        if not self.adapts and sum(not group.dropping for group in self._topology.current.groups) == 1:
             return 1
         return self._startup.groups_chosen or GROUPS_MAX
 
@@ -221,6 +254,12 @@ class Controller:
 
     # ---- what can be seen ----
 
+    def remaining(self) -> Remaining:
+        """Return about how much has yet to move; nothing on a node that does not decide."""
+        if not self.decides or not self._context.config.controller:
+            return Remaining()
+        return remaining(ClusterState(self._facts(self._context.now_ms()), self._thresholds()))
+
     def status(self) -> dict[str, Any]:
         """Return what it would decide now, what it puts off, and what it decided lately, in JSON's types."""
         config = self._context.config
@@ -239,11 +278,13 @@ class Controller:
             return status
         facts = self._facts(self._context.now_ms())
         thresholds = self._thresholds()
-        plan = make_plan(facts, thresholds)
+        plan, cluster = make_plan(facts, thresholds), ClusterState(facts, thresholds)
         return status | {
             "plan": [_decision_status(decision) for decision in plan.decisions],
             "held": list(plan.held),
-            "layout": describe(ClusterState(facts, thresholds)),
+            "layout": describe(cluster),
+            "remaining": remaining(cluster)._asdict(),
+            "split_size": round(split_size(cluster)),
             "nodes": msgspec.to_builtins(list(facts.nodes.values())),
             "groups": msgspec.to_builtins(list(facts.groups.values())),
             "thresholds": msgspec.to_builtins(thresholds) | {"switched_off": sorted(thresholds.switched_off)},
@@ -252,12 +293,25 @@ class Controller:
 
 def thresholds_of(config: Config) -> Thresholds:
     """Return the thresholds that follow from a node's settings."""
-    return Thresholds(
+    thresholds = Thresholds(
         switched_off=frozenset(map(DecisionKind, config.controller_off)),
         dead_after_ms=float(config.controller_dead_node_ms),
+        sends_per_node=config.controller_sends_per_node,
+        receives_per_node=config.controller_receives_per_node,
         restores_at_once=config.controller_restores_at_once,
         changes_at_once=config.controller_changes_at_once,
         busy_cpu=config.controller_busy_percent / 100,
+    )
+    size = config.controller_split_bytes
+    if not size:
+        return thresholds
+    return replace(
+        thresholds,
+        split_bytes=size,
+        split_bytes_min=size,
+        split_bytes_min_in_memory=size,
+        large_bytes=min(thresholds.large_bytes, size),
+        gather_bytes=min(thresholds.gather_bytes, size / 2),
     )
 
 

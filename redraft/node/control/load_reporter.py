@@ -14,7 +14,9 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.balancer.load_reports import GroupReport, NodeReport, Traffic
+from redraft.balancer.slot_choice import median_slot
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.topology.slots import SlotRanges
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
@@ -25,6 +27,8 @@ if TYPE_CHECKING:
 
 DECAY_MS: Final = 15_000.0
 """What was counted so long ago counts for about a third (1/e)."""
+MEDIAN_MS: Final = 10_000.0
+"""How often the median of a group's data is looked for, while its slots are the same."""
 NEARLY_FULL: Final = 0.9
 """With this share of `maxmemory` in use a node is given no more."""
 
@@ -39,10 +43,19 @@ class ReplicaLoad(NamedTuple):
     reads_per_s: float = 0.0
 
 
+class _Median(NamedTuple):
+    """Where a group with these slots was to be divided, when it was last looked at."""
+
+    slots: SlotRanges
+    measured_ms: float
+    slot: int
+    upper_share: float
+
+
 class LoadReporter:
     """One node's measurements."""
 
-    __slots__ = ("_context", "_cpu", "_cpu_ms", "_health", "_loads", "_measured_ms", "_replicas")
+    __slots__ = ("_context", "_cpu", "_cpu_ms", "_health", "_loads", "_measured_ms", "_medians", "_replicas")
 
     def __init__(self, context: NodeContext, replicas: Mapping[int, Replica], health: Health) -> None:
         self._context = context
@@ -51,21 +64,27 @@ class LoadReporter:
         self._measured_ms, self._cpu_ms = context.now_ms(), context.clock.cpu_ms()
         self._cpu = 0.0
         self._loads: dict[int, ReplicaLoad] = {}
+        self._medians: dict[int, _Median] = {}
 
-    def measure(self, now_ms: float, sent: Traffic) -> NodeReport:
-        """Return the report on the time since the last call, in which clients have sent so much."""
+    def measure(self, now_ms: float, sent: Traffic, *, copies: bool = False) -> NodeReport:
+        """Return the report on the time since the last call, in which clients have sent so much.
+
+        While the node `copies` replicas, at the pace that its clients allow, its load does not rise: that
+        would hold up the next move.
+        """
         passed_ms, self._measured_ms = max(1.0, now_ms - self._measured_ms), now_ms
         cpu_ms = self._context.clock.cpu_ms()
         used, self._cpu_ms = (cpu_ms - self._cpu_ms) / passed_ms, cpu_ms
         keep = math.exp(-passed_ms / DECAY_MS)
-        self._cpu = self._cpu * keep + min(1.0, used) * (1 - keep)
+        self._cpu = self._cpu * keep + min(self._cpu if copies else 1.0, used) * (1 - keep)
         replicas = self._replicas
         self._loads = {
             group: _measured(self._loads.get(group), replica.applier, passed_ms / 1000, keep)
             for group, replica in replicas.items()
             if group != TOPOLOGY_GROUP
         }
-        groups = (_group_report(group, replicas[group], load) for group, load in self._loads.items())
+        self._medians = {group: each for group, each in self._medians.items() if group in replicas}
+        groups = (self._group_report(group, load, now_ms) for group, load in self._loads.items())
         limit = self._context.config.maxmemory
         memory = self._health.used_bytes() / limit if limit else 0.0
         is_full = memory > NEARLY_FULL or not self._health.has_room(0)
@@ -74,23 +93,36 @@ class LoadReporter:
             return NodeReport(*head)
         rates = (round(each * 1000 / passed_ms, 1) for each in (sent.commands, sent.compound, sent.cluster))
         stored = sum(replicas[group].applier.keyspace.stored_bytes for group in self._loads)
-        return NodeReport(*head, Traffic(*rates), stored, round(memory, 4), round(min(1.0, used), 4))
+        recent = round(min(1.0, used), 4)
+        return NodeReport(*head, Traffic(*rates), stored, round(memory, 4), recent, self._health.free_bytes())
 
-
-def _group_report(group: int, replica: Replica, load: ReplicaLoad) -> GroupReport | None:
-    reads = round(load.reads_per_s, 1)
-    if replica.can_propose:
+    def _group_report(self, group: int, load: ReplicaLoad, now_ms: float) -> GroupReport | None:
+        replica, reads = self._replicas[group], round(load.reads_per_s, 1)
+        if not replica.can_propose:
+            return GroupReport(group, 0, reads=reads) if reads else None
         keyspace, configuration = replica.applier.keyspace, replica.raft.configuration
         return GroupReport(
             group,
             replica.raft.term,
             keyspace.key_count,
-            keyspace.used_bytes,
+            keyspace.stored_bytes,
             round(load.writes_per_s, 1),
             reads,
             tuple(sorted({*configuration.voters, *configuration.outgoing})),
+            *self._median(replica, now_ms),
         )
-    return GroupReport(group, 0, reads=reads) if reads else None
+
+    def _median(self, replica: Replica, now_ms: float) -> tuple[int, float]:
+        """Slots are weighed by their keys; that takes about 2 ms for all slots of a cluster."""
+        group, keyspace = replica.group, replica.applier.keyspace
+        if not keyspace.key_count:
+            return 0, 0.0
+        known = self._medians.get(group.group_id)
+        if known is None or known.slots != group.slots or now_ms - known.measured_ms >= MEDIAN_MS:
+            slots = [slot for first, last in group.slots for slot in range(first, last + 1)]
+            slot, share = median_slot(slots, list(map(keyspace.engine.slot_size, slots)))
+            known = self._medians[group.group_id] = _Median(group.slots, now_ms, slot, round(share, 4))
+        return known.slot, known.upper_share
 
 
 def _measured(known: ReplicaLoad | None, applier: Applier, passed_s: float, keep: float) -> ReplicaLoad:

@@ -4,6 +4,9 @@ Whoever leads a group takes its next step (`redraft.topology.placement_steps`) a
 settled; its former voters then drop their replicas.  The leader of the topology group also forgets nodes that
 have left every group.  Everything is looked at again and again, so nothing depends on one look, one request
 or one leader.
+
+A node fills only a few new replicas at a time (`controller_sends_per_node`), also when the removal of a node
+has changed hundreds of placements at once.
 """
 
 from __future__ import annotations
@@ -49,6 +52,9 @@ CAUGHT_UP_ENTRIES: Final = 64
 ROUND_MS: Final = 500.0
 """So may one that has what the log had up to this long ago (thesis §4.2.1): under steady writes a distant
 learner always lacks many entries."""
+HAND_OVER_MS: Final = 1000.0
+"""A leader whose own replica moves adds no learner for this long: it is about to hand the group over, and the
+next leader would send the snapshot again."""
 
 log = logging.getLogger("redraft.node")
 
@@ -57,8 +63,24 @@ class Reconciler:
     """Moves each group that this node leads towards its placement."""
 
     __slots__ = (
-        "_address", "_announced", "_checked", "_checked_ms", "_client", "_context", "_heartbeat", "_hosted",
-        "_lifecycle", "_ports", "_reconciled_ms", "_replicas", "_round_ms", "_rounds", "_topology", "_work",
+        "_address",
+        "_announced",
+        "_checked",
+        "_checked_ms",
+        "_client",
+        "_context",
+        "_filling",
+        "_heartbeat",
+        "_hosted",
+        "_led_since_ms",
+        "_lifecycle",
+        "_ports",
+        "_reconciled_ms",
+        "_replicas",
+        "_round_ms",
+        "_rounds",
+        "_topology",
+        "_work",
     )  # fmt: skip
 
     def __init__(
@@ -90,6 +112,10 @@ class Reconciler:
         self._rounds: dict[int, int] = {}
         """By group: the last entry when the present round began."""
         self._round_ms = 0.0
+        self._filling = 0
+        """The learners that this node is sending its groups to."""
+        self._led_since_ms: dict[int, float] = {}
+        """By group: since when it is being reconfigured, with this node as its leader."""
 
     def tick(self, now_ms: float) -> None:
         """Take the steps that are due: of groups that are being reconfigured often, of the others rarely."""
@@ -110,9 +136,44 @@ class Reconciler:
             self._checked_ms = now_ms
             self._end_sessions(replicas[TOPOLOGY_GROUP])
         records = self._topology.records
-        for group in list(records) if check_all else self._topology.reconfiguring:
-            if group in replicas:
-                self._reconcile(records[group], replicas[group])
+        moving = [replicas[group] for group in self._topology.reconfiguring if group in replicas]
+        self._filling = sum(self._count_filling(replica.raft) for replica in moving if replica.leads)
+        self._led_since_ms = {
+            each.group.group_id: self._led_since_ms.get(each.group.group_id, now_ms)
+            for each in moving
+            if each.leads
+        }
+        due = [
+            group for group in (records if check_all else self._topology.reconfiguring) if group in replicas
+        ]
+        for group in sorted(due, key=lambda group: self._is_whole(replicas[group].raft)):
+            self._reconcile(records[group], replicas[group])
+
+    def _count_filling(self, raft: Raft) -> int:
+        return sum(map(self._heartbeat.in_touch, raft.configuration.learners))
+
+    def _is_whole(self, raft: Raft) -> bool:
+        """Whether all voters of a group answer; the others get their new replicas first."""
+        return all(
+            each == raft.node_id or self._heartbeat.in_touch(each) for each in raft.configuration.voters
+        )
+
+    def _may_fill(self, record: GroupRecord, replica: Replica) -> bool:
+        """Whether the next step may be taken; one that adds learners waits for its turn, and takes it."""
+        raft, config = replica.raft, self._context.config
+        present = raft.configuration
+        new = [each for each in record.voters if each not in present.voters and each not in present.learners]
+        if not new or not record.reconfiguring:
+            return True
+        led_ms = self._reconciled_ms - self._led_since_ms[record.group_id]
+        stays = raft.node_id in record.voters or set(record.voters).isdisjoint(present.voters)
+        if not stays and led_ms < HAND_OVER_MS:
+            return False
+        turns = max(config.controller_sends_per_node, config.controller_restores_at_once)
+        if self._filling - self._count_filling(raft) >= turns:
+            return False
+        self._filling += sum(map(self._heartbeat.in_touch, new))
+        return True
 
     def _announce(self, topology: Topology) -> None:
         """Put this node's addresses and locality into the topology where they have changed."""
@@ -135,7 +196,8 @@ class Reconciler:
                 log.info("group %d has settled elsewhere: its replica here is dropped", record.group_id)
         elif replica.leads:
             self._end_sessions(replica)
-            self._take_step(replica, record.voters, ())
+            if self._may_fill(record, replica):
+                self._take_step(replica, record.voters, ())
             if record.reconfiguring and raft.is_settled and is_settled(raft.configuration, record.voters):
                 index = max(raft.configuration_index, raft.log.first_index - 1)
                 self._client.put(Settled(record.group_id, record.placed, index, raft.log.term(index)))

@@ -54,6 +54,10 @@ class Health:
         """
         return self._log.has_room(size) and not self._context.checkpoints_fail
 
+    def free_bytes(self) -> int | None:
+        """Return the free space of the disk, None if it does not say."""
+        return self._log.free_bytes()
+
     def has_room_for(self, batch: bytes) -> bool:
         """Whether the log has room for a request batch."""
         return self.has_room(len(batch)) or (uses_reserve(batch) and self._log.has_reserved_room(len(batch)))

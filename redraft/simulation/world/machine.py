@@ -627,13 +627,23 @@ class Process:
 class _WatchedLog:
     """The node's log, as the node sees it; reports to the invariants what is flushed and durable."""
 
-    __slots__ = ("_invariants", "_log", "_process", "group", "has_reserved_room", "has_room", "uncache")
+    __slots__ = (
+        "_invariants",
+        "_log",
+        "_process",
+        "free_bytes",
+        "group",
+        "has_reserved_room",
+        "has_room",
+        "uncache",
+    )
 
     def __init__(self, process: Process, invariants: Invariants) -> None:
         self._process = process
         self._invariants = invariants
         self._log = process.log
         self.group = process.log.group
+        self.free_bytes = process.log.free_bytes
         self.has_reserved_room = process.log.has_reserved_room
         self.has_room = process.log.has_room
         self.uncache = process.log.uncache
