@@ -36,6 +36,7 @@ typedef struct {
     bool is_loaded, may_write;
     int64_t now_ms, clock_offset_ms, index, visits_left;
     Py_buffer modified;
+    Py_buffer weights; /* `SlotWeights.numbers` */
     PyObject *recent_writes; /* the KeyIndexes of the current generation */
     PyObject *changed_keys; /* the list of a ChangeRecorder, or NULL */
     PyObject *writes;       /* its list for events, or NULL */

@@ -6,7 +6,8 @@
     EACH(keyspace) EACH(write) EACH(now_ms) EACH(clock_offset_ms) EACH(random) EACH(state) EACH(index)    \
     EACH(visits_left) EACH(modified) EACH(recent_writes) EACH(key_count) EACH(expiring_count)              \
     EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses) EACH(writes)      \
-    EACH(guarded) EACH(current) EACH(expiring) EACH(expired_keys) EACH(counts_expired) EACH(collections_made)
+    EACH(guarded) EACH(current) EACH(expiring) EACH(expired_keys) EACH(counts_expired) EACH(collections_made) \
+    EACH(weights) EACH(numbers)
 
 #define FIELD(name) PyObject *name;
 static struct {
@@ -38,13 +39,20 @@ static bool add_integer(PyObject *object, PyObject *attribute, int64_t change) {
     return !change || (get_integer(object, attribute, &number) && set_integer(object, attribute, number + change));
 }
 
-static bool get_indexes(PyObject *object, PyObject *attribute, Py_buffer *view) {
+static bool get_by_slot(PyObject *object, PyObject *attribute, int per_slot, Py_buffer *view) {
     PyObject *array = PyObject_GetAttr(object, attribute);
     bool ok = array && PyObject_GetBuffer(array, view, PyBUF_WRITABLE) == 0;
     Py_XDECREF(array);
-    if (!ok || view->len == SLOTS * sizeof(int64_t)) return ok;
+    if (!ok || (size_t)view->len == (size_t)per_slot * SLOTS * sizeof(int64_t)) return ok;
     PyErr_Format(PyExc_ValueError, "%U has the wrong length", attribute);
     return false;
+}
+
+static bool get_weights(batch *b) {
+    PyObject *weights = PyObject_GetAttr(b->keyspace, names.weights);
+    bool ok = weights && get_by_slot(weights, names.numbers, 2, &b->weights);
+    Py_XDECREF(weights);
+    return ok;
 }
 
 static bool get_recent_writes(batch *b) {
@@ -65,7 +73,7 @@ static bool get_changed_keys(batch *b) {
 
 static bool load_for_writes(batch *b) {
     return get_integer(b->keyspace, names.index, &b->index) && get_changed_keys(b) &&
-           get_indexes(b->keyspace, names.modified, &b->modified) && get_recent_writes(b);
+           get_by_slot(b->keyspace, names.modified, 1, &b->modified) && get_weights(b) && get_recent_writes(b);
 }
 
 bool load_context(batch *b) {
@@ -106,6 +114,7 @@ bool save_context(batch *b) {
     b->is_loaded = false;
     memset(&b->changes, 0, sizeof b->changes);
     PyBuffer_Release(&b->modified);
+    PyBuffer_Release(&b->weights);
     Py_CLEAR(b->recent_writes);
     Py_CLEAR(b->changed_keys);
     Py_CLEAR(b->writes);

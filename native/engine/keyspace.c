@@ -49,13 +49,17 @@ buffer *begin_record(batch *b, uint64_t deadline_ms) {
 }
 
 /* Add a key to the counts (sign 1) or subtract it (-1); return the id of its collection, 0 without one. */
-static uint64_t count_key(batch *b, const item *it, int sign) {
+static uint64_t count_key(batch *b, int slot, const item *it, int sign) {
     if (!it) return 0;
     slice record = value_of(it), body = body_of(record);
     header h = has_members(body.data[0]) ? read_header(body) : (header){0};
     b->changes.key_count += sign;
     b->changes.expiring_count += sign * has_deadline(record);
-    b->changes.data_bytes += sign * (int64_t)(it->name_size + record.size + h.bytes + h.size * b->limits.member_bytes);
+    int64_t size = sign * (int64_t)(it->name_size + record.size + h.bytes + h.size * b->limits.member_bytes);
+    b->changes.data_bytes += size;
+    int64_t *weight = (int64_t *)b->weights.buf + 2 * slot;
+    weight[0] += sign * has_deadline(record);
+    weight[1] += size;
     return h.id;
 }
 
@@ -100,7 +104,7 @@ static bool overwrite_record(batch *b, hashed_key key, slice record) {
 static bool write_key(batch *b, hashed_key key, item *it) {
     item *old = table_write(b->table, key, it);
     if (!old && !it) return false;
-    uint64_t id = count_key(b, it, 1), old_id = count_key(b, old, -1);
+    uint64_t id = count_key(b, key.slot, it, 1), old_id = count_key(b, key.slot, old, -1);
     uint64_t dropped_id = old_id != id ? old_id : 0;
     if (b->table->cache) cache_key_replaced(b->table->cache, key, old, it, dropped_id);
     else if (dropped_id) table_drop_members(b->table, key.slot, dropped_id);

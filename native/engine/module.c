@@ -143,6 +143,17 @@ METHOD(delete_slot, 1) {
     Py_RETURN_NONE;
 }
 
+METHOD(share_slot, 2) {
+    table *other;
+    int slot;
+    if (!as_table(args[0], &other) || !as_slot(args[1], &slot)) return NULL;
+    if (t->cache || other->cache || t->keys[slot] || t->collections[slot]) {
+        return PyErr_Format(PyExc_ValueError, "slot %d can't be shared", slot);
+    }
+    table_share_slot(t, other, slot);
+    Py_RETURN_NONE;
+}
+
 /* ---- keys or members ---- */
 
 METHOD(lookup, 3) {
@@ -404,8 +415,7 @@ static PyMethodDef methods[] = {
     ROW(lookup), ROW(lookup_many), ROW(write), ROW(write_many), ROW(rank), ROW(read),
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),
-    ROW(limit_keys),
-    ROW(first_expiring), ROW(pause_expiry),
+    ROW(limit_keys), ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
     ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(execute), ROW(expire_due),
     {0},
 };

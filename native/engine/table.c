@@ -84,6 +84,14 @@ void table_clone(table *to, const table *from) {
     }
 }
 
+void table_share_slot(table *to, const table *from, int slot) {
+    if (!from->keys[slot] && !from->collections[slot]) return;
+    to->keys[slot] = tree_retain(from->keys[slot]);
+    to->collections[slot] = tree_retain(from->collections[slot]);
+    to->deadlines[slot] = tree_retain(from->deadlines[slot]);
+    update_first_deadline(to, slot, NEVER);
+}
+
 void table_discard(table *t, garbage *pile) {
     while (pile != &t->garbage && t->garbage.first) {
         node *n = t->garbage.first;

@@ -44,6 +44,8 @@ item *table_write(table *t, hashed_key key, item *it);
 void table_delete_slot(table *t, int slot);
 /* Fill an empty table with the keys and members of another one, without deadlines: for reading. */
 void table_clone(table *to, const table *from);
+/* Give an empty slot the keys, members and deadlines that it has in another table; neither is a cache. */
+void table_share_slot(table *to, const table *from, int slot);
 /* Empty a table, and leave it to `pile` to free the memory. */
 void table_discard(table *t, garbage *pile);
 

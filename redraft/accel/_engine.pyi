@@ -81,6 +81,9 @@ class Table:
     def used_slots(self) -> list[int]:
         """Return the slots that have keys or members."""
 
+    def share_slot(self, table: Table, slot: int, /) -> None:
+        """Give an empty slot the keys, members and deadlines that it has in a table, in constant time."""
+
     def clone(self) -> Table:
         """Return a copy of keys and members, which shares their memory."""
 

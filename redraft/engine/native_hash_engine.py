@@ -75,6 +75,11 @@ class NativeHashEngine(Table):
         for slot in slots:
             self.delete_slot(slot)
 
+    def share_slots(self, other: NativeHashEngine, slots: Iterable[int]) -> None:
+        """Copy slots of another engine, with their deadlines, to empty ones; the two share the memory."""
+        for slot in slots:
+            self.share_slot(other, slot)
+
     def members(self, slot: int, number: int) -> NativeMemberMap:
         """See `Engine.members`."""
         return NativeMemberMap(self, slot, number)

@@ -25,6 +25,7 @@ from redraft.engine.expiry_queue import MemoryExpiryQueue
 from redraft.engine.interface import POSITION_END, ReadView, scan_position
 from redraft.engine.memory_member_map import MemoryMemberMap
 from redraft.engine.ordered_map import UNORDERED_MAX
+from redraft.engine.value_record import deadline_of
 from redraft.topology.slots import SLOTS
 
 SORTED_KEYS_MIN: Final = 512
@@ -69,6 +70,7 @@ class PythonHashEngine:
     """Implements `redraft.engine.interface.Engine`."""
 
     __slots__ = (
+        "_expiry_queue",
         "_garbage",
         "_read_view",
         "collections",
@@ -86,6 +88,7 @@ class PythonHashEngine:
     def __init__(self) -> None:
         self._read_view: CopyOnWriteView | None = None
         self._garbage: deque[Any] = deque()
+        self._expiry_queue: MemoryExpiryQueue | None = None
         self.collections: list[CollectionsById | None] = [None] * SLOTS
         """By slot."""
         self.view_number = 0
@@ -199,6 +202,17 @@ class PythonHashEngine:
             if self.sorted_keys:
                 self.sorted_keys.pop(slot, None)
 
+    def share_slots(self, other: PythonHashEngine, slots: Iterable[int]) -> None:
+        """Copy slots of another engine, with their deadlines, to empty ones; the two share the bytes."""
+        for slot in slots:
+            if table := other.tables[slot]:
+                self.load(slot, list(table), list(table.values()))
+                deadlines = [(at, slot, key) for key in table if (at := deadline_of(table[key])) is not None]
+                if self._expiry_queue is not None:
+                    self._expiry_queue.load(deadlines)
+            for number, members in (other.collections[slot] or {}).items():
+                self.members(slot, number).copy_from(members)
+
     # ---- collections ----
 
     def members(self, slot: int, number: int) -> MemoryMemberMap:
@@ -295,7 +309,8 @@ class PythonHashEngine:
 
     def expiry_queue(self, is_current: Callable[[int, int, bytes], bool]) -> MemoryExpiryQueue:
         """See `Engine.expiry_queue`."""
-        return MemoryExpiryQueue(is_current)
+        self._expiry_queue = MemoryExpiryQueue(is_current)
+        return self._expiry_queue
 
     def close(self) -> None:
         """See `Engine.close`."""

@@ -3,6 +3,7 @@
 Invariants:
 
 - `key_count`, `expiring_count` and `data_bytes` (keys, records and members) match the engine's contents.
+  `weights` has the last two by slot.
 - The deadline of every expiring record is in the expiry queue.
 - `journal` holds the old values of what the current command has written.  `dropped` holds the collections
   that no record refers to any more.  Both are empty between commands.
@@ -49,6 +50,7 @@ from redraft.keyspace.database_counts import DatabaseCounts
 from redraft.keyspace.group_votes import GroupVotes
 from redraft.keyspace.recent_writes import Precision, RecentWrites
 from redraft.keyspace.slot_ownership import SlotOwnership
+from redraft.keyspace.slot_weights import SlotWeights, Weight
 from redraft.topology.slots import SLOTS
 
 TOO_MANY_MEMBERS: Final = (
@@ -172,10 +174,16 @@ class Keyspace:
         "dropped", "engine", "expired_keys", "expiring_count", "expiry_queue", "foreign", "guarded", "hits",
         "importing", "index", "interceptor", "journal", "key_count", "misses", "modified", "now_ms",
         "open_collections", "ownership", "readers", "recent_writes", "reserved", "settings", "slots",
-        "tracker", "transactions", "visits_left", "writing",
+        "tracker", "transactions", "visits_left", "weights", "writing",
     )  # fmt: skip
 
-    def __init__(self, engine: Engine, slots: Iterable[int], counts: Counts | None = None) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        slots: Iterable[int],
+        counts: Counts | None = None,
+        weights: SlotWeights | None = None,
+    ) -> None:
         """Count the engine's contents, unless the counts are given."""
         self.engine = engine
         self.slots: Sequence[int] = sorted(slots)
@@ -223,6 +231,7 @@ class Keyspace:
         self.open_collections: dict[bytes, Any] = {}
         """Cache of `commands.collections` objects by key."""
         self.databases = DatabaseCounts()
+        self.weights = weights or SlotWeights(known=counts is None or not any(counts))
         self.expiry_queue = engine.expiry_queue(self._is_current)
         if counts is None:
             self._count()
@@ -333,13 +342,15 @@ class Keyspace:
     def drop_slots(self, slots: Sequence[int], known: Sequence[int] = ()) -> None:
         """Delete all keys of owned slots at once; this cannot be undone.
 
-        `known` may give the number of keys, of keys with a deadline, and of bytes.  If it is missing, or its
-        first number is wrong, the keys are counted.
+        `known` may give the number of keys, of keys with a deadline, and of bytes.  It is needed only while
+        `weights` are not known: if it is missing then, or its first number is wrong, the keys are counted.
         """
         size_of = self.engine.slot_size
         sizes = {slot: size for slot in slots if (size := size_of(slot))}
         nonempty, keys = list(sizes), sum(sizes.values())
-        if not known or known[0] != keys:
+        if self.weights.known:
+            known = (keys, *self.weights.of(nonempty))
+        elif not known or known[0] != keys:
             known = (keys, *self._weighed(slots, keys))
         if keys <= NAMED_KEYS_MAX:
             for slot in nonempty:
@@ -357,8 +368,11 @@ class Keyspace:
         self.key_count -= keys
         self.expiring_count -= known[1]
         self.data_bytes -= known[2]
+        self.weights.drop_slots(slots)
+        if not self.weights.known and not self.data_bytes:
+            self.weights = SlotWeights()
 
-    def _weighed(self, slots: Sequence[int], keys: int) -> tuple[int, int]:
+    def _weighed(self, slots: Sequence[int], keys: int) -> Weight:
         """Return how many keys of owned slots have a deadline, and the bytes of all their keys."""
         if 2 * keys <= self.key_count:  # read the smaller part
             return self._weigh(slots)
@@ -366,7 +380,7 @@ class Keyspace:
         expiring, size = self._weigh(others)
         return self.expiring_count - expiring, self.data_bytes - self._staged_bytes - size
 
-    def _weigh(self, slots: Iterable[int]) -> tuple[int, int]:
+    def _weigh(self, slots: Iterable[int]) -> Weight:
         expiring = size = 0
         for slot in filter(self.engine.slot_size, slots):
             for key, record in self.engine.items(slot):
@@ -425,7 +439,7 @@ class Keyspace:
         self.journal.append((slot, key, old))
         if old is None:
             self.key_count += 1
-            self.data_bytes += len(key) + memory_bytes(record)
+            self.count_bytes(slot, len(key) + memory_bytes(record))
             if key.startswith(MARK):
                 self.databases.add(slot, key, 1, 0)
         else:
@@ -442,26 +456,30 @@ class Keyspace:
         """
         self.engine.replace(slot, key, record)
         self.journal.append((slot, key, old))
-        self.data_bytes += grown
+        self.count_bytes(slot, grown)
+
+    def count_bytes(self, slot: int, change: int) -> None:
+        """The keys of a slot take so many bytes more."""
+        self.data_bytes += change
+        self.weights.numbers[2 * slot + 1] += change
 
     def put_all(self, slots: Iterable[int], keys: Iterable[bytes], records: Iterable[bytes]) -> None:
         """Store strings without deadlines; cheaper than many calls of `put`."""
         put, note = self.engine.put, self.journal.append
-        made = used = 0
+        made = 0
         for slot, key, record in zip(slots, keys, records, strict=True):
             old = put(slot, key, record)
             note((slot, key, old))
             if old is None:
                 made += 1
-                used += len(key) + len(record)
+                self.count_bytes(slot, len(key) + len(record))
                 if key.startswith(MARK):
                     self.databases.add(slot, key, 1, 0)
             elif old[0] == STRING:
-                used += len(record) - len(old)
+                self.count_bytes(slot, len(record) - len(old))
             else:
                 self._replaced(slot, key, old, record)
         self.key_count += made
-        self.data_bytes += used
 
     def remove(self, slot: int, key: bytes) -> bool:
         """Delete a key; return whether it was stored, expired or not."""
@@ -651,9 +669,9 @@ class Keyspace:
         is_owned = slot not in self.importing
         self.key_count += len(keys) * is_owned
         if STRINGS.issuperset(map(itemgetter(0), records)):  # no members and no deadlines
-            self.data_bytes += sum(map(len, keys)) + sum(map(len, records))
+            self.count_bytes(slot, sum(map(len, keys)) + sum(map(len, records)))
             return
-        self.data_bytes += sum(map(len, keys)) + sum(map(memory_bytes, records))
+        self.count_bytes(slot, sum(map(len, keys)) + sum(map(memory_bytes, records)))
         expiring = [
             (int.from_bytes(record[1:BODY_AT], "big"), slot, key)
             for key, record in zip(keys, records, strict=True)
@@ -661,6 +679,7 @@ class Keyspace:
         ]
         if expiring:
             self.expiring_count += len(expiring) * is_owned
+            self.weights.add(slot, len(expiring), 0)
             self.expiry_queue.load(expiring)
 
     def expire_all(self) -> None:
@@ -716,13 +735,14 @@ class Keyspace:
         old = self.engine.put(slot, key, record)
         if old is None:
             self.key_count += 1
-            self.data_bytes += len(key) + memory_bytes(record)
+            self.count_bytes(slot, len(key) + memory_bytes(record))
             if key.startswith(MARK):
                 self.databases.add(slot, key, 1, 0)
         else:
             self._replaced(slot, key, old, record)
         if record[0] == EXPIRING:
             self.expiring_count += 1
+            self.weights.numbers[2 * slot] += 1
             if key.startswith(MARK):
                 self.databases.add(slot, key, 0, 1)
             deadline_ms = deadline_of(record)
@@ -736,7 +756,7 @@ class Keyspace:
             self.key_count -= 1
             if key.startswith(MARK):
                 self.databases.add(slot, key, -1, 0)
-            self.data_bytes -= len(key) + memory_bytes(old)
+            self.count_bytes(slot, -len(key) - memory_bytes(old))
             if old[0] == EXPIRING:
                 self._forget_deadline(slot, key, old)
             number = collection_id(old)
@@ -746,13 +766,14 @@ class Keyspace:
 
     def _forget_deadline(self, slot: int, key: bytes, record: bytes) -> None:
         self.expiring_count -= 1
+        self.weights.numbers[2 * slot] -= 1
         if key.startswith(MARK):
             self.databases.add(slot, key, 0, -1)
         self.expiry_queue.discard(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
 
     def _replaced(self, slot: int, key: bytes, old: bytes, record: bytes) -> None:
         """Update the counts after a record has replaced another one."""
-        self.data_bytes += memory_bytes(record) - memory_bytes(old)
+        self.count_bytes(slot, memory_bytes(record) - memory_bytes(old))
         if old[0] == EXPIRING:
             self._forget_deadline(slot, key, old)
         number = collection_id(old)
@@ -768,9 +789,10 @@ class Keyspace:
         for slot in self.slots:
             for key, record in self.engine.items(slot):
                 self.key_count += 1
-                self.data_bytes += len(key) + memory_bytes(record)
+                self.count_bytes(slot, len(key) + memory_bytes(record))
                 deadline_ms = deadline_of(record)
                 self.databases.add(slot, key, 1, deadline_ms is not None)
                 if deadline_ms is not None:
                     self.expiring_count += 1
+                    self.weights.add(slot, 1, 0)
                     self.expiry_queue.add(deadline_ms, slot, key)

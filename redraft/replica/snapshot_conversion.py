@@ -12,6 +12,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.engine.interface import Chunk, DurableEngine, Engine, is_durable
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.slot_ownership import SlotOwnership
@@ -33,6 +34,9 @@ from redraft.snapshot.format import (
 
 _COUNTS: Final = struct.Struct(">QQQ")
 """A checkpoint begins with the keyspace's counts; blocks as in a snapshot, but without keys, follow."""
+_WEIGHED: Final = struct.Struct(">8sI")
+_WEIGHED_MARK: Final = b"\xffweights"
+"""From the semantics of release 0.3 on, this mark, a length and the `SlotWeights` come before the counts."""
 
 
 class SnapshotBuilder:
@@ -200,8 +204,16 @@ def _load_modified(keyspace: Keyspace, indexes: ModifiedIndexes) -> None:
     keyspace.recent_writes.load(indexes.index_by_bucket, indexes.forgotten_index, indexes.generations)
 
 
+def _parts(checkpoint: bytes) -> tuple[bytes, bytes]:
+    """Return a checkpoint's weights, which may be missing, and the rest."""
+    if not checkpoint.startswith(_WEIGHED_MARK):
+        return b"", checkpoint
+    end = _WEIGHED.size + _WEIGHED.unpack_from(checkpoint)[1]
+    return checkpoint[_WEIGHED.size : end], checkpoint[end:]
+
+
 def _decode(checkpoint: bytes) -> list[Item]:
-    return list(Decoder().feed(checkpoint[_COUNTS.size :]))
+    return list(Decoder().feed(_parts(checkpoint)[1][_COUNTS.size :]))
 
 
 def _checkpoint_items(engine: DurableEngine) -> list[Item]:
@@ -212,7 +224,7 @@ def _checkpoint_items(engine: DurableEngine) -> list[Item]:
 
 def checkpoint_header(checkpoint: bytes) -> Header:
     """Return a checkpoint's header, which names its last entry."""
-    header = next(Decoder().feed(checkpoint[_COUNTS.size :]))
+    header = next(Decoder().feed(_parts(checkpoint)[1][_COUNTS.size :]))
     assert isinstance(header, Header)
     return header
 
@@ -220,14 +232,21 @@ def checkpoint_header(checkpoint: bytes) -> Header:
 def encode_checkpoint(applier: Applier, group: int, term: int, configuration: bytes) -> bytes:
     """Return what an engine on disk has to store with its keys, as of the last applied entry."""
     blocks = Encoder().items(_state_without_keys(applier, group, term, configuration))
-    return _COUNTS.pack(*applier.keyspace.counts) + b"".join(blocks)
+    parts = [_COUNTS.pack(*applier.keyspace.counts), *blocks]
+    if applier.semantics >= RELEASE_0_3 and applier.keyspace.weights.known:
+        weights = applier.keyspace.weights.encode()
+        parts[:0] = _WEIGHED.pack(_WEIGHED_MARK, len(weights)), weights
+    return b"".join(parts)
 
 
 def open_checkpoint(engine: DurableEngine, slots: list[int], view: LogView) -> tuple[Applier, Header]:
     """Return the state that an engine on disk has, as of its newest checkpoint."""
     checkpoint = engine.checkpoint
     assert checkpoint is not None
-    applier = Applier(Keyspace(engine, slots, _COUNTS.unpack_from(checkpoint)), view)
+    weights, rest = _parts(checkpoint)
+    applier = Applier(Keyspace(engine, slots, _COUNTS.unpack_from(rest)), view)
+    if weights:
+        applier.keyspace.weights.load(weights)
     loader = SnapshotLoader(applier)
     for item in _decode(checkpoint):
         loader.take(item)

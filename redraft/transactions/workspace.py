@@ -32,6 +32,7 @@ from redraft.engine.native_overlay import NativeOverlay
 from redraft.engine.overlay import WRITE_BYTES, OverlayEngine
 from redraft.engine.value_record import collection_id, collection_size, payload
 from redraft.keyspace.keyspace import ChangeObserver, Keyspace
+from redraft.keyspace.slot_weights import SlotWeights
 from redraft.scripting.interpreter import AbortError
 from redraft.state.change_recorder import ChangeRecorder
 from redraft.state.execute import count_lookups
@@ -55,6 +56,8 @@ DEFERRED_BYTES: Final = 400
 """The memory of a deferred action itself."""
 NEW_IDS: Final = 1 << 62
 """New collections have ids above this one, which no group reaches."""
+_WEIGHTS: Final = SlotWeights()
+"""All workspaces write to them, and nobody reads them."""
 _MODIFIED: Final = number_array("q", [0]) * SLOTS
 """C writes to `Keyspace.modified`, which no workspace reads."""
 
@@ -104,7 +107,7 @@ class Workspace:
         settings = node.config.entry_settings
         in_c = NATIVE is not None and not settings.event_classes  # C finds no events here
         self.engine = engine = (NativeOverlay if in_c else OverlayEngine)(reads, member_bytes)
-        self._keyspace = keyspace = Keyspace(cast("Engine", engine), (0,), (0, 0, 0))
+        self._keyspace = keyspace = Keyspace(cast("Engine", engine), (0,), (0, 0, 0), _WEIGHTS)
         keyspace.slots, keyspace.collections_made, keyspace.writing = range(SLOTS), NEW_IDS, True
         keyspace.settings, keyspace.modified = settings, _MODIFIED
         if settings.event_classes:

@@ -203,7 +203,8 @@ def execute(ctx, data, runs):
     records = [sorted(keyspace.engine.items(slot)) for slot in SLOTS]
     used = ctx.reply_bytes_left, keyspace.visits_left, ctx.random.state, keyspace.collections_made
     events = keyspace.changes and (sorted(set(keyspace.changes.keys)), keyspace.changes.take_events())
-    counts = keyspace.counts, keyspace.counts_by_database
+    counts = keyspace.counts, keyspace.counts_by_database, [keyspace.weights.of([slot]) for slot in SLOTS]
+    assert keyspace.weights.of(SLOTS) == keyspace.counts[1:]
     return events, replies, records, counts, used, keyspace.expiry_queue.first()
 
 

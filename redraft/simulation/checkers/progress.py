@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from redraft.engine.hash_engine import HashEngine
+from redraft.engine.value_record import EXPIRING, memory_bytes
 from redraft.keyspace.group_votes import LOCKING, Phase
 from redraft.keyspace.keyspace import Keyspace
 from redraft.replica.apply import Applier
@@ -146,6 +147,12 @@ def _check_slots(group: int, keyspace: Keyspace, owned: set[int]) -> None:
     require(set(keyspace.slots) == owned, f"group {group} owns other slots than in the topology")
     left = [slot for slot in _used_slots(keyspace) if slot not in owned]
     require(not left, f"group {group} has keys in slots {left}, which it does not own")
+    for slot in _used_slots(keyspace):
+        items = list(keyspace.engine.items(slot))
+        expiring = sum(record[0] == EXPIRING for _key, record in items)
+        weight = expiring, sum(len(key) + memory_bytes(record) for key, record in items)
+        is_right = not keyspace.weights.known or keyspace.weights.of([slot]) == weight
+        require(is_right, f"group {group} has a wrong weight of slot {slot}")
     if (ownership := keyspace.ownership) is not None:
         ended = [*ownership.outgoing, *ownership.incoming]
         require(not ended, f"group {group} still has ended migrations: {ended}")

@@ -134,6 +134,7 @@ def _put(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, record: b
     keyspace.databases.add(slot, key, 1, record[0] == EXPIRING)
     counts[1] += size
     keyspace.data_bytes += size
+    keyspace.weights.add(slot, record[0] == EXPIRING, size)
     if record[0] == EXPIRING:
         counts[0] += 1
         keyspace.expiry_queue.add(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
@@ -145,6 +146,7 @@ def _uncount(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, old: 
     keyspace.databases.add(slot, key, -1, -(old[0] == EXPIRING))
     counts[1] -= size
     keyspace.data_bytes -= size
+    keyspace.weights.add(slot, -(old[0] == EXPIRING), -size)
     if old[0] == EXPIRING:
         counts[0] -= 1
         keyspace.expiry_queue.discard(int.from_bytes(old[1:BODY_AT], "big"), slot, key)
@@ -155,4 +157,5 @@ def _empty(keyspace: Keyspace, incoming: IncomingMigration, slots: Sequence[int]
     keyspace.data_bytes -= sum([incoming.counts.pop(slot)[1] for slot in slots])
     keyspace.expiry_queue.drop_slots(slots)
     keyspace.databases.drop_slots(slots)
+    keyspace.weights.drop_slots(slots)
     keyspace.engine.delete_slots(slots, even_if_empty=True)
