@@ -39,11 +39,16 @@ class Kind(IntEnum):
     ENTRIES = 1
     """The group's entries from index `first` through `last`: msgpack of [[term, kind, data], ...]."""
     SNAPSHOT = 2
-    """The bytes of the group's snapshot from offset `first` to before `last`."""
+    """The bytes of the group's snapshot from offset `first` to before `last`; in backups of 0.2."""
     WATERMARKS = 3
     """msgpack of [`Watermark`, ...]."""
     POSITIONS = 4
     """msgpack of {group: index}: how far the node's earlier files go."""
+    KEYS = 5
+    """This and the next ones are those of `redraft.backup.group_file`."""
+    ADDED = 6
+    REMOVED = 7
+    CONTENTS = 8
 
 
 class Watermark(NamedTuple):

@@ -1,7 +1,8 @@
-"""Takes a backup: a snapshot of each group, one after the other, and then their logs up to one instant.
+"""Takes a backup: the groups' snapshots, from several nodes at once, and then their logs up to one instant.
 
 The instant is chosen last, so it does not matter how long the snapshots take, or which slots migrate
-meanwhile.  Every step goes on from what the files have: a failed node and an interrupted run are one case.
+meanwhile.  A complete snapshot and its log outlast a failed node and an interrupted run; one that was being
+copied is begun anew.
 """
 
 from __future__ import annotations
@@ -15,11 +16,14 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 import msgspec
+from msgspec import UNSET
 
 from redraft.archive.frames import Frame, Kind, intact_frames, open_to_append
+from redraft.backup.chain import Chain, parent_of
+from redraft.backup.group_file import SYNC_BYTES, GroupWriter, PlainWriter
 from redraft.backup.manifest import (
     FORMAT,
     MANIFEST,
@@ -28,78 +32,112 @@ from redraft.backup.manifest import (
     Manifest,
     log_path,
     sha256_of,
-    snapshot_items,
     snapshot_path,
     write_json,
 )
+from redraft.backup.snapshot_copy import SnapshotCopy
 from redraft.backup.sources import Sources
-from redraft.base.errors import CorruptionError
-from redraft.base.limits import KIB, MIB
+from redraft.base.limits import KIB
+from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.engine.disk_store import fsync_path
+from redraft.snapshot.format import SnapshotCorruptionError
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transfer.client import Client, Endpoint, RefusedError, UnavailableError
 
 POLL_S: Final = 0.02
+COPIES_MAX: Final = 8
+"""Snapshots that are copied at once, each from another node."""
 FOLLOW_S: Final = 1.0
-"""How often the logs of finished groups are copied meanwhile, so that their nodes need not keep them."""
+"""How often the logs of finished groups are copied meanwhile, so that their nodes need not keep them; and for
+how long, unless one request for each takes longer."""
 LOG_S_MAX: Final = 10.0
-"""How long one log is copied before the others have their turn, and how long its node may lag."""
+"""How long the logs are copied before the instant is chosen, and how long a node may lag."""
 FOLLOWED_BYTES_MIN: Final = 64 * KIB
 """A shorter reply means that the end of a log is near."""
 RESTARTS_MAX: Final = 3
 """How often a group is copied anew because its node has not kept what was needed."""
-SYNC_BYTES: Final = 4 * MIB
-"""One large sync at the end would delay a node on the same disk."""
 
 log = logging.getLogger("redraft.backup")
 
-OnProgress = Callable[[int, str], None]
-"""Takes the bytes that were read so far, and what is being done."""
+OnProgress = Callable[[int, int, str], None]
+"""Takes the keys that were read so far, about how many there are, and a note."""
 
 
-class _SnapshotId(msgspec.Struct, frozen=True):
+class _Snapshot(msgspec.Struct, frozen=True):
+    """A complete one."""
+
     node: int
     index: int
-    size: int
+    keys: int
+    sha256: str
 
 
 class _Unfinished(msgspec.Struct):
     cluster_id: str
     name: str
     """By which nodes know this backup."""
-    snapshots: dict[int, _SnapshotId] = {}
+    salt: bytes
+    """Empty for format 1."""
+    parent: str
+    """The checksum of its manifest; "" for a full backup."""
+    snapshots: dict[int, _Snapshot] = {}
+
+
+def _no_progress(_done: int, _total: int, _note: str) -> None:
+    pass
 
 
 def take_backup(
     endpoint: Endpoint,
     directory: Path,
-    on_progress: OnProgress = lambda _bytes, _note: None,
+    on_progress: OnProgress = _no_progress,
     *,
+    since: Chain | None = None,
     connect: Callable[[Endpoint], Client] = Client,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Manifest:
-    """Write a backup to a new directory, or complete one; raises a RedraftError or OSError."""
-    with closing(Sources(endpoint, connect)) as sources, _locked(directory):
-        download = _Download(sources, directory, endpoint.timeout_s, on_progress, sleep)
-        manifest = download.run()
-        sources.release(download.name)
-        return manifest
+    """Write a backup to a new directory, or complete one; raises a RedraftError or OSError.
+
+    It leaves out what the backup `since` has.
+    """
+    with closing(Sources(endpoint, connect)) as sources:
+        if since is not None:
+            _check_parent(since, sources.cluster_id)
+        with _locked(directory):
+            download = _Download(sources, directory, endpoint.timeout_s, sleep, since=since, spreads=True)
+            manifest = download.run(on_progress)
+            sources.release(download.name)
+            return manifest
 
 
 @contextmanager
 def held_backup(
     endpoint: Endpoint, directory: Path, connect: Callable[[Endpoint], Client], sleep: Callable[[float], None]
 ) -> Iterator[tuple[Sources, str]]:
-    """Write a backup; within this, the nodes keep the logs after it under the name that is yielded."""
+    """Write a backup; within this, the nodes keep the logs after it under the name that is yielded.
+
+    Its reader goes on with these logs, so it takes from the endpoint's node all that that one has.
+    """
     directory.mkdir(0o700)
     with closing(Sources(endpoint, connect)) as sources:
-        download = _Download(sources, directory, endpoint.timeout_s, lambda _bytes, _note: None, sleep)
+        download = _Download(sources, directory, endpoint.timeout_s, sleep, since=None, spreads=False)
         try:
-            download.run()
+            download.run(_no_progress)
             yield sources, download.name
         finally:
             sources.release(download.name)
+
+
+def _check_parent(since: Chain, cluster_id: str) -> None:
+    if since.manifest.cluster_id != cluster_id:
+        raise BackupError(f"{since.directory} is a backup of another cluster: take a full backup first.")
+    if not since.manifest.salt:
+        raise BackupError(
+            f"{since.directory} has the format of release 0.2, in which backups are written until "
+            "the cluster has switched to 0.3: take a full backup after that."
+        )
 
 
 @contextmanager
@@ -118,20 +156,25 @@ def _locked(directory: Path) -> Iterator[None]:
         os.close(fd)
 
 
-def _begin_or_resume(directory: Path, cluster_id: str) -> _Unfinished:
-    path = directory / UNFINISHED
+def _begin_or_resume(directory: Path, sources: Sources, since: Chain | None) -> _Unfinished:
+    cluster_id = sources.cluster_id
+    path, parent = directory / UNFINISHED, since.manifest.checksum if since else ""
     if (directory / MANIFEST).exists():
         raise BackupError(f"{directory} has a complete backup already: name a new directory.")
     if not path.exists():
         if set(os.listdir(directory)) - {"lost+found", path.with_suffix(".new").name}:
             raise BackupError(f"{directory} is not empty: name a new directory.")
-        write_json(path, _Unfinished(cluster_id, secrets.token_hex(16)))
+        salt = secrets.token_bytes(16) if sources.semantics >= RELEASE_0_3 else b""  # it may yet go back
+        salt = (since.manifest.salt if since else None) or salt
+        write_json(path, _Unfinished(cluster_id, secrets.token_hex(16), salt, parent))
     try:
         unfinished = msgspec.json.decode(path.read_bytes(), type=_Unfinished)
     except msgspec.MsgspecError:
-        raise BackupError(f"{path} is damaged: name a new directory.") from None
+        raise BackupError(f"{path} is damaged, or of another release: name a new directory.") from None
     if unfinished.cluster_id != cluster_id:
         raise BackupError(f"{directory} has a part of a backup of another cluster: name a new directory.")
+    if unfinished.parent != parent:
+        raise BackupError(f"The backup in {directory} was begun with another --since: name a new directory.")
     return unfinished
 
 
@@ -149,134 +192,205 @@ class _Download:
         sources: Sources,
         directory: Path,
         timeout_s: float,
-        on_progress: OnProgress,
         sleep: Callable[[float], None],
+        *,
+        since: Chain | None,
+        spreads: bool,
     ) -> None:
         self._sources = sources
         self._directory = directory
         self._timeout_s = timeout_s
-        self._on_progress = on_progress
         self._sleep = sleep
-        self._state = _begin_or_resume(directory, sources.cluster_id)
+        self._since = since
+        self._spreads = spreads
+        self._on_progress: OnProgress = _no_progress
+        self._state = _begin_or_resume(directory, sources, since)
         self.name = self._state.name
-        self._indexes: dict[int, int] = {}
+        self._indexes = {
+            group: _cut_after_intact(log_path(directory, group)) or snapshot.index
+            for group, snapshot in self._state.snapshots.items()
+            if snapshot_path(directory, group).exists()
+        }
         """By group with a complete snapshot, the last entry that its files have."""
+        sources.holders = {group: self._state.snapshots[group].node for group in self._indexes}
+        self._copies: dict[int, SnapshotCopy] = {}
+        """By node."""
+        self._waiting: list[int] = []
+        """Groups whose copy has not begun."""
         self._restarts: Counter[int] = Counter()
         self._bytes = 0
-        self._note = ""
         self._followed_at = time.monotonic()
         self._failing_since: float | None = None
 
-    def run(self) -> Manifest:
+    def run(self, on_progress: OnProgress) -> Manifest:
+        self._on_progress = on_progress
+        try:
+            manifest = self._retry()
+        finally:
+            for copy in self._copies.values():
+                copy.close()
+        write_json(self._directory / MANIFEST, manifest)
+        (self._directory / UNFINISHED).unlink()
+        return manifest
+
+    def _retry(self) -> Manifest:
         while True:
             try:
-                manifest = self._attempt()
-                break
+                return self._attempt()
             except UnavailableError as error:
                 self._failing_since = self._failing_since or time.monotonic()
                 if time.monotonic() - self._failing_since >= self._timeout_s:
                     raise BackupError(f"{error} The same command goes on with this backup.") from None
                 self._sleep(10 * POLL_S)
-        write_json(self._directory / MANIFEST, manifest)
-        (self._directory / UNFINISHED).unlink()
-        return manifest
 
     def _attempt(self) -> Manifest:
-        groups = self._sources.refresh()
-        for group in self._state.snapshots.keys() - groups:
-            self._discard(group)
-        for number, group in enumerate(groups):
-            self._note = f"{number} of {len(groups)} snapshots"
-            if group not in self._indexes:
-                self._copy_snapshot(group)
-        self._note = "logs"
-        self._follow_logs()
+        while self._find_waiting() or self._copies:  # groups may be made while the others are copied
+            self._copy_snapshots()
+        self._follow_logs(LOG_S_MAX)
         unix_ms, topology, pairs = self._sources.call(self._sources.node_of(TOPOLOGY_GROUP), "BACKUP-INSTANT")
         indexes = dict(sorted(pairs))
         if indexes.keys() != self._indexes.keys() or any(self._indexes[g] > indexes[g] for g in indexes):
             raise UnavailableError("The groups keep changing.")
         for group, index in indexes.items():
             self._copy_log_through(group, index)
-        paths = [of(self._directory, group) for group in indexes for of in (snapshot_path, log_path)]
-        for path in (*paths, self._directory.absolute().parent):
-            fsync_path(path)
-        files = {path.name: sha256_of(path) for path in paths}
-        return Manifest(FORMAT, self._state.cluster_id, unix_ms, topology, indexes, files).sealed()
+        files = {}
+        for group in indexes:
+            fsync_path(path := log_path(self._directory, group))
+            files[snapshot_path(self._directory, group).name] = self._state.snapshots[group].sha256
+            files[path.name] = sha256_of(path)
+        for path in self._directory.glob("group-*"):
+            if path.name not in files:  # of a group that was dropped while it was being copied
+                path.unlink()
+        fsync_path(self._directory.absolute().parent)
+        parent = parent_of(self._directory, self._since) if self._since else UNSET
+        state, version = self._state, FORMAT if self._state.salt else 1
+        return Manifest(
+            version, state.cluster_id, unix_ms, topology, indexes, files, "", state.salt or UNSET, parent
+        ).sealed()
 
-    def _copy_snapshot(self, group: int) -> None:
-        path, node = snapshot_path(self._directory, group), self._sources.node_of(group)
-        snapshot, offset = self._state.snapshots.get(group), _cut_after_intact(path)
-        if snapshot is None or offset < snapshot.size:
-            while (reply := self._call(node, "BACKUP-SNAPSHOT", group)) is None:
-                self._meanwhile()
+    # ---- snapshots ----
+
+    def _find_waiting(self) -> bool:
+        groups = self._sources.refresh()
+        for group in self._state.snapshots.keys() - groups:
+            self._discard(group)
+        begun = self._indexes.keys() | {copy.group for copy in self._copies.values()}
+        self._waiting = [group for group in groups if group not in begun]
+        return bool(self._waiting)
+
+    def _copy_snapshots(self) -> None:
+        self._begin_copies()
+        while self._copies:
+            copies, has_moved = list(self._copies.values()), False
+            for copy in copies:
+                with self._ending_on_failure(copy):
+                    copy.ask()
+            for copy in copies:
+                with self._ending_on_failure(copy):
+                    count = copy.take_reply()
+                has_moved |= count is not None
+                if count:
+                    self._bytes, self._failing_since = self._bytes + count, None
+                if copy.is_complete:
+                    self._finish(copy)
+                    self._begin_copies()
+            self._show_progress()
+            if time.monotonic() - self._followed_at >= FOLLOW_S:
+                self._follow_logs(FOLLOW_S)
+            if not has_moved:
                 self._sleep(POLL_S)
-            if snapshot is None or snapshot != _SnapshotId(node, *reply):
-                if offset:
-                    log.warning("Group %d is copied anew: node %d has another snapshot of it.", group, node)
+
+    def _begin_copies(self) -> None:
+        for group in list(self._waiting):
+            if len(self._copies) >= COPIES_MAX:
+                return
+            nodes = self._sources.nodes_of(group)[: None if self._spreads else 1]
+            if (node := next((each for each in nodes if each not in self._copies), None)) is not None:
+                self._waiting.remove(group)
                 self._discard(group)
-                snapshot, offset = self._state.snapshots.setdefault(group, _SnapshotId(node, *reply)), 0
-                write_json(self._directory / UNFINISHED, self._state)
-        while offset < snapshot.size and (
-            data := self._call(node, "BACKUP-READ", group, snapshot.index, offset)
-        ):
-            self._append(path, Frame(Kind.SNAPSHOT, data, group, offset, offset + len(data)))
-            offset += len(data)
-            self._failing_since = None
-            self._meanwhile()
+                path, salt = snapshot_path(self._directory, group), self._state.salt
+                writer = GroupWriter(path, group, salt, self._since) if salt else PlainWriter(path, group)
+                self._copies[node] = SnapshotCopy(self._sources, self.name, group, node, writer)
+
+    @contextmanager
+    def _ending_on_failure(self, copy: SnapshotCopy) -> Iterator[None]:
+        """The other copies go on after the failure of one."""
         try:
-            deque(snapshot_items(path), maxlen=0)  # the node's disk may have damaged it
-        except CorruptionError as error:
-            self._sources.avoid(node)
-            self._restart(group, f"{error} It came from node {node}.")
-        self._indexes[group] = _cut_after_intact(log_path(self._directory, group)) or snapshot.index
+            with self._restarting_if_gone(copy.group):
+                try:
+                    yield
+                except SnapshotCorruptionError as error:
+                    self._sources.avoid(copy.node, copy.group)
+                    self._restart(copy.group, f"The snapshot from node {copy.node} is damaged: {error}.")
+        except UnavailableError:
+            self._copies.pop(copy.node).close()
+            raise
 
-    def _meanwhile(self) -> None:
-        self._on_progress(self._bytes, self._note)
-        if time.monotonic() - self._followed_at >= FOLLOW_S:
-            self._follow_logs()
+    def _finish(self, copy: SnapshotCopy) -> None:
+        group, sha256 = copy.group, copy.writer.finish()
+        self._copies.pop(copy.node).close()
+        self._state.snapshots[group] = _Snapshot(copy.node, copy.index, copy.writer.keys, sha256)
+        open_to_append(log_path(self._directory, group)).close()
+        write_json(self._directory / UNFINISHED, self._state)
+        self._indexes[group], self._sources.holders[group] = copy.index, copy.node
 
-    def _follow_logs(self) -> None:
-        for group in self._indexes:
-            deadline = time.monotonic() + LOG_S_MAX
-            while self._copy_entries(group, INT64_MAX) >= FOLLOWED_BYTES_MIN and time.monotonic() < deadline:
-                self._on_progress(self._bytes, self._note)
+    def _show_progress(self) -> None:
+        finished = sum(each.keys for each in self._state.snapshots.values())
+        done = finished + sum(copy.writer.keys for copy in self._copies.values())
+        others = [*self._waiting, *(copy.group for copy in self._copies.values())]
+        note = f"{format_size(self._bytes)} read" + ("" if others else ", now the logs")
+        self._on_progress(done, finished + self._sources.keys_of(others), note)
+
+    # ---- logs ----
+
+    def _follow_logs(self, duration_s: float) -> None:
+        behind, deadline = list(self._indexes), time.monotonic() + duration_s
+        while behind:
+            behind = [group for group in behind if self._copy_entries(group, INT64_MAX) >= FOLLOWED_BYTES_MIN]
+            self._show_progress()
+            if time.monotonic() >= deadline:
+                break
         self._followed_at = time.monotonic()
 
     def _copy_log_through(self, group: int, last: int) -> None:
         waited_s = 0.0
         while self._indexes[group] < last:
             if self._copy_entries(group, last):
-                self._on_progress(self._bytes, self._note)
+                self._show_progress()
             elif (waited_s := waited_s + POLL_S) < LOG_S_MAX:
                 self._sleep(POLL_S)
             else:
-                self._sources.avoid(node := self._sources.node_of(group))
+                self._sources.avoid(node := self._sources.node_of(group), group)
                 raise UnavailableError(f"Node {node} lags behind in group {group}.")
 
     def _copy_entries(self, group: int, last: int) -> int:
         """Copy the next entries, if there are any; return their bytes."""
-        after = self._indexes[group]
-        index, body = self._call(self._sources.node_of(group), "BACKUP-LOG", group, after, last)
+        after, node = self._indexes[group], self._sources.node_of(group)
+        with self._restarting_if_gone(group):
+            index, body = self._sources.call(node, "BACKUP-LOG", self.name, group, after, last, group=group)
+        self._sources.holders[group] = node
         if index == after:
             return 0
-        self._append(log_path(self._directory, group), Frame(Kind.ENTRIES, body, group, after + 1, index))
+        with open_to_append(path := log_path(self._directory, group)) as file:
+            size = file.write(Frame(Kind.ENTRIES, body, group, after + 1, index).encode())
+            needs_sync = file.tell() % SYNC_BYTES < size
+        if needs_sync:
+            fsync_path(path)
+        self._bytes += len(body)
         self._indexes[group] = index
         return len(body)
 
-    def _append(self, path: Path, frame: Frame) -> None:
-        with open_to_append(path) as file:
-            file.write(frame.encode())
-        if self._bytes % SYNC_BYTES + len(frame.body) >= SYNC_BYTES:
-            fsync_path(path)
-        self._bytes += len(frame.body)
+    # ---- starting over ----
 
-    def _call(self, node: int, command: str, group: int, *numbers: int) -> Any:
+    @contextmanager
+    def _restarting_if_gone(self, group: int) -> Iterator[None]:
         try:
-            return self._sources.call(node, command, self._state.name, group, *numbers)
+            yield
         except RefusedError as error:
             if not error.reply.startswith("GONE"):
                 raise
-            self._restart(group, f"{error} A larger log_bytes_max lets it keep more.")
+            hint = " A larger log_bytes_max lets it keep more." if "compacted" in error.reply else ""
+            self._restart(group, f"{error}{hint}")
 
     def _restart(self, group: int, why: str) -> NoReturn:
         self._discard(group)
@@ -287,7 +401,8 @@ class _Download:
         raise UnavailableError(why)
 
     def _discard(self, group: int) -> None:
-        self._state.snapshots.pop(group, None)
+        if self._state.snapshots.pop(group, None):
+            write_json(self._directory / UNFINISHED, self._state)  # before another file takes the name
         self._indexes.pop(group, None)
         for path_of in (log_path, snapshot_path):
             path_of(self._directory, group).unlink(missing_ok=True)

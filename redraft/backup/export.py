@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
+from redraft.backup.chain import Chain
 from redraft.backup.download import take_backup
 from redraft.backup.state import BackupState, open_backup
 from redraft.transfer.client import Client, Endpoint, TransferError
@@ -37,11 +38,11 @@ def export(
                 meter.update(count)
             yield record
 
-    with reporter.phase("Reading", None, "bytes") as meter:
-        take_backup(endpoint, backup, lambda done, note: meter.update(done, note=note), connect=connect)
+    with reporter.phase("Reading", None, "keys") as meter:
+        take_backup(endpoint, backup, meter.update, connect=connect)
     path.touch(0o600)
     with (
-        open_backup(backup, work_directory) as state,
+        open_backup(Chain(backup, reporter=reporter), work_directory) as state,
         reporter.phase("Writing", state.key_count, "keys") as meter,
         path.open("wb") as file,
     ):

@@ -1,6 +1,6 @@
 """The files of a backup.
 
-    group-N.snapshot    a snapshot of the group, in frames (`redraft.archive.frames`)
+    group-N.snapshot    a snapshot of the group (`redraft.backup.group_file`); format 1: its bytes in frames
     group-N.log         its entries from there to the instant of the backup
     manifest.json       written last: a backup without it is not complete
     unfinished.json     until then: what an interrupted backup needs to go on
@@ -13,25 +13,36 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
-from redraft.archive.frames import frames_of, open_to_append
+from redraft.archive.frames import open_to_append
 from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
+from redraft.base.limits import MIB
 from redraft.engine.disk_store import fsync_path
-from redraft.snapshot.format import Decoder, Item, SnapshotCorruptionError
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 MANIFEST: Final = "manifest.json"
 UNFINISHED: Final = "unfinished.json"
 
 
 class BackupError(RedraftError):
     """A backup can't be taken or restored."""
+
+
+class Parent(msgspec.Struct, frozen=True):
+    """The earlier backup that has what a later one lacks."""
+
+    checksum: str
+    """Of its manifest."""
+    unix_ms: int
+    path: str
+    """Where it was, relative to the later one."""
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -48,6 +59,9 @@ class Manifest(msgspec.Struct, frozen=True):
     """By name, the SHA-256."""
     checksum: str = ""
     """The SHA-256 of all this."""
+    salt: bytes | UnsetType = UNSET
+    """Of the fingerprints; format 1 has none."""
+    parent: Parent | UnsetType = UNSET
 
     def sealed(self) -> Manifest:
         """Return it with the right checksum."""
@@ -63,18 +77,6 @@ def snapshot_path(directory: Path, group: int) -> Path:
 def log_path(directory: Path, group: int) -> Path:
     """Return the file with a group's entries."""
     return directory / f"group-{group}.log"
-
-
-def snapshot_items(path: Path) -> Iterator[Item]:
-    """Yield the items of a snapshot; raises CorruptionError."""
-    decoder = Decoder()
-    try:
-        for frame in frames_of(path):
-            yield from decoder.feed(frame.read())
-        if not decoder.ended:
-            raise SnapshotCorruptionError("it ends too early")
-    except SnapshotCorruptionError as error:
-        raise CorruptionError(f"The snapshot in {path} is damaged: {error}.") from None
 
 
 def sha256_of(path: Path) -> str:
@@ -95,7 +97,7 @@ def write_json(path: Path, content: msgspec.Struct) -> None:
 
 
 def read_manifest(directory: Path) -> Manifest:
-    """Return the manifest of a backup, having compared all files with their checksums."""
+    """Return the manifest of a backup; see `check_files` too."""
     path = directory / MANIFEST
     if not path.exists():
         if (directory / UNFINISHED).exists():
@@ -110,10 +112,22 @@ def read_manifest(directory: Path) -> Manifest:
         raise CorruptionError(f"{path} is damaged: {error}.") from None
     if manifest != manifest.sealed():
         raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
-    for name, expected in manifest.files.items():
-        if sha256_of(directory / name) != expected:
-            raise CorruptionError(f"{directory / name} is damaged: its checksum is wrong.")
     return manifest
+
+
+def check_files(checksums: Mapping[Path, str], on_progress: Callable[[int, int], None]) -> None:
+    """Raise CorruptionError unless each file has its SHA-256; `on_progress` gets bytes done and in all."""
+    if missing := [path for path in checksums if not path.exists()]:
+        raise CorruptionError(f"The backup in {missing[0].parent} is damaged: {missing[0]} is missing.")
+    done, total = 0, sum(path.stat().st_size for path in checksums)
+    for path, expected in checksums.items():
+        digest = hashlib.sha256()
+        with path.open("rb") as file:
+            while data := file.read(MIB):
+                digest.update(data)
+                on_progress(done := done + len(data), total)
+        if digest.hexdigest() != expected:
+            raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
 
 
 def show_time(unix_ms: int) -> str:

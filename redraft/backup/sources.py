@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ from redraft.acl.rules import LOCAL_USER
 from redraft.backup.manifest import BackupError
 from redraft.base.address import parse_address
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.transfer.client import Client, Endpoint, TransferError, UnavailableError, Word
+from redraft.transfer.client import Client, Endpoint, TransferError, UnavailableError, Word, encode_command
 
 SILENCE_MAX_S: Final = 20.0
 """After this time without an answer another node is asked."""
@@ -29,6 +29,8 @@ class _Member(msgspec.Struct):
 class _Group(msgspec.Struct):
     id: int
     voters: list[int]
+    keys: int | None = None
+    """None: the node has no replica."""
 
 
 class _Status(msgspec.Struct):
@@ -38,6 +40,7 @@ class _Status(msgspec.Struct):
     cluster_id: str
     nodes: list[_Member]
     groups: list[_Group]
+    semantics: int = 0
 
 
 class Sources:
@@ -48,16 +51,35 @@ class Sources:
         self._connect = connect
         with connect(self._endpoint) as client:
             self._status = msgspec.json.decode(client.call("REDRAFT", "STATUS"), type=_Status)
-        self.cluster_id = self._status.cluster_id
+        self.cluster_id, self.semantics = self._status.cluster_id, self._status.semantics
         self._first = self._status.node
         self._clients = {self._first: client}
-        self._failed_at: dict[int, float] = {}
+        self._streams: dict[int, Client] = {}
+        """A second connection, on which a request may be under way."""
+        self._failed_at: dict[tuple[int, int | None], float] = {}
+        """By node and group; None stands for all groups."""
+        self.holders: dict[int, int] = {}
+        """By group, the node that keeps its log for this backup."""
+        self._keys: dict[int, int] = {}
+        self._voters: dict[int, list[int]] = {}
+        self._learn(self._status)
+
+    def _learn(self, status: _Status) -> None:
+        self._keys |= {each.id: each.keys for each in status.groups if each.keys is not None}
+        self._voters = {each.id: each.voters for each in self._status.groups}
+        self._voters[TOPOLOGY_GROUP] = [member.id for member in self._status.nodes]
+
+    def keys_of(self, groups: list[int]) -> int:
+        """Return about how many keys some groups have; one that no node has told of counts as average."""
+        average = sum(self._keys.values()) // max(1, len(self._keys))
+        return sum(self._keys.get(group, average) for group in groups if group != TOPOLOGY_GROUP)
 
     def refresh(self) -> list[int]:
         """Ask where the replicas are now; return the groups."""
         self._status = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STATUS"), type=_Status)
         if self._status.cluster_id != self.cluster_id:
             raise BackupError("A node of another cluster has answered: the backup can't go on.")
+        self._learn(self._status)
         return self.groups
 
     @property
@@ -70,28 +92,66 @@ class Sources:
         """The connection to the node that the user has named."""
         return self._clients[self._first]
 
-    def node_of(self, group: int) -> int:
-        """Return the node to ask for a group."""
-        members = [member.id for member in self._status.nodes]
-        nodes = next((each.voters for each in self._status.groups if each.id == group), members)
-        return min(nodes, key=lambda node: (self._failed_at.get(node, 0), node != self._first))
+    def nodes_of(self, group: int) -> list[int]:
+        """Return the nodes with a replica that have never failed, or else the one that did longest ago."""
+        nodes = self._voters.get(group) or self._voters[TOPOLOGY_GROUP]
+        failed_at = {
+            node: max(self._failed_at.get((node, None), 0), self._failed_at.get((node, group), 0))
+            for node in nodes
+        }
+        best = [node for node in nodes if failed_at[node] == min(failed_at.values())]
+        return sorted(best, key=lambda node: node != self._first)
 
-    def call(self, node: int, *words: Word) -> Any:
-        """Return a node's reply to REDRAFT with these words."""
-        try:
+    def node_of(self, group: int) -> int:
+        """Return the node to ask for a group's log."""
+        return self.holders.get(group) or self.nodes_of(group)[0]
+
+    def call(self, node: int, *words: Word, group: int | None = None) -> Any:
+        """Return a node's reply to REDRAFT with these words, which may concern only one group."""
+        with self._avoiding(node):
             if node not in self._clients:
                 self._clients[node] = self._open(node)
-            return self._clients[node].call("REDRAFT", *words)
+            (reply,) = self._clients[node].pipeline([("REDRAFT", *words)])
+        with self._avoiding(node, group):
+            return self._clients[node].checked(reply)
+
+    def post(self, node: int, *words: Word) -> None:
+        """Send REDRAFT with these words; `reply` or `drop_reply` must follow before the node's next one."""
+        with self._avoiding(node):
+            if node not in self._streams:
+                self._streams[node] = self._open(node)
+            self._streams[node].send(encode_command(("REDRAFT", *words)))
+
+    def reply(self, node: int, group: int) -> Any:
+        """Return the reply to `post`."""
+        with self._avoiding(node):
+            (reply,) = self._streams[node].receive(1)
+        with self._avoiding(node, group):
+            return self._streams[node].checked(reply)
+
+    def drop_reply(self, node: int) -> None:
+        """Do not wait for the reply to `post`."""
+        self._streams[node].close()
+
+    @contextmanager
+    def _avoiding(self, node: int, group: int | None = None) -> Iterator[None]:
+        try:
+            yield
         except UnavailableError:
-            self.avoid(node)
+            self.avoid(node, group)
             raise
 
-    def avoid(self, node: int) -> None:
-        """Ask the others first from now on."""
-        self._failed_at[node] = time.monotonic()
+    def avoid(self, node: int, group: int | None = None) -> None:
+        """Ask the others first from now on, for one group or for all."""
+        self._failed_at[node, group] = time.monotonic()
+        self.holders = {g: n for g, n in self.holders.items() if n != node or group not in (g, None)}
 
     def _open(self, node: int) -> Client:
-        member = next(each for each in self._status.nodes if each.id == node)
+        if node == self._first:
+            return self._connect(self._endpoint)
+        member = next((each for each in self._status.nodes if each.id == node), None)
+        if member is None:
+            raise UnavailableError(f"Node {node} has left the cluster.")
         address = parse_address(member.address)
         if self._endpoint.login[:1] == (LOCAL_USER.decode(),):
             raise UnavailableError(f"Node {node} is needed too, for which a local user can't log in.")
@@ -101,15 +161,18 @@ class Sources:
             status = msgspec.json.decode(client.call("REDRAFT", "STATUS"), type=_Status)
         if (status.cluster_id, status.node) != (self.cluster_id, node):
             raise UnavailableError(f"From here, {address.client} is not the address of node {node}.")
+        self._learn(status)
         return client
 
     def release(self, name: str) -> None:
         """Tell the nodes that a backup needs nothing more; those that miss it find out by themselves."""
-        for node in self._clients:
+        for node in sorted(self._clients.keys() | self._streams.keys()):
+            if (node, None) in self._failed_at and node not in self.holders.values():
+                continue
             with suppress(TransferError):
                 self.call(node, "BACKUP-END", name)
 
     def close(self) -> None:
         """Close the connections."""
-        for client in self._clients.values():
+        for client in (*self._clients.values(), *self._streams.values()):
             client.close()

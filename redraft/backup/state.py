@@ -1,9 +1,14 @@
-"""The contents of a backup: the state of all groups, opened without a cluster."""
+"""The contents of a backup: the state of all groups, opened without a cluster.
+
+Memory is bounded: what does not fit into `MEMORY_BYTES_MAX` is unpacked into temporary files, and the keys
+of a large backup are read one group at a time, unless somebody asks for all `groups`.
+"""
 
 from __future__ import annotations
 
+import os
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import chain
 from pathlib import Path
@@ -13,8 +18,9 @@ import hiredis
 import msgspec
 
 from redraft.archive.frames import decode_entries, frames_of
+from redraft.backup.chain import Chain
 from redraft.backup.group_replay import GroupReplay
-from redraft.backup.manifest import log_path, read_manifest, snapshot_items, snapshot_path
+from redraft.backup.manifest import log_path
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import MIB
 from redraft.engine.cached_disk_engine import open_disk_engine
@@ -31,56 +37,82 @@ from redraft.topology.slots import SLOTS, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transfer.records import KeyRecord
 
-ENGINE_MEMORY_BYTES: Final = 32 * MIB
-"""For each group, where the state is on disk."""
+MEMORY_BYTES_MAX: Final = 192 * MIB
+"""For the keys of all groups that are open."""
+ENGINE_MEMORY_SHARE: Final = 6
+"""An engine on disk takes up to so many times the size of its memtable."""
+ENGINE_MEMORY_BYTES_MIN: Final = MIB // 4
+DISK_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory
+_NOT_EACH_SLOT_ONCE: Final = "The groups of the backup do not have each slot exactly once."
 
 
 @contextmanager
-def open_backup(directory: Path, work_directory: Path | None = None) -> Iterator[BackupState]:
-    """Verify a backup and load it: into memory, or into temporary files in `work_directory`."""
+def open_backup(backup: Path | Chain, work_directory: Path | None = None) -> Iterator[BackupState]:
+    """Verify a backup and open it; with `work_directory`, all keys are unpacked there, and none in memory."""
     with ExitStack() as stack:
+        yield BackupState(backup if isinstance(backup, Chain) else Chain(backup), work_directory, stack)
 
-        def new_engine() -> Engine:
-            if work_directory is None:
-                return HashEngine()
-            path = Path(
-                stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=work_directory))
-            )
-            return stack.enter_context(
-                closing(open_disk_engine(opener("rocksdb")(path), ENGINE_MEMORY_BYTES))
-            )
 
-        yield BackupState(directory, new_engine)
+def _default_work_directory() -> str | None:
+    return DISK_TEMP if "TMPDIR" not in os.environ and os.access(DISK_TEMP, os.W_OK) else None
 
 
 class BackupState:
     """As of the backup, until `redraft.backup.point_in_time` advances it."""
 
-    def __init__(self, directory: Path, new_engine: Callable[[], Engine]) -> None:
-        self.manifest = manifest = read_manifest(directory)
+    def __init__(self, backup: Chain, work_directory: Path | None, stack: ExitStack) -> None:
+        """`stack` closes the engines."""
+        self.manifest = manifest = backup.manifest
         self.unix_ms = manifest.unix_ms
-        self._new_engine = new_engine
+        self._backup, self._work_directory, self._stack = backup, work_directory, stack
         self._topology = TopologyApplier(decode_topology(manifest.initial_topology), None)
-        self.groups = {TOPOLOGY_GROUP: GroupReplay(self._topology)}
-        self._load(directory, TOPOLOGY_GROUP)
-        for record in self.topology.groups:
-            self.add_group(record)
-            if record.group_id in manifest.indexes:
-                self._load(directory, record.group_id)
+        self._groups = {TOPOLOGY_GROUP: GroupReplay(self._topology)}
+        self._load(self._groups[TOPOLOGY_GROUP], TOPOLOGY_GROUP)
+        self._unloaded = list(self.topology.groups)
+        self._extents = {group: backup.extent(group) for group in manifest.indexes if group != TOPOLOGY_GROUP}
+        self._is_small = sum(each.memory_bytes for each in self._extents.values()) <= MEMORY_BYTES_MAX
+        if self._is_small:
+            self._load_all()
 
-    def _load(self, directory: Path, group: int) -> None:
-        replay, path = self.groups[group], log_path(directory, group)
-        replay.load(snapshot_items(snapshot_path(directory, group)))
+    @property
+    def groups(self) -> dict[int, GroupReplay]:
+        """All of them, with the topology group."""
+        self._load_all()
+        return self._groups
+
+    def _load_all(self) -> None:
+        records, self._unloaded = self._unloaded, []
+        for record in records:
+            if record.group_id in self.manifest.indexes:
+                replay = self._groups[record.group_id] = _empty_group(record, self._new_engine())
+                self._load(replay, record.group_id)
+            else:
+                self.add_group(record)
+
+    def _load(self, replay: GroupReplay, group: int) -> None:
+        path = log_path(self._backup.directory, group)
+        replay.load(self._backup.items(group))
         replay.follow(chain.from_iterable(map(decode_entries, frames_of(path))))
         while replay.step():
             pass
         if replay.applier.applied_index != self.manifest.indexes[group]:
             raise CorruptionError(f"{path} does not end with entry {self.manifest.indexes[group]}.")
 
+    def _new_engine(self) -> Engine:
+        """Return one for a group that is open together with all others."""
+        return self._open_engine(self._stack, fits=self._is_small, sharers=len(self._extents))
+
+    def _open_engine(self, stack: ExitStack, *, fits: bool, sharers: int) -> Engine:
+        if fits and self._work_directory is None:
+            return stack.enter_context(closing(HashEngine()))
+        directory = self._work_directory or _default_work_directory()
+        path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
+        memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_SHARE // sharers, ENGINE_MEMORY_BYTES_MIN)
+        return stack.enter_context(closing(open_disk_engine(opener("rocksdb")(path), memory_bytes)))
+
     def add_group(self, record: GroupRecord) -> GroupReplay:
         """Add a group as it is before its first entry."""
-        keyspace = Keyspace(self._new_engine(), slots_in(record.initial_slots), (0, 0, 0))
-        return self.groups.setdefault(record.group_id, GroupReplay(Applier(keyspace, None)))
+        return self.groups.setdefault(record.group_id, _empty_group(record, self._new_engine()))
 
     @property
     def topology(self) -> Topology:
@@ -99,23 +131,47 @@ class BackupState:
 
     def _slots(self) -> list[tuple[GroupReplay, list[int]]]:
         if (slots := self.slots_by_group()) is None:
-            raise CorruptionError("The groups of the backup do not have each slot exactly once.")
+            raise CorruptionError(_NOT_EACH_SLOT_ONCE)
         return [(self.groups[group], sorted(own)) for group, own in slots.items()]
 
     @property
     def key_count(self) -> int:
-        """With expired keys that were not deleted yet."""
+        """With expired keys that were not deleted yet; an estimate while the groups are not loaded."""
+        if self._unloaded:
+            return sum(each.keys for each in self._extents.values())
         return sum(replay.keyspace.count(slots) for replay, slots in self._slots())
 
     @property
     def last_database(self) -> int:
-        """The highest one that has keys."""
+        """The highest one that has keys; according to the snapshots while the groups are not loaded."""
+        if self._unloaded:
+            return max(each.last_database for each in self._extents.values())
         return max(max(replay.keyspace.counts_by_database) for replay in self.groups.values())
 
     def records(self) -> Iterator[KeyRecord]:
         """Yield all keys; those of different databases alternate."""
-        for replay, slots in self._slots():
+        for replay, slots in self._groups_in_turn() if self._unloaded else self._slots():
             yield from replay.records(slots, self.unix_ms)
+
+    def _groups_in_turn(self) -> Iterator[tuple[GroupReplay, list[int]]]:
+        """Yield what `_slots` returns, but keep a group open only while it is read, or has frozen slots."""
+        served: list[int] = []
+        frozen: list[GroupReplay] = []
+        with ExitStack() as kept:
+            for record in (each for each in self._unloaded if each.group_id in self._extents):
+                with ExitStack() as stack:
+                    fits = self._extents[record.group_id].memory_bytes <= MEMORY_BYTES_MAX
+                    replay = _empty_group(record, self._open_engine(stack, fits=fits, sharers=1))
+                    self._load(replay, record.group_id)
+                    served += (own := sorted(replay.keyspace.served))
+                    yield replay, own
+                    if len(own) != len(replay.keyspace.slots):
+                        frozen.append(replay)
+                        kept.push(stack.pop_all())
+            rests = [sorted(set(each.keyspace.slots).difference(served)) for each in frozen]
+            if sorted(chain(served, *rests)) != list(range(SLOTS)):
+                raise CorruptionError(_NOT_EACH_SLOT_ONCE)
+            yield from zip(frozen, rests, strict=True)
 
     def libraries(self) -> list[bytes]:
         """Return the source of each library of functions."""
@@ -133,5 +189,9 @@ class BackupState:
 
     def _read(self, *words: bytes) -> list[bytes]:
         reader = hiredis.Reader()
-        reader.feed(self.groups[TOPOLOGY_GROUP].execute(list(words)))
+        reader.feed(self._groups[TOPOLOGY_GROUP].execute(list(words)))
         return list(reader.gets())
+
+
+def _empty_group(record: GroupRecord, engine: Engine) -> GroupReplay:
+    return GroupReplay(Applier(Keyspace(engine, slots_in(record.initial_slots), (0, 0, 0)), None))

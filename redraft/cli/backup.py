@@ -12,6 +12,7 @@ from typing import Final
 import click
 
 from redraft.archive.reader import Archive
+from redraft.backup.chain import Chain, Link
 from redraft.backup.download import take_backup
 from redraft.backup.manifest import BackupError, show_time
 from redraft.backup.point_in_time import Replay
@@ -21,6 +22,7 @@ from redraft.cli.endpoint import node_endpoint
 from redraft.cli.options import at_option, timeout_option
 from redraft.cli.progress import Progress
 from redraft.transfer.client import Client
+from redraft.transfer.reporter import Reporter
 
 LATEST: Final = "latest"
 
@@ -37,7 +39,14 @@ work_dir_option = click.option(
     "--work-dir",
     type=_DIRECTORY,
     metavar="DIR",
-    help="Unpack the keys into temporary files in this directory instead of into memory.",
+    help="Unpack the keys into temporary files here.  [default: in memory if few, else TMPDIR or /var/tmp]",
+)
+_parents_option = click.option(
+    "--parents",
+    type=_DIRECTORY,
+    multiple=True,
+    metavar="DIR",
+    help="An earlier backup that has moved away from the later one, or a directory of such; may be repeated.",
 )
 
 
@@ -56,44 +65,67 @@ def backup() -> None:
 
     \b
     redraft backup DIR --at HOST:PORT    short for: redraft backup save DIR ...
+    redraft backup DIR --since EARLIER   only what has changed
     redraft backup verify DIR
     """
 
 
 @backup.command()
 @click.argument("directory", type=_DIRECTORY)
+@click.option(
+    "--since",
+    type=_DIRECTORY,
+    metavar="EARLIER",
+    help="Store only what has changed since this backup, which a restore then needs too.",
+)
+@_parents_option
 @at_option
 @timeout_option(60.0)
-def save(directory: Path, at: str, timeout_s: float) -> None:
+def save(directory: Path, since: Path | None, parents: Sequence[Path], at: str, timeout_s: float) -> None:
     """Write all groups as of one instant to a new directory.
 
     Clients go on meanwhile. After an interruption the same command goes on where it was.
     """
     endpoint = node_endpoint(at, timeout_s)
-    with file_errors(directory), Progress("backup", unit="bytes") as progress:
-        manifest = take_backup(endpoint, directory, lambda done, note: progress.update(done, note=note))
+    with file_errors(directory):
+        earlier = _chain(since, parents) if since else None
+        with Progress("backup") as progress:
+            manifest = take_backup(endpoint, directory, progress.update, since=earlier)
         size = sum((directory / name).stat().st_size for name in manifest.files)
     click.echo(
         f"Backed up the cluster as of {show_time(manifest.unix_ms)} to {directory}: {size / 1e6:,.1f} MB."
     )
+    if earlier:
+        _say_needed(earlier.links)
+
+
+def _chain(directory: Path, parents: Sequence[Path]) -> Chain:
+    return Chain(directory, parents, Reporter(click.echo, Progress))
+
+
+def _say_needed(links: Sequence[Link]) -> None:
+    click.echo(f"It holds only changes, and needs {', '.join(str(link.directory) for link in links)}.")
 
 
 @backup.command()
 @click.argument("directory", type=_DIRECTORY)
+@_parents_option
 @_archive_option
 @work_dir_option
-def verify(directory: Path, archives: Sequence[Path], work_dir: Path | None) -> None:
+def verify(directory: Path, parents: Sequence[Path], archives: Sequence[Path], work_dir: Path | None) -> None:
     """Check a backup and read every key of it, without a cluster.
 
     With --archive, also say up to which time it can be restored. Exits with 1 for damage or a hole.
     """
-    with file_errors(directory), open_backup(directory, work_dir) as state:
+    with file_errors(directory), open_backup(chain := _chain(directory, parents), work_dir) as state:
         count = 0
         with Progress("verify", state.key_count) as progress:
             for count, _record in enumerate(state.records(), 1):
                 if not count % 4096:
                     progress.update(count)
         click.echo(f"The backup as of {show_time(state.unix_ms)} is whole: {count:,} keys.")
+        if chain.links[1:]:
+            _say_needed(chain.links[1:])
         if archives:
             archive = _replay(state, archives, None)
             click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
@@ -122,6 +154,7 @@ def parse_time(text: str) -> int | None:
     metavar="TIME",
     help="A time after the backup: ISO 8601 (local without a zone), Unix seconds, or `latest`.",
 )
+@_parents_option
 @_archive_option
 @click.option("--flush", is_flag=True, help="Delete all keys and functions of the cluster first.")
 @click.option("--data-only", is_flag=True, help="Leave the cluster's users and settings as they are.")
@@ -131,6 +164,7 @@ def restore_command(
     directory: Path,
     at: str,
     to: str | None,
+    parents: Sequence[Path],
     archives: Sequence[Path],
     flush: bool,
     data_only: bool,
@@ -149,7 +183,7 @@ def restore_command(
     with Client(endpoint) as client:
         if not flush:
             check_is_empty(client)
-    with file_errors(directory), open_backup(directory, work_dir) as state:
+    with file_errors(directory), open_backup(_chain(directory, parents), work_dir) as state:
         if archives:
             _replay(state, archives, to_ms)
         with Progress("restore", state.key_count) as progress:

@@ -37,6 +37,7 @@ def status_of(node: Node) -> dict[str, Any]:
         "node": context.node_id,
         "hex_id": cluster.member(context.node_id).hex_id,
         "cluster_id": cluster.cluster_id,
+        "semantics": context.semantics,
         "epoch": cluster.epoch,
         "incarnation": context.incarnation,
         "ready": node.ready,

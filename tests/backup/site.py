@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hiredis
+
 from redraft.archive.reader import Archive
 from redraft.archive.writer import ArchiveWriter
+from redraft.backup.chain import Chain
 from redraft.backup.download import take_backup
 from redraft.backup.point_in_time import Replay
 from redraft.backup.replication_stream import open_stream
@@ -31,13 +34,19 @@ class Site(ServedCluster):
     def unix_ms(self):
         return int(self.cluster.nodes[1].heartbeat.wall_ms())
 
-    def back_up(self, at=1):
+    def back_up(self, at=1, since=None):
         return take_backup(
             Endpoint(Address("127.0.0.1", 7000 + at), timeout_s=10),
             self.backup_dir,
+            since=since and Chain(since),
             connect=lambda endpoint: _Client(endpoint, self),
             sleep=lambda seconds: self.run(int(seconds * 1000)),
         )
+
+    def back_up_changes(self, name):
+        """Take the next backup of a chain, beside the last one."""
+        since, self.backup_dir = self.backup_dir, self.backup_dir.with_name(name)
+        return self.back_up(since=since)
 
     def stream(self, at=1):
         """Return a context with the replication stream of a node."""
@@ -78,8 +87,15 @@ class _Client(Client):
     def __enter__(self):
         return self
 
-    def pipeline(self, commands):
-        (words,) = commands
+    def send(self, requests):
+        reader = hiredis.Reader()
+        reader.feed(requests)
+        self._words = [
+            int(word) if word.isdigit() and len(word) < 20 else word.decode() for word in reader.gets()
+        ]
+
+    def receive(self, _count):
+        words = self._words
         self._site.before_call(self._number, words[1:])
         if self._number in self._site.cluster.paused:
             raise UnavailableError("No node answers.")

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from redraft.backup import download, state
 from redraft.backup.manifest import MANIFEST, BackupError, read_manifest
 from redraft.backup.state import open_backup
 from redraft.base.errors import CorruptionError
@@ -28,13 +29,17 @@ def is_amid_group_2(words):
 
 
 def interrupt(site):
+    """Stop a backup when it has groups 0 and 1, and a part of group 2."""
+
     def before_call(_node, words):
         if is_amid_group_2(words):
             raise KeyboardInterrupt
 
     site.before_call = before_call
-    with pytest.raises(KeyboardInterrupt):
-        site.back_up()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(download, "COPIES_MAX", 1)
+        with pytest.raises(KeyboardInterrupt):
+            site.back_up()
     calls = []
     site.before_call = lambda _node, words: calls.append(words)
     return calls
@@ -60,23 +65,21 @@ def test_every_type_is_as_dump_gives_it(tmp_path, on_disk):
             (3, key.encode(), deadline if key == "list" else None, client.call("DUMP", key).encode("latin-1"))
             for key in client.call("KEYS", "*")
         }
-        with open_backup(site.backup_dir, tmp_path if on_disk else None) as state:
-            assert set(state.records()) == expected
-            assert (len(expected), state.last_database) == (9, 3)
-        assert not site.cluster.nodes[1].snapshots.backups
+        with open_backup(site.backup_dir, tmp_path if on_disk else None) as opened:
+            assert set(opened.records()) == expected
+            assert (len(expected), opened.last_database) == (9, 3)
+        assert not any(node.snapshots.backups for node in site.cluster.nodes.values())
 
 
-def test_an_interrupted_backup_goes_on_where_it_was(filled):
+def test_an_interrupted_backup_keeps_its_complete_groups(filled):
     calls = interrupt(filled)
     with pytest.raises(BackupError, match="not complete"):
         filled.restored()
-    torn = filled.backup_dir / "group-2.snapshot"
-    torn.write_bytes(torn.read_bytes()[:-5])
+    (filled.backup_dir / "group-1.log").write_bytes(b"RDA1 and a torn frame")
     filled.client().call("MSET", "a", 1, "b", 2, "c", 3)
     filled.ship()
     filled.client().call("SAVE")  # it would cut the logs
     filled.back_up()
-    assert next((words[2], words[4]) for words in calls if words[0] == "BACKUP-READ") == (2, 2000)
     assert {words[2] for words in calls if words[0] == "BACKUP-SNAPSHOT"} == {2, 3}
     assert filled.restored() == KEYS | {"a": "1", "b": "2", "c": "3"}
 
@@ -96,10 +99,37 @@ def test_groups_are_copied_anew_when_the_node_has_let_go(filled, monkeypatch, ca
 
 
 def test_another_node_takes_over(filled):
-    filled.before_call = lambda _node, words: is_amid_group_2(words) and filled.cluster.paused.add(1)
+    paused = filled.cluster.paused
+    filled.before_call = lambda node, words: is_amid_group_2(words) and not paused and paused.add(node)
     filled.back_up()
     assert filled.cluster.paused
     assert filled.restored() == KEYS
+
+
+def test_several_nodes_are_read_at_once(filled):
+    reads = []
+    filled.before_call = lambda node, words: words[0] == "BACKUP-READ" and reads.append((node, words[2]))
+    filled.back_up()
+    assert {node for node, _ in reads[:6]} == {1, 2, 3}
+    assert len(set(reads)) == 4
+    assert filled.restored() == KEYS
+
+
+@pytest.mark.parametrize("memory_bytes", [0, 100_000])
+def test_a_large_backup_is_read_one_group_at_a_time(filled, monkeypatch, tmp_path, memory_bytes):
+    """On disk, or in memory if each fits."""
+    filled.back_up()
+    (temp := tmp_path / "temp").mkdir()
+    monkeypatch.setattr(state, "_default_work_directory", lambda: temp)
+    monkeypatch.setattr(state, "MEMORY_BYTES_MAX", memory_bytes)
+    with open_backup(filled.backup_dir) as opened:
+        assert opened.key_count == len(KEYS)
+        assert {len(list(temp.iterdir())) for _ in opened.records()} == {0 if memory_bytes else 1}
+    assert filled.restored() == KEYS
+    filled.client().call("SET", "later", 1)
+    filled.ship()
+    assert filled.restored(None) == KEYS | {"later": "1"}
+    assert not list(temp.iterdir())
 
 
 def test_groups_on_other_nodes(tmp_path):

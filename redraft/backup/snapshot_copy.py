@@ -1,0 +1,66 @@
+"""Copies the snapshot of one group from one node into a backup, a request at a time.
+
+The next request is sent before a reply is worked on, so several nodes read while one thread writes.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from redraft.backup.group_file import GroupWriter, PlainWriter
+from redraft.backup.sources import Sources
+from redraft.snapshot.format import Decoder, SnapshotCorruptionError
+
+
+class SnapshotCopy:
+    """Methods raise TransferError, SnapshotCorruptionError and OSError."""
+
+    def __init__(
+        self, sources: Sources, name: str, group: int, node: int, writer: GroupWriter | PlainWriter
+    ) -> None:
+        """`name` is that of the backup."""
+        self.group, self.node, self.writer = group, node, writer
+        self.index = 0
+        """The last entry in the snapshot; 0 until the node has begun it."""
+        self._sources, self._name = sources, name
+        self._decoder = Decoder()
+        self._offset = 0
+        self._is_asking = False
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the writer has all of it."""
+        return self._decoder.ended
+
+    def ask(self) -> None:
+        """Send the next request, unless that was done."""
+        if not self._is_asking:
+            command, more = (
+                ("BACKUP-READ", (self.index, self._offset)) if self.index else ("BACKUP-SNAPSHOT", ())
+            )
+            self._sources.post(self.node, command, self._name, self.group, *more)
+            self._is_asking = True
+
+    def take_reply(self) -> int | None:
+        """Wait for the reply, and write it; return its bytes, or None if the snapshot has not begun."""
+        self._is_asking = False
+        reply = self._sources.reply(self.node, self.group)
+        if not self.index:
+            self.index = reply[0] if reply else 0
+            return 0 if reply else None
+        if not reply:
+            raise SnapshotCorruptionError("it ends too early")
+        self._offset += len(reply)
+        self.ask()
+        self.writer.take(reply, self._decoder.feed(reply))
+        if self.is_complete:
+            self._is_asking = False
+            self._sources.reply(self.node, self.group)  # empty: it was asked for before the end was seen
+        return len(reply)
+
+    def close(self) -> None:
+        """End it, complete or not."""
+        if self._is_asking:
+            self._sources.drop_reply(self.node)
+        with suppress(OSError):  # a complete file is durable already
+            self.writer.close()
