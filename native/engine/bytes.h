@@ -28,6 +28,8 @@ typedef struct {
  * can't go on, and the log has everything that was acknowledged.
  */
 void *allocated(void *memory);
+/* Return zeros whose pages take no memory until they are written: a group uses few of the entries by slot. */
+void *allocate_sparse(size_t size);
 
 static inline PyObject *new_bytes(slice bytes) {
     return allocated(PyBytes_FromStringAndSize(bytes.data, (Py_ssize_t)bytes.size));

@@ -31,8 +31,9 @@ void cache_count_members(cache *c, int slot, const node *members, int sign) {
 }
 
 void cache_slot_deleted(cache *c, int slot) {
-    count(&c->keys, slot, -c->keys.slot_bytes[slot]);
-    count(&c->members, slot, -c->members.slot_bytes[slot]);
+    /* Pages that are never written take no memory. */
+    if (c->keys.slot_bytes[slot]) count(&c->keys, slot, -c->keys.slot_bytes[slot]);
+    if (c->members.slot_bytes[slot]) count(&c->members, slot, -c->members.slot_bytes[slot]);
 }
 
 /* ---- reading ---- */

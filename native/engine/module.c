@@ -277,7 +277,7 @@ static bool set_memtables(cache *c, PyObject *active, PyObject *frozen) {
 
 METHOD(become_cache, 5) {
     if (t->cache) return PyErr_Format(PyExc_TypeError, "a cache already");
-    cache *c = allocated(PyMem_Calloc(1, sizeof *c));
+    cache *c = allocate_sparse(sizeof *c);
     c->engine = Py_NewRef(args[0]);
     if (PyObject_GetBuffer(args[1], &c->sizes, PyBUF_WRITABLE) == 0 &&
         (c->sizes.len == SLOTS * sizeof(int64_t) || fail(PyExc_ValueError, "not a size for each slot")) &&
@@ -393,7 +393,7 @@ METHOD(expire_due, 4) {
 
 static PyObject *table_new(PyTypeObject *type, PyObject *Py_UNUSED(args), PyObject *Py_UNUSED(keywords)) {
     table_object *self = (table_object *)PyType_GenericAlloc(type, 0);
-    if (self) self->table = allocated(PyMem_Calloc(1, sizeof(table)));
+    if (self) self->table = allocate_sparse(sizeof(table));
     return (PyObject *)self;
 }
 

@@ -26,6 +26,7 @@ from redraft.base.config import Config
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
 from redraft.base.system_memory import system_memory
 from redraft.commands import semantics
+from redraft.engine.file_allowance import OPEN_FILES
 from redraft.engine.registry import opener
 from redraft.engine.rocksdb import BLOCK_CACHE
 from redraft.monitoring.observer import Observer
@@ -257,6 +258,7 @@ def _replica_storage(config: Config, path: Path, worker: Worker) -> ReplicaStora
     """Return the storage of the replicas' state for the configured engine."""
     if config.engine == "hash":
         return MemoryStorage()
+    OPEN_FILES.plan(clients=config.maxclients, stores=len(list((path / config.engine).glob("*"))))
     open_store = opener(config.engine, pause=partial(time.sleep, 0))
     return DiskStorage(path / config.engine, open_store, worker, memory_bytes=config.engine_memory_bytes)
 

@@ -128,7 +128,7 @@ class DiskEngine(LayeredStore):
 
     def __init__(self, store: DiskStore, memtable_bytes_max: int = MEMTABLE_BYTES_MAX) -> None:
         super().__init__(store, memtable_bytes_max)
-        self.tables: list[dict[bytes, bytes | None] | None] = [None] * SLOTS
+        self.tables: dict[int, dict[bytes, bytes | None]] = {}
         """By slot: the keys in the memtable."""
         self._immutable_index = 0
         """The last log entry in the immutable memtable."""
@@ -162,7 +162,7 @@ class DiskEngine(LayeredStore):
 
     def get(self, slot: int, key: bytes) -> bytes | None:
         """See `Engine.get`."""
-        table = self.tables[slot]
+        table = self.tables.get(slot)
         value: bytes | None = table.get(key, MISSING) if table is not None else MISSING
         return value if value is not MISSING else self._fetch(slot, key)
 
@@ -202,7 +202,7 @@ class DiskEngine(LayeredStore):
 
     def _writable_table(self, slot: int) -> dict[bytes, bytes | None]:
         """Return the memtable's records of a slot, for the caller to write to."""
-        table = self.tables[slot]
+        table = self.tables.get(slot)
         if table is None:
             table = self.tables[slot] = self.memtable.values(self._prefix(slot), by_position=True)
         return table
@@ -283,7 +283,7 @@ class DiskEngine(LayeredStore):
         for slot in slots:
             if sizes[slot] or even_if_empty:
                 sizes[slot] = 0
-                tables[slot] = None
+                tables.pop(slot, None)
                 version = versions.get(slot, first)
                 versions[slot] = version + 1
                 deleted.append(_SLOT_PREFIX.pack(version, slot))
@@ -380,7 +380,7 @@ class DiskEngine(LayeredStore):
     def begin_checkpoint(self, checkpoint: bytes) -> None:
         """See `DurableEngine.begin_checkpoint`."""
         assert self._immutable is None
-        immutable, self.memtable, self.tables = self.memtable, Memtable(), [None] * SLOTS
+        immutable, self.memtable, self.tables = self.memtable, Memtable(), {}
         self._freeze_copies()
         self.install_super_version()
         self.last_stored_collection = self.state.last_collection

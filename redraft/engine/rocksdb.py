@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import importlib
-import resource
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
@@ -49,12 +48,13 @@ from redraft.engine.disk_store import (
     read_failure,
     take_page,
 )
+from redraft.engine.file_allowance import OPEN_FILES, STORE_FILES_MIN
 
 SLICE: Final = 500
 """Keys written at once: about half a millisecond, during which rocksdict holds the interpreter's lock."""
-FILL_BYTES: Final = 32 << 20
-"""A bulk load flushes RocksDB's memtable each time it has written this much."""
-BUFFER_BYTES: Final = 2 * FILL_BYTES
+FILL_BYTES: Final = 8 << 20
+"""A bulk load flushes RocksDB's memtable each time it has written this much; four may wait."""
+BUFFER_BYTES: Final = 64 << 20
 """After a full disk RocksDB continues by itself once this much is free."""
 FILTER_BITS: Final = 10
 """Bits per key of the Bloom filter.
@@ -65,9 +65,8 @@ CACHE_BYTES: Final = 64 << 20
 """The size of the block cache until a node's budget sets it."""
 SYNC_BYTES: Final = 1 << 20
 """Files are written back in steps of this size: dirty pages count against a container's limit."""
-FILES_PART: Final = 64
-"""A store keeps one of so many parts of the process's open files; RocksDB itself needs 20 at least."""
-OPEN_TABLES_MAX: Final = 4096
+INFO_LOG_BYTES_MAX: Final = 1 << 20
+"""RocksDB's own log of messages; it keeps two."""
 MANIFEST_BYTES_MAX: Final = 1 << 20
 """RocksDB begins a new manifest at this size.  It is the one file that `copy_to` does not link."""
 RANGES_MAX: Final = 16384
@@ -104,15 +103,9 @@ class BlockCache:
 BLOCK_CACHE: Final = BlockCache()
 
 
-def _files_max() -> int:
-    """Return how many files one store may keep open: each group has one, and another while it is loaded."""
-    limit, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return OPEN_TABLES_MAX if limit == resource.RLIM_INFINITY else min(limit // FILES_PART, OPEN_TABLES_MAX)
-
-
-def _options() -> Options:
+def _options(files_max: int = STORE_FILES_MIN) -> Options:
     options = Options(raw_mode=True)
-    options.set_max_open_files(_files_max())
+    options.set_max_open_files(files_max)
     options.set_table_cache_num_shard_bits(0)  # each of more shards would keep a file open beyond that
     options.set_write_buffer_size(BUFFER_BYTES)
     options.set_max_write_buffer_number(4)
@@ -120,7 +113,11 @@ def _options() -> Options:
     options.set_bytes_per_sync(SYNC_BYTES)
     options.set_paranoid_checks(True)
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX)
+    options.set_manifest_preallocation_size(0)  # 4 MiB of disk for each store by default
     options.set_keep_log_file_num(2)
+    options.set_max_log_file_size(INFO_LOG_BYTES_MAX)
+    options.set_stats_dump_period_sec(0)
+    options.set_stats_persist_period_sec(0)
     options.set_max_background_jobs(2)
     tables = BlockBasedOptions()
     tables.set_bloom_filter(FILTER_BITS, False)
@@ -157,7 +154,12 @@ class RocksDBStore:
         vars_of.disable_wal = True
         with _errors(path):
             # Without options for the column family rocksdict reads them from the store, but loses some.
-            self._db = Rdict(str(path), _options(), column_families={"default": _options()})
+            try:
+                options = _options(OPEN_FILES.take(path))
+                self._db = Rdict(str(path), options, column_families={"default": _options()})
+            except BaseException:
+                OPEN_FILES.release(path)
+                raise
             self.tells_waits = _READS_ARE_REDIRECTED and library_reads.tells_waits(path / "CURRENT")
         self._gate = ReadGate()
 
@@ -284,6 +286,7 @@ class RocksDBStore:
         self._gate.close()
         with contextlib.suppress(OSError, StoreCorruptionError), _errors(self._path):
             self._db.close()
+        OPEN_FILES.release(self._path)
 
     def _put(self, writes: Iterable[Write]) -> int:
         rest = iter(writes)

@@ -139,7 +139,9 @@ class Node:
             archived_index=self.archiver.pinned_index,
         )
         self.hosted.before_release = self._before_release
-        self.memory = MemoryBudget(context, replicas, links, self.snapshots.checkpoints)
+        self.memory = MemoryBudget(
+            context, replicas, links=links, requests=self.requests, checkpoints=self.snapshots.checkpoints
+        )
         self.reloads = Reloads(self.hosted, self.snapshots)
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
         long_reads = LongReads(context.now_ms)

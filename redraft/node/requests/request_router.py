@@ -27,7 +27,7 @@ LARGE_WRITES_BYTES_MAX: Final = 2 * GIB
 class RequestRouter:
     """Passes each request to the gateway of its group."""
 
-    __slots__ = ("_context", "_gateways", "_large_writes", "_work", "latches")
+    __slots__ = ("_context", "_gateways", "_large_writes", "_work", "bytes", "bytes_max", "latches")
 
     def __init__(
         self,
@@ -40,6 +40,10 @@ class RequestRouter:
         self._gateways = gateways
         self._work = work
         self._large_writes = LargeWrites(context, self.submit)
+        self.bytes = 0
+        """The memory of unanswered writes, as of the last `overloaded`."""
+        self.bytes_max = GIB
+        """Beyond it sockets are not read; the node's memory budget sets it."""
         self.latches = Latches(gateways, write_window, partial(self.submit, has_waited=True))
 
     def submit(self, request: Request, *, has_waited: bool = False) -> None:
@@ -83,10 +87,18 @@ class RequestRouter:
         """Whether sockets should not be read for now: too many requests wait, or the node stops."""
         if self._context.stopping:
             return True
-        waiting = 0
+        waiting = sent = 0
         for gateway in self._work.unanswered:  # in every turn: cheaper than a generator
-            waiting += gateway.writes.proposals.pending_bytes
-        return waiting > BACKLOG_BYTES_MAX or self._large_writes.bytes > LARGE_WRITES_BYTES_MAX
+            proposals = gateway.writes.proposals
+            waiting += proposals.pending_bytes
+            for batch in proposals.inflight.values():
+                sent += len(batch.data)
+        self.bytes = waiting + 2 * sent  # a batch is a copy of its requests
+        return (
+            waiting > BACKLOG_BYTES_MAX
+            or self.bytes > self.bytes_max
+            or self._large_writes.bytes > LARGE_WRITES_BYTES_MAX
+        )
 
     @property
     def drained(self) -> bool:

@@ -1,8 +1,9 @@
 """A node's memory budget (`memory_budget`): divides it among all that keeps data in memory by choice.
 
-Memtables, the log's entries, the messages to followers and the block cache each have a limit, a share of the
-budget.  The engines' caches get what is not in use, so they give way to the others, to clients' buffers and
-to the fixed memory of each replica.  The keys of the engine `hash` are no cache: `maxmemory` limits them.
+Memtables, the log's entries, the messages to followers, unanswered writes and the block cache each have a
+limit, a share of the budget.  The engines' caches get what is not in use, so they give way to the others, to
+clients' buffers and to the fixed memory of each replica.  The keys of the engine `hash` are no cache:
+`maxmemory` limits them.
 """
 
 from __future__ import annotations
@@ -11,13 +12,14 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
-from redraft.base.limits import GIB, KIB
+from redraft.base.limits import GIB, KIB, MIB
 from redraft.base.system_memory import SystemMemory
 from redraft.engine.interface import Cached
 from redraft.node.storage.engine_caches import EngineCaches
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
+    from redraft.node.requests.request_router import RequestRouter
     from redraft.node.runtime.context import NodeContext
     from redraft.node.storage.checkpoints import Checkpoints
     from redraft.replica.replica import Replica
@@ -27,10 +29,13 @@ BLOCK_CACHE_PERCENT: Final = 20
 LOG_CACHE_PERCENT: Final = 10
 APPENDS_PERCENT: Final = 10
 """For entries that followers have not acknowledged."""
+REQUESTS_PERCENT: Final = 15
+"""For clients' writes that are not answered."""
+REQUESTS_BYTES_MIN: Final = 16 * MIB
 CACHES_PERCENT_MIN: Final = 10
 REPLICAS_PERCENT_MAX: Final = 50
 """The shares are of what the replicas' fixed memory leaves, but of half of the budget at least."""
-REPLICA_BYTES: Final = 1024 * KIB
+REPLICA_BYTES: Final = 512 * KIB
 """The fixed memory of a replica on disk (measured): arrays by slot, and an open store."""
 WINDOW_BYTES_MIN: Final = 64 * KIB
 """Of one group's entries in flight to one follower."""
@@ -62,15 +67,23 @@ class MemoryBudget:
 
     __slots__ = (
         "_block_cache", "_caches", "_checkpoints", "_context", "_links", "_log_cache", "_next_review_ms",
-        "_next_system_ms", "_read_system", "_replicas", "_replicas_bytes", "_shared_bytes", "bytes", "system",
+        "_next_system_ms", "_read_system", "_replicas", "_replicas_bytes", "_requests", "_shared_bytes",
+        "bytes", "system",
     )  # fmt: skip
 
     def __init__(
-        self, context: NodeContext, replicas: Mapping[int, Replica], links: Links, checkpoints: Checkpoints
+        self,
+        context: NodeContext,
+        replicas: Mapping[int, Replica],
+        *,
+        links: Links,
+        requests: RequestRouter,
+        checkpoints: Checkpoints,
     ) -> None:
         self._context = context
         self._replicas = replicas
         self._links = links
+        self._requests = requests
         self._checkpoints = checkpoints
         self._caches = EngineCaches(replicas, checkpoints)
         self._log_cache: SharedCache = NoCache()
@@ -109,6 +122,7 @@ class MemoryBudget:
         )
         self._shared_bytes = self.bytes - min(self._replicas_bytes, self.bytes * REPLICAS_PERCENT_MAX // 100)
         self._log_cache.limit(min(config.log_cache_bytes, self._share(LOG_CACHE_PERCENT)))
+        self._requests.bytes_max = max(self._share(REQUESTS_PERCENT), REQUESTS_BYTES_MIN)
         self._block_cache.limit(self._share(BLOCK_CACHE_PERCENT))
         self._limit_engines()
         self._limit_appends()
@@ -136,6 +150,7 @@ class MemoryBudget:
             "block_cache": self._block_cache.bytes,
             "log_cache": self._log_cache.bytes,
             "links": sum(map(self._links.queued_bytes, self._links.by_peer)),
+            "requests": self._requests.bytes,
             "clients": self._context.clients.held_bytes,
             "replicas": self._replicas_bytes,
         }

@@ -53,6 +53,8 @@ STAGGER: Final = 0.75
 limit, the third at 1.5 times, when the first has long finished."""
 CHECK_MS: Final = 500.0
 """How often the scheduler looks for a replica that is due."""
+SOONER_FACTOR: Final = 10
+"""So much sooner after it has found a checkpoint due."""
 BACKUP_CHECK_MS: Final = 50.0
 """The same during a backup, which waits for one group after the other."""
 UNWRITTEN_BYTES_MAX: Final = 8 << 20
@@ -179,6 +181,8 @@ class SnapshotScheduler:
             due = self._find_due()
             if due is not None:
                 self.make(due)
+                if due.applier.keyspace.engine.on_disk:  # hundreds of groups need more than two a second
+                    self._next_check_ms = now_ms + check_ms / SOONER_FACTOR
         elif self.saves.began_ms is not None and self._writer is None:
             self._continue_save()
 
