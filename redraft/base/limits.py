@@ -31,6 +31,7 @@ COMMAND_ARGUMENTS_MAX: Final = 8 * MIB  # in one command; each needs some 120 by
 CLIENT_READ_BYTES: Final = 64 * KIB  # one recv; malloc would map and unmap a larger buffer each time
 CLIENT_BULK_READ_BYTES: Final = 256 * KIB  # one recv while a long argument arrives
 CLIENT_READS_PER_TURN: Final = 16  # reads of a long argument before other connections get their turn
+CLIENTS_READ_BYTES_PER_TURN: Final = 8 * MIB  # of all clients, before the node sees if it is overloaded
 LONG_REQUEST_BYTES: Final = 4 * MIB  # from this size on, long arguments of a write are sent in parts
 CLIENT_SEND_REPLIES: Final = 64  # queued replies in one sendmsg
 CLIENT_SEND_BYTES: Final = 4 * MIB  # of buffered replies, before other connections get their turn

@@ -30,6 +30,7 @@ from redraft.engine.file_allowance import OPEN_FILES
 from redraft.engine.registry import opener
 from redraft.engine.rocksdb import BLOCK_CACHE
 from redraft.monitoring.observer import Observer
+from redraft.node.allocator import ProcessHeap
 from redraft.node.control.acl_file import Users, configured_users
 from redraft.node.driver import Driver
 from redraft.node.node import Node
@@ -76,6 +77,7 @@ async def serve(config: Config, stop: trio.Event, security: Security | None = No
         ExitStack() as after_worker,
         closing(Worker()) as worker,
         closing(Reactor()) as reactor,
+        closing(ProcessHeap()) as heap,
     ):
         users = _users(config, directory)
         bootstrap = _bootstrap(config, directory, users)
@@ -98,7 +100,9 @@ async def serve(config: Config, stop: trio.Event, security: Security | None = No
                 storage = _replica_storage(config, directory.engine_path, worker)
                 after_worker.callback(storage.close)
                 node = _node(config, cluster, bootstrap, directory, node_log, store, storage, users)
-                node.memory.attach(system_memory, log_cache=node_log.entry_cache, block_cache=BLOCK_CACHE)
+                node.memory.attach(
+                    system_memory, heap, log_cache=node_log.entry_cache, block_cache=BLOCK_CACHE
+                )
                 peers.admit = JoinHandler(node.requests.submit, bootstrap, reactor.wake)
                 with closing(node):
                     driver = Driver(node, reactor, node_log, worker, failed=_end_soon)

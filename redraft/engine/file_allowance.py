@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import resource
-import threading
 from typing import Final
 
 from redraft.base.limits import FILES_MAX, FILES_RESERVED
@@ -23,10 +22,9 @@ log = logging.getLogger("redraft.node")
 
 
 class FileAllowance:
-    """A process's; any thread may use it."""
+    """A process's; any thread may use it, as each use changes one item of a dict."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
         self._clients = 0
         self._expected = 0
         self._granted: dict[object, int] = {}
@@ -40,20 +38,18 @@ class FileAllowance:
         """Return how many files a store may keep open until `release`."""
         limit, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         limit = FILES_MAX if limit == resource.RLIM_INFINITY else limit
-        with self._lock:
-            free = limit - min(self._clients + FILES_RESERVED, limit // 2) - sum(self._granted.values())
-            part = free // (abs(self._expected - len(self._granted)) + SPARE_PARTS)
-            granted = self._granted[store] = min(max(part, STORE_FILES_MIN), STORE_FILES_MAX)
-            if granted > free and not self._has_warned:
-                self._has_warned = True
-                text = "the limit of %d open files is too low for %d replicas: raise it with ulimit -n"
-                log.warning(text, limit, max(self._expected, len(self._granted)))
+        free = limit - min(self._clients + FILES_RESERVED, limit // 2) - sum(self._granted.values())
+        part = free // (abs(self._expected - len(self._granted)) + SPARE_PARTS)
+        granted = self._granted[store] = min(max(part, STORE_FILES_MIN), STORE_FILES_MAX)
+        if granted > free and not self._has_warned:
+            self._has_warned = True
+            text = "the limit of %d open files is too low for %d replicas: raise it with ulimit -n"
+            log.warning(text, limit, max(self._expected, len(self._granted)))
         return granted
 
     def release(self, store: object) -> None:
         """A store is closed."""
-        with self._lock:
-            self._granted.pop(store, None)
+        self._granted.pop(store, None)
 
 
 OPEN_FILES: Final = FileAllowance()

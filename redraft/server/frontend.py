@@ -139,6 +139,7 @@ class FrontEnd(Services):
     def _flush(self) -> None:
         clients, memory = self.clients, self.memory
         clients.now_ms, clients.paused = self.node.now_ms(), self.node.overloaded
+        clients.turn_bytes = 0
         refused_bytes = self.redirects.buffered_bytes
         if memory.reserve_end or ((memory.buffered_bytes or refused_bytes) and memory.is_over):
             memory.use_reserve()

@@ -16,6 +16,7 @@ from redraft.base.limits import GIB, KIB, MIB
 from redraft.base.system_memory import SystemMemory
 from redraft.engine.interface import Cached
 from redraft.node.storage.engine_caches import EngineCaches
+from redraft.node.storage.heap_feedback import Heap, HeapFeedback
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
@@ -33,8 +34,8 @@ REQUESTS_PERCENT: Final = 15
 """For clients' writes that are not answered."""
 REQUESTS_BYTES_MIN: Final = 16 * MIB
 CACHES_PERCENT_MIN: Final = 10
-REPLICAS_PERCENT_MAX: Final = 50
-"""The shares are of what the replicas' fixed memory leaves, but of half of the budget at least."""
+FIXED_PERCENT_MAX: Final = 60
+"""The shares are of what the replicas' fixed memory and the heap's waste leave; these count up to so much."""
 REPLICA_BYTES: Final = 512 * KIB
 """The fixed memory of a replica on disk (measured): arrays by slot, and an open store."""
 WINDOW_BYTES_MIN: Final = 64 * KIB
@@ -66,9 +67,9 @@ class MemoryBudget:
     """One node's.  Until `attach` it assumes the same machine everywhere, so that simulations repeat."""
 
     __slots__ = (
-        "_block_cache", "_caches", "_checkpoints", "_context", "_links", "_log_cache", "_next_review_ms",
-        "_next_system_ms", "_read_system", "_replicas", "_replicas_bytes", "_requests", "_shared_bytes",
-        "bytes", "system",
+        "_block_cache", "_caches", "_checkpoints", "_context", "_feedback", "_links", "_log_cache",
+        "_next_review_ms", "_next_system_ms", "_read_system", "_replicas", "_replicas_bytes", "_requests",
+        "_shared_bytes", "_withheld_bytes", "bytes", "system",
     )  # fmt: skip
 
     def __init__(
@@ -90,6 +91,8 @@ class MemoryBudget:
         self._block_cache: SharedCache = NoCache()
         self.system = SystemMemory(16 * GIB, 16 * GIB)
         self._read_system: Callable[[], SystemMemory] = lambda: self.system
+        self._feedback: HeapFeedback | None = None
+        self._withheld_bytes = 0
         self._next_review_ms = self._next_system_ms = 0.0
         self.bytes = 0
         """The budget."""
@@ -99,10 +102,16 @@ class MemoryBudget:
         self.review()
 
     def attach(
-        self, read_system: Callable[[], SystemMemory], *, log_cache: SharedCache, block_cache: SharedCache
+        self,
+        read_system: Callable[[], SystemMemory],
+        heap: Heap,
+        *,
+        log_cache: SharedCache,
+        block_cache: SharedCache,
     ) -> None:
         """Go by the limits of a real process, and take charge of its caches."""
         self._read_system, self._log_cache, self._block_cache = read_system, log_cache, block_cache
+        self._feedback = HeapFeedback(heap)
         self.system = read_system()
         self.review()
 
@@ -120,7 +129,8 @@ class MemoryBudget:
             for replica in self._replicas.values()
             if (keyspace := replica.applier.keyspace).engine.on_disk
         )
-        self._shared_bytes = self.bytes - min(self._replicas_bytes, self.bytes * REPLICAS_PERCENT_MAX // 100)
+        fixed_bytes = self._replicas_bytes + self._withheld_bytes
+        self._shared_bytes = self.bytes - min(fixed_bytes, self.bytes * FIXED_PERCENT_MAX // 100)
         self._log_cache.limit(min(config.log_cache_bytes, self._share(LOG_CACHE_PERCENT)))
         self._requests.bytes_max = max(self._share(REQUESTS_PERCENT), REQUESTS_BYTES_MIN)
         self._block_cache.limit(self._share(BLOCK_CACHE_PERCENT))
@@ -131,6 +141,11 @@ class MemoryBudget:
         """Every TICK_MS, after the snapshots had their turn: they would wait for ever under many writes."""
         if now_ms >= self._next_system_ms:
             self._next_system_ms, self.system = now_ms + SYSTEM_REVIEW_MS, self._read_system()
+        config, feedback = self._context.config, self._feedback
+        if feedback is not None and config.engine != "hash" and not config.engine_memory_bytes:
+            if feedback.tick(now_ms, self.bytes):
+                self._next_review_ms = now_ms
+            self._withheld_bytes = feedback.withheld_bytes
         if now_ms >= self._next_review_ms:
             self._next_review_ms = now_ms + REVIEW_MS
             self.review()
@@ -153,6 +168,7 @@ class MemoryBudget:
             "requests": self._requests.bytes,
             "clients": self._context.clients.held_bytes,
             "replicas": self._replicas_bytes,
+            "waste": self._withheld_bytes,
         }
 
     def _share(self, percent: int) -> int:

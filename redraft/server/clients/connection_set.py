@@ -33,6 +33,7 @@ class ConnectionSet:
         self.node, self.reactor, self.by_number = node, reactor, by_number
         self.now_ms, self.config = node.now_ms(), node.config
         self.paused = False
+        self.turn_bytes = 0  # read since `paused` was last set anew
         self.counters = ClientCounters(self.now_ms)
         self.memory = ClientMemory(self, refused)
         self.waiting: dict[Connection, None] = {}  # those with a `Wait`

@@ -19,6 +19,7 @@ from redraft.base.limits import (
     CLIENT_BULK_READ_BYTES,
     CLIENT_READ_BYTES,
     CLIENT_READS_PER_TURN,
+    CLIENTS_READ_BYTES_PER_TURN,
     UNAUTHENTICATED_INPUT_BYTES_MAX,
 )
 from redraft.commands.errors import BIG_INLINE, UNBALANCED_QUOTES, protocol_error
@@ -107,6 +108,10 @@ class RequestReader:
             self.readable = self.hung_up
         clients = connection.clients
         clients.counters.bytes_in += len(data)
+        clients.turn_bytes += len(data)
+        if clients.turn_bytes > CLIENTS_READ_BYTES_PER_TURN:
+            clients.paused = True
+            clients.reactor.wake()
         connection.active_ms = clients.now_ms
         return data
 
