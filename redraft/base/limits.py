@@ -147,6 +147,11 @@ IDLE_INTERPRETER_BYTES_MAX: Final = 16 * MIB
 MEMORY_BUDGET_BYTES_MIN: Final = 16 * MIB
 ENGINE_MEMORY_BYTES_MIN: Final = 64 * KIB
 
+# Snapshots on their way between nodes.
+SNAPSHOT_SENDS_MAX: Final = 4  # that a node sends at once; more wait, except that of the topology group
+SNAPSHOT_RECEIVES_MAX: Final = 4  # likewise
+SNAPSHOT_STALLED_MS: Final = 10_000  # one whose peer has been silent for so long does not count
+
 # The node's main loop.
 TICK_MS: Final = 20  # the resolution of all timers of the node
 APPLY_SLICE_BYTES: Final = 256 * KIB  # whole entries applied before the node looks at its sockets again

@@ -72,6 +72,7 @@ class BTreeStore:
     needs_refresh = True
     tells_waits = False
     copies_by_links = False
+    file_format = ""
 
     def __init__(self, path: Path) -> None:
         """Open the tree in a directory, or create it; raises StoreCorruptionError and OSError."""

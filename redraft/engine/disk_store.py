@@ -90,6 +90,8 @@ class StoreCorruptionError(CorruptionError):
 
 PARTIAL_SUFFIX: Final = ".partial"
 """Suffix of the directory in which a copy of a store is made."""
+IMMUTABLE_SUFFIXES: Final = (".sst", ".blob")
+"""Of files that never change, and whose names an open store never uses again."""
 DAMAGE_NOTE: Final = "damaged"
 """A file in a store's directory that describes its damage; such a store must not be opened again."""
 
@@ -186,6 +188,10 @@ class DiskStore(Protocol):
         call with the rest.  Runs in a worker.  After an OSError or a crash any of the keys may be left, or
         go later, so nothing may be written to the ranges before a call has succeeded.
         """
+
+    @property
+    def file_format(self) -> str:
+        """Stores with the same format open the files of each other's copies; "" if these are not sent."""
 
     @property
     def copies_by_links(self) -> bool:

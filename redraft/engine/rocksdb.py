@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import importlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
@@ -71,6 +72,8 @@ MANIFEST_BYTES_MAX: Final = 1 << 20
 """RocksDB begins a new manifest at this size.  It is the one file that `copy_to` does not link."""
 RANGES_MAX: Final = 16384
 """Ranges deleted by one `delete_ranges`."""
+LAYOUT: Final = 1
+"""Rises when an earlier release could not use a store: for its options, or the keys of `disk_engine`."""
 BATCH: Final = "batch.new"
 """The file of a batch that is being written."""
 
@@ -101,6 +104,13 @@ class BlockCache:
 
 
 BLOCK_CACHE: Final = BlockCache()
+
+
+@functools.cache
+def _library_version() -> str:
+    from importlib.metadata import version  # noqa: PLC0415 - a node starts sooner without it
+
+    return version("rocksdict")
 
 
 def _options(files_max: int = STORE_FILES_MIN) -> Options:
@@ -162,6 +172,11 @@ class RocksDBStore:
                 raise
             self.tells_waits = _READS_ARE_REDIRECTED and library_reads.tells_waits(path / "CURRENT")
         self._gate = ReadGate()
+
+    @property
+    def file_format(self) -> str:
+        """See `DiskStore.file_format`.  Another RocksDB may lack a feature that these files use."""
+        return f"rocksdict {_library_version()}, layout {LAYOUT}"
 
     def get(self, key: bytes) -> bytes | None:
         """See `DiskStore.get`."""

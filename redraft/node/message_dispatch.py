@@ -50,6 +50,7 @@ from redraft.transport.node_messages import (
     Wait,
     Wake,
 )
+from redraft.transport.snapshot_messages import SnapshotFloor, SnapshotOffer, SnapshotRefusal
 
 if TYPE_CHECKING:
     from redraft.node.control.topology_follower import TopologyFollower
@@ -75,6 +76,9 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         **dict.fromkeys((AppendEntries, AppendReply, RequestVote, VoteReply, TimeoutNow), raft.on_message),
         InstallSnapshot: raft.on_install_snapshot,
         InstallSnapshotReply: raft.on_install_snapshot_reply,
+        SnapshotOffer: raft.on_install_snapshot,
+        SnapshotRefusal: node.snapshots.sender.on_refusal,
+        SnapshotFloor: lambda _peer, _group, message: node.context.pacer.raise_floor(message.bytes_per_s),
         **dict.fromkeys((LeaderClaims, Support, WithdrawSupport), liveness.on_message),
         Ping: node.heartbeat.step,  # at the end of the turn one Pong answers all that came together
         Pong: liveness.on_pong,
@@ -151,12 +155,13 @@ class RaftMessages:
     def _add_missing(self, group: int) -> Replica | None:
         return self._hosted.add_blank(group) if self._topology.may_host(group) else None
 
-    def on_install_snapshot(self, peer: int, group: int, message: InstallSnapshot) -> None:
-        """Take a chunk of a leader's snapshot."""
+    def on_install_snapshot(self, peer: int, group: int, message: InstallSnapshot | SnapshotOffer) -> None:
+        """Take a chunk of a leader's snapshot, or its description."""
+        chunk = message.probe if isinstance(message, SnapshotOffer) else message
         replica = self._replicas.get(group) or self._add_missing(group)
         if replica is not None:
-            if replica.raft.on_install_snapshot(peer, message, self._context.now_ms()):
-                self._snapshots.receiver.on_chunk(peer, replica, message)
+            if replica.raft.on_install_snapshot(peer, chunk, self._context.now_ms()):
+                self._snapshots.receiver.on_message(peer, replica, message)
             self._work.stepped(replica)
 
     def on_install_snapshot_reply(self, peer: int, group: int, message: InstallSnapshotReply) -> None:

@@ -44,16 +44,18 @@ class SnapshotBuilder:
 
     __slots__ = ("_blocks", "_encoder", "_engine", "_is_open", "_view", "finished", "header", "keys_read")
 
-    def __init__(self, applier: Applier, group: int, term: int, configuration: bytes) -> None:
+    def __init__(
+        self, applier: Applier, group: int, term: int, configuration: bytes, encoder: Encoder | None = None
+    ) -> None:
         """Begin a snapshot as of the last applied entry, whose term is given.
 
         With an engine on disk it is of the newest checkpoint, which has to be written just before.
         """
         engine = applier.keyspace.engine
         if is_durable(engine):
-            self._begin(engine, _checkpoint_items(engine))
+            self._begin(engine, _checkpoint_items(engine), encoder)
         else:
-            self._begin(engine, _state_without_keys(applier, group, term, configuration))
+            self._begin(engine, _state_without_keys(applier, group, term, configuration), encoder)
 
     @classmethod
     def of_checkpoint(cls, engine: DurableEngine) -> SnapshotBuilder:
@@ -62,7 +64,7 @@ class SnapshotBuilder:
         builder._begin(engine, _checkpoint_items(engine))
         return builder
 
-    def _begin(self, engine: Engine, items: list[Item]) -> None:
+    def _begin(self, engine: Engine, items: list[Item], encoder: Encoder | None = None) -> None:
         header = items[0]
         assert isinstance(header, Header)
         self.header = header
@@ -72,7 +74,7 @@ class SnapshotBuilder:
         self._engine = engine
         self._view = engine.open_read_view()
         self._is_open = True
-        self._encoder = Encoder()
+        self._encoder = encoder or Encoder()
         self._blocks = self._encoder.items(items)
 
     def step(self, keys_max: int, bytes_max: int) -> list[bytes]:

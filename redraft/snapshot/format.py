@@ -16,6 +16,10 @@ Numbers are little-endian.  The crc is the CRC-32C of the rest of the block, con
 block before (0 for the first).  So a damaged, missing, duplicated or foreign block is found at once, and a
 valid footer vouches for the whole snapshot.  Snapshots do not depend on the engine: records have the format
 of `redraft.engine.value_record`, in any order.  This module knows nothing of files.
+
+Between two engines that share a format of files, a snapshot may be those files instead.  They travel as
+
+    file chunk = crc u32, bytes       the crc is the CRC-32C of: transfer id u64, offset u64, bytes
 """
 
 from __future__ import annotations
@@ -42,6 +46,7 @@ BLOCK_BYTES_MAX: Final = (1 << 30) + (64 << 20)
 _BLOCK: Final = struct.Struct("<IIB3x")
 _KEYS: Final = struct.Struct("<II")
 _ID: Final = struct.Struct("<Q")
+_PLACE: Final = struct.Struct("<QQ")
 
 
 class SnapshotCorruptionError(Exception):
@@ -124,6 +129,19 @@ Item = (
     | ModifiedIndexes
     | Footer
 )
+
+
+def seal_file_chunk(transfer_id: int, offset: int, data: bytes) -> bytes:
+    """Return bytes of a store's files with their checksum, which also covers where they belong."""
+    return crc32c(data, crc32c(_PLACE.pack(transfer_id, offset))).to_bytes(4, "little") + data
+
+
+def unseal_file_chunk(transfer_id: int, offset: int, sealed: bytes) -> memoryview:
+    """Return the bytes that `seal_file_chunk` was given; raises SnapshotCorruptionError."""
+    data = memoryview(sealed)[4:]
+    if crc32c(data, crc32c(_PLACE.pack(transfer_id, offset))).to_bytes(4, "little") != sealed[:4]:
+        raise SnapshotCorruptionError(f"a checksum is wrong at offset {offset}")
+    return data
 
 
 class Encoder:

@@ -31,7 +31,6 @@ SYNC_BYTES: Final = 4 << 20
 log = logging.getLogger("redraft.snapshot")
 
 Then = Callable[[OSError | None], None]
-Checked = Callable[[CorruptionError | None], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,12 +83,6 @@ class SnapshotStore:
             self._remove(before.path)
         return True
 
-    def mark_damaged(self, snapshot: Snapshot, why: str) -> None:
-        """Note that a snapshot is damaged: it is not used any more, but its file is kept for inspection."""
-        if self.newest.get(snapshot.header.group) == snapshot:
-            del self.newest[snapshot.header.group]
-            self.damaged[snapshot.header.group] = why
-
     def set_aside(self, group: int) -> None:
         """Rename a group's damaged snapshots, before the replica is rebuilt."""
         self.newest.pop(group, None)
@@ -132,21 +125,6 @@ class SnapshotStore:
             if isinstance(error, OSError) and error.errno in EXHAUSTED:
                 raise StorageFailedError(f"Reading {snapshot.path} failed: {error.strerror}.") from error
             raise CorruptionError(f"{snapshot.path} is damaged: {error}.") from error
-
-    def check(self, snapshot: Snapshot, then: Checked) -> None:
-        """Verify a whole snapshot in the worker; `then` is called with the error, or None."""
-        found: list[CorruptionError] = []
-
-        def read() -> None:
-            try:
-                for _item in self.items(snapshot):
-                    pass
-            except CorruptionError as error:
-                found.append(error)
-            except StorageFailedError as error:
-                log.warning("%s", error)
-
-        self.worker.submit(read, lambda _error: then(found[0] if found else None))
 
     def open(self, snapshot: Snapshot) -> SnapshotReader:
         """Open a snapshot to send it; it can be read to its end even if its file is removed meanwhile."""

@@ -14,7 +14,7 @@
       WAIT            ticket u64, waited_ms u64, request
       PUBLISHED       shard u8, length u32 of the channel, channel, message
       LOAD_REPORT     msgpack (`redraft.balancer.load_reports`)
-      rows of _PACKED msgpack (`redraft.transport.keyspace_messages`, `redraft.transport.client_messages`)
+      rows of _PACKED msgpack (`keyspace_messages`, `client_messages`, `snapshot_messages`)
       replies         count u32, { length u32 } * count, reply * count
                       with flag SAME: count u32, then one reply that all are equal to
       CHUNK           with flag FIRST: total u64; then the next bytes of a frame of `total` bytes,
@@ -95,9 +95,16 @@ from redraft.transport.node_messages import (
     Wait,
     Wake,
 )
+from redraft.transport.snapshot_messages import SnapshotFloor, SnapshotOffer, SnapshotRefusal, TransferMessage
 
 Message: TypeAlias = (
-    RaftMessage | SnapshotMessage | LivenessMessage | NodeMessage | KeyspaceMessage | ClientMessage
+    RaftMessage
+    | SnapshotMessage
+    | TransferMessage
+    | LivenessMessage
+    | NodeMessage
+    | KeyspaceMessage
+    | ClientMessage
 )
 Buffer: TypeAlias = bytes | memoryview
 Frame: TypeAlias = bytes | list[Buffer]
@@ -164,6 +171,9 @@ _PACKED: Final[dict[type[Any], int]] = {
     Waiting: 0x5B,
     VitalsRequest: 0x5E,
     VitalsReply: 0x5F,
+    SnapshotOffer: 0x60,
+    SnapshotRefusal: 0x61,
+    SnapshotFloor: 0x62,
 }
 
 URGENT: Final = frozenset(

@@ -35,9 +35,14 @@ def test_defrag_keeps_the_replica_equal(
         defrag, engine = node.snapshots.defrag, node.replicas[1].applier.keyspace.engine
         submit = Worker.submit
 
-        def hold_end_of_copy(worker, job, done) -> None:
+        def hold_end_of_copy(worker, job, done, *lane) -> None:
             is_first_copy = job == engine.store.write_copy and not held
-            submit(worker, job, (lambda error: held.append(partial(done, error))) if is_first_copy else done)
+            submit(
+                worker,
+                job,
+                (lambda error: held.append(partial(done, error))) if is_first_copy else done,
+                *lane,
+            )
 
         monkeypatch.setattr(Worker, "submit", hold_end_of_copy)
         defrag.begin()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from redraft.engine.value_record import collection_id
@@ -83,7 +85,8 @@ def test_digest_is_busy_while_a_snapshot_is_made() -> None:
     fill(cluster, leader)
     node = cluster.nodes[leader]
     node.snapshots.make(node.replicas[1])
-    node.snapshots._budget = -1e9  # it does not get on
+    node.context.config = replace(node.context.config, snapshot_bytes_per_s=1 << 16)
+    node.snapshots._budget.spend(1 << 30)  # it does not get on
     made = digested(cluster, leader)
     assert made[0] == BUSY
     assert made[1] == made[2] != BUSY

@@ -52,6 +52,8 @@ class Mixed(Cluster):
         self.kept: dict[int, DiskStorage] = {}
         self.failing: set[int] = set()
         """Nodes whose disk is full."""
+        self.new_stores_fail = True
+        """Whether that also holds for the stores that they open from now on."""
         super().__post_init__()
 
     def states(self, number: int, worker: Worker) -> ReplicaStorage:
@@ -61,10 +63,10 @@ class Mixed(Cluster):
 
         def open_store(path: Path) -> DiskStore:
             store = OPEN[kind](path)
-            write = store.write
+            write, may_fail = store.write, self.new_stores_fail
 
             def full(batch: object) -> None:
-                if number in self.failing:
+                if may_fail and number in self.failing:
                     raise OSError(errno.ENOSPC, "No space left on device")
                 write(batch)  # type: ignore[arg-type]
 
@@ -426,6 +428,7 @@ def test_checkpoint_of_a_replaced_state_is_discarded(made: Make, engine: str) ->
     while cluster.disks[1].group(1).first_index <= cluster.disks[2].group(1).last_index + 1:
         cluster.call(1, *(command(rng) for _ in range(100)), write=True)
     cluster.heal()
+    cluster.new_stores_fail = False
     assert cluster.run(20_000, until=lambda: cluster.nodes[2].hosted.installed_count > 0)
     cluster.run(5000)
     cluster.failing.clear()

@@ -226,7 +226,7 @@ def test_group_can_be_dropped_while_its_leader_sends_a_snapshot() -> None:
     assert cluster.run(WITHIN_MS, until=lambda: replica.raft.log.first_index > 10)
     put(cluster, DropGroup(2), at=leader)
     cluster.start(3)
-    sending = cluster.nodes[leader].snapshots.sender
+    sending = cluster.nodes[leader].snapshots.sources
     assert cluster.catch(WITHIN_MS, lambda: not sending.idle)
     put(cluster, ForgetGroup(2), at=leader)
     assert cluster.run(WITHIN_MS, until=gone_from(cluster, 2))

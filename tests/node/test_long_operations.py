@@ -12,7 +12,7 @@ from redraft.accel.scan import key_slot
 from redraft.engine import btree, disk_engine
 from redraft.node.control import migration_driver
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.storage import follower_holds, snapshot_scheduler
+from redraft.node.storage import follower_holds, snapshot_sources
 from redraft.node.storage.slice_size import SliceSize
 from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot
 from redraft.topology.group_changes import CreateGroup
@@ -91,10 +91,8 @@ def test_new_replica_needs_one_snapshot_however_long_a_phase_takes(
     filled: Make, monkeypatch: pytest.MonkeyPatch, engine: str, phase: str
 ) -> None:
     """Afterwards the log is cut again."""
-    cluster = filled(engine)
+    cluster = filled(engine, snapshot_bytes_per_s=128 << 10 if phase == "making" else 0)
     write(cluster, 1000)
-    if phase == "making":
-        monkeypatch.setattr(snapshot_scheduler, "STEP_KEYS", 1)
     leader, sent, end_ms = cluster.nodes[1], set(), cluster.now + 3 * LONG_MS
     send = leader.links.send
 
@@ -123,7 +121,7 @@ def test_new_replica_needs_one_snapshot_however_long_a_phase_takes(
 def test_follower_needs_one_snapshot_however_long_it_catches_up_afterwards(
     filled: Make, monkeypatch: pytest.MonkeyPatch, engine: str
 ) -> None:
-    cluster = filled(engine, size=3)
+    cluster = filled(engine, size=3, snapshot_bytes_per_s=1 << 20)
     cluster.crash(3)
     write(cluster, 2000)
     leader, late = cluster.nodes[1], cluster.start(3)
@@ -150,7 +148,7 @@ def test_log_is_not_held_beyond_its_limit(
     monkeypatch.setattr("redraft.node.storage.log_compactor.PINNED_FACTOR", 0.25)
     cluster = filled("btree", log_bytes_max=1 << 20)
     is_lost, sizes = True, []
-    lose_chunks(cluster, 1, lambda message: is_lost and message.size > KEYS * VALUE_BYTES)
+    lose_chunks(cluster, 1, lambda _message: is_lost)
     new = add_replica(cluster)
     assert write(cluster, 10_000, lambda: sizes.append(log_bytes(cluster)) or restarts(cluster))
     limit = (256 << 10) + KEYS * VALUE_BYTES
@@ -161,32 +159,29 @@ def test_log_is_not_held_beyond_its_limit(
     assert write(cluster, 10_000, lambda: votes(cluster, new))
 
 
-@pytest.mark.parametrize("phase", ["making", "sending"])
-def test_snapshot_outlasts_an_election_that_its_leader_wins(
-    filled: Make, monkeypatch: pytest.MonkeyPatch, phase: str
-) -> None:
+@pytest.mark.parametrize("engine", ["btree", "rocksdb"])
+def test_snapshot_outlasts_an_election_that_its_leader_wins(filled: Make, engine: str) -> None:
     """The log is not cut while nobody leads."""
-    cluster = filled("btree")
-    leader, sent = cluster.nodes[1], set()
+    cluster = filled(engine)
+    leader, sent, indexes = cluster.nodes[1], set(), set()
     raft = leader.replicas[1].raft
     term = raft.term
 
     def is_lost(message: InstallSnapshot) -> bool:
-        if message.size > KEYS * VALUE_BYTES:
-            sent.add(message.index)
-        return message.size > KEYS * VALUE_BYTES and raft.term == term
+        sent.add(message.size)
+        indexes.add(message.index)
+        return raft.term == term
 
-    monkeypatch.setattr(snapshot_scheduler, "STEP_KEYS", 1 if phase == "making" else KEYS)
     lose_chunks(cluster, 1, is_lost)
     new = add_replica(cluster)
-    assert write(cluster, 5000, lambda: leader.snapshots.status(1)[f"snapshot_{phase}"])
+    assert write(cluster, 5000, lambda: leader.snapshots.status(1)["snapshot_sending"])
     held_after = raft.log.first_index
     write(cluster, 1000)
     cluster.nodes[1].on_frame(new, 1, AppendReply(term + 1, False, 0, 0, 0))
     assert not leader.replicas[1].leads
     assert cluster.run(10_000, until=lambda: votes(cluster, new) or restarts(cluster))
     assert (len(sent), restarts(cluster)) == (1, 0)
-    assert held_after <= min(sent) + 1 < raft.last_index - 25
+    assert held_after <= min(indexes) + 1 < raft.last_index - 25
 
 
 def test_no_snapshot_is_made_for_a_leader_that_has_died(filled: Make) -> None:
@@ -219,7 +214,7 @@ def test_slices_shrink_while_keys_are_slow_to_read() -> None:
 def test_log_is_not_held_for_a_dead_follower(filled: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follower_holds, "ABSENCE_MS", LONG_MS)
     cluster = filled("hash")
-    lose_chunks(cluster, 1, lambda message: message.size > KEYS * VALUE_BYTES)
+    lose_chunks(cluster, 1, lambda _message: True)
     new, sender = add_replica(cluster), cluster.nodes[1].snapshots.sender
     assert write(cluster, 5000, lambda: sender.progress(1))
     cluster.crash(new)
@@ -231,7 +226,7 @@ def test_held_log_is_freed_on_a_full_disk(filled: Make, monkeypatch: pytest.Monk
     """The checkpoint that is tried again and again needs that room."""
     monkeypatch.setattr(follower_holds, "ABSENCE_MS", LONG_MS)
     cluster = filled("btree")
-    lose_chunks(cluster, 1, lambda message: message.size > KEYS * VALUE_BYTES)
+    lose_chunks(cluster, 1, lambda _message: True)
     new, leader = add_replica(cluster), cluster.nodes[1]
     assert write(cluster, 5000, lambda: leader.snapshots.sender.progress(1))
     write(cluster, 2 * LONG_MS)
@@ -248,8 +243,8 @@ def test_snapshot_gives_way_when_the_map_of_a_tree_is_full(
     """No write is refused, and a later attempt has room."""
     monkeypatch.setattr(btree, "MAP_BYTES_MIN", 1 << 16)
     monkeypatch.setattr(btree, "MAP_FACTOR", 2)
-    monkeypatch.setattr(snapshot_scheduler, "STEP_KEYS", 1)
-    cluster = filled("btree")
+    monkeypatch.setattr(snapshot_sources, "STEP_KEYS", 1)
+    cluster = filled("btree", snapshot_bytes_per_s=128 << 10)
     cluster.engines = ("btree", "hash")
     new, context = add_replica(cluster), cluster.nodes[1].context
     assert write(cluster, 30_000, lambda: votes(cluster, new) or context.checkpoints_fail)
@@ -340,15 +335,12 @@ def test_migration_that_starts_over_says_so(filled: Make, caplog: pytest.LogCapt
 
 
 @pytest.mark.parametrize(("old", "new"), [("btree", "rocksdb"), ("rocksdb", "hash")])
-def test_node_catches_up_after_a_long_change_of_engine(
-    filled: Make, monkeypatch: pytest.MonkeyPatch, old: str, new: str
-) -> None:
+def test_node_catches_up_after_a_long_change_of_engine(filled: Make, old: str, new: str) -> None:
     """The log has been cut several times when it returns."""
-    cluster = filled(old, size=3)
+    cluster = filled(old, size=3, snapshot_bytes_per_s=256 << 10)
     write(cluster, 500)
     cluster.crash(3)
     write(cluster, 1000)
-    monkeypatch.setattr(snapshot_scheduler, "STEP_KEYS", 1)
     cluster.engines = (old, old, new)
     node, raft = cluster.start(3), cluster.nodes[1].replicas[1].raft
     assert write(cluster, 10_000, lambda: node.replicas[1].applier.applied_index >= raft.commit_index - 2)

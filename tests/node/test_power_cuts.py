@@ -136,12 +136,12 @@ def test_state_in_an_unsynced_directory_is_not_used(
 ) -> None:
     """If the directory cannot be synced, opening the state fails and leaves nothing behind."""
 
-    def failing(path: Path) -> None:
+    def failing(_files: object, _path: Path) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
     states, worker, _applier, _index = opened(kind, tmp_path)
     with monkeypatch.context() as broken:
-        broken.setattr("redraft.node.storage.replica_storage.fsync_path", failing)
+        broken.setattr("redraft.snapshot.file_tree.OsFileTree.sync_directory", failing)
         with pytest.raises(OSError, match="Input/output error"):
             states.stage(GROUP, NoLog())  # type: ignore[arg-type]
     worked(worker)

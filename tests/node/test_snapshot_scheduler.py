@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from redraft.base.errors import CorruptionError
@@ -145,7 +146,7 @@ def test_snapshot_transfer_continues_after_a_broken_link(seed: int) -> None:
         cluster.connect(leader, late)
     run_until_in_step(cluster)
     assert keys(cluster, late) == 42
-    size = sent[0].size
+    size = max(message.offset + len(message.data) for message in sent)
     assert size > 2_000_000
     assert sum(len(message.data) for message in sent) < 1.8 * size
 
@@ -302,8 +303,8 @@ def test_blank_replica_votes_only_with_all_that_it_acknowledged() -> None:
 
 
 @pytest.mark.parametrize("size", [20, 40_000])
-def test_leader_with_a_damaged_snapshot_makes_another(size: int, caplog: pytest.LogCaptureFixture) -> None:
-    """The follower detects it, in a file of one chunk or of many; the leader checks its file."""
+def test_leader_with_a_damaged_file_sends_a_sound_snapshot(size: int) -> None:
+    """It sends the state that it has in memory, in one chunk or in many."""
     cluster = Cluster(settings=SETTINGS | {"snapshot_log_bytes": 2048, "log_tail_bytes": 0})
     cluster.elect()
     leader = cluster.leader()
@@ -317,7 +318,27 @@ def test_leader_with_a_damaged_snapshot_makes_another(size: int, caplog: pytest.
     cluster.start(late)
     run_until_in_step(cluster)
     assert keys(cluster, late) == 40
-    assert f"{name} is damaged" in caplog.text
+
+
+def test_damaged_stream_is_sent_again(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = Cluster(settings=SETTINGS)
+    leader = led_where_it_belongs(cluster)
+    late = others(cluster, leader)[0]
+    cluster.crash(late)
+    fill(cluster, leader, 40, size=40_000)
+    links, damaged = cluster.nodes[leader].links, []
+    send = links.send
+
+    def damage_once(peer: int, group: int, message: object) -> None:
+        if isinstance(message, InstallSnapshot) and message.offset > 1 << 20 and not damaged:
+            damaged.append(message := msgspec.structs.replace(message, data=message.data[::-1] + b"x"))
+        send(peer, group, message)
+
+    links.send = damage_once  # type: ignore[method-assign]
+    cluster.start(late)
+    run_until_in_step(cluster)
+    assert keys(cluster, late) == 40
+    assert f"the snapshot that node {leader} sent is damaged" in caplog.text
 
 
 def test_single_node_does_not_start_with_a_damaged_snapshot() -> None:

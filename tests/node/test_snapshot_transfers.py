@@ -24,12 +24,12 @@ _DIRECTORY = Path("/snapshots")
 
 
 def lose_chunks(cluster: Cluster, number: int, lost: Callable[[InstallSnapshot], bool]) -> None:
-    """Lose those of a node's snapshot chunks for which `lost` is true."""
+    """Lose those of a node's snapshot chunks of group 1 for which `lost` is true."""
     node = cluster.nodes[number]
     send = node.links.send
 
     def lossy(peer: int, group: int, message: object) -> None:
-        if not (isinstance(message, InstallSnapshot) and message.data and lost(message)):
+        if not (group == 1 and isinstance(message, InstallSnapshot) and message.data and lost(message)):
             send(peer, group, message)
 
     node.links.send = lossy  # type: ignore[method-assign]

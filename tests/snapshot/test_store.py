@@ -167,14 +167,10 @@ def test_snapshot_that_cannot_be_read_for_a_moment_is_not_damaged(
     def refuse(*_arguments: object) -> None:
         raise OSError(number, os.strerror(number))
 
-    found: list[CorruptionError | None] = []
     with monkeypatch.context() as exhausted:
         exhausted.setattr(files, call, refuse)
         with pytest.raises(StorageFailedError, match=r"Reading .*00001-0+10\.snap failed"):
             list(store.items(store.newest[1]))
-        store.check(store.newest[1], found.append)
-        run_jobs(worker)
-    assert found == [None]
     assert keys_of(list(store.items(store.newest[1]))) == 5
 
 
@@ -224,14 +220,9 @@ def test_store_ignores_damage_of_an_older_snapshot() -> None:
     files, worker = FaultyFileSystem(), Worker(threaded=False)
     store = SnapshotStore(DIRECTORY, files, worker)
     write(store, worker, 10)
-    found: list[CorruptionError | None] = []
-    store.check(store.newest[1], found.append)
-    run_jobs(worker)
     files.flip(store.newest[1].path.name, 25, 3)
-    store.check(store.newest[1], found.append)
-    run_jobs(worker)
-    assert found[0] is None
-    store.mark_damaged(store.newest[1], str(found[1]))
+    store = SnapshotStore(DIRECTORY, files, worker)
+    assert store.damaged
     write(store, worker, 20)
     again = SnapshotStore(DIRECTORY, files, worker)
     assert again.newest[1].index == 20

@@ -56,6 +56,7 @@ from redraft.transport.node_messages import (
     Wait,
     Wake,
 )
+from redraft.transport.snapshot_messages import SnapshotFloor, SnapshotOffer, SnapshotRefusal, StoreFileList
 
 GOLDEN: list[tuple[int, Message, str]] = [
     (1, RequestVote(5, True, 7, 4, False), "26:4 20 00 1:2 5:8 01 7:8 4:8 00"),
@@ -115,6 +116,14 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (65535, ProgressReply({1: 2}, 3, 4), "6:4 56 00 65535:2 93 81 01 02 03 04"),
     (65535, VitalsRequest(), "1:4 5e 00 65535:2 90"),
     (65535, VitalsReply(b"k"), "4:4 5f 00 65535:2 91 c4 01 6b"),
+    (1, SnapshotOffer(1, 2, 3, 4, 5), "7:4 60 00 1:2 96 01 02 03 04 05 c0"),
+    (
+        1,
+        SnapshotOffer(1, 2, 3, 4, 5, StoreFileList("f", 6, [("a", 5)])),
+        "15:4 60 00 1:2 96 01 02 03 04 05 93 a1 66 06 91 92 a1 61 05",
+    ),
+    (1, SnapshotRefusal(4, "w"), "4:4 61 00 1:2 92 04 a1 77"),
+    (1, SnapshotFloor(9), "2:4 62 00 1:2 91 09"),
     (65535, AclVersion(4), "8:4 4c 00 65535:2 4:8"),
     (9, CancelWait(4), "8:4 4b 00 9:2 4:8"),
 ]

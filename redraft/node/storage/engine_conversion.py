@@ -8,6 +8,7 @@ crash in between both exist, and the next start continues.
 from __future__ import annotations
 
 import logging
+import shutil
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -19,6 +20,7 @@ from redraft.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
 from redraft.engine.disk_store import damage_note
 from redraft.engine.registry import STORES, opener
 from redraft.node.storage.replica_storage import generations, remove_directory, remove_leftovers
+from redraft.node.storage.transfer_directories import INCOMING, OUTGOING
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
 from redraft.snapshot.format import Header
 from redraft.snapshot.store import SnapshotStore
@@ -80,6 +82,8 @@ def convert_engines(
     """
     for known in STORES:
         remove_leftovers(path / known)
+        for transfers in (INCOMING, OUTGOING) if known != kind else ():
+            shutil.rmtree(path / known / transfers, ignore_errors=True)
     for other, group in [(other, group) for other, group in _groups(path) if other != kind]:
         below = path / other / str(group)
         try:

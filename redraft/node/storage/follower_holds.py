@@ -1,6 +1,6 @@
 """What a leader keeps for followers that catch up by a snapshot: the log after that snapshot.
 
-A hold begins when the snapshot does, and lasts while it is made, sent and installed, and while the follower
+A hold begins when the snapshot does, and lasts while it is sent and installed, and while the follower
 takes the entries that were written meanwhile.  Otherwise the follower would need the next snapshot as soon as
 it has one.  A hold ends when another node leads, when the follower has been out of reach for `ABSENCE_MS`, or
 when the logs get too large (`log_compactor`).  It outlasts an election that the same node wins: a stall of a
@@ -33,8 +33,6 @@ class _Hold:
     reached_ms: float
     index: int | None = None
     """The last entry in the follower's snapshot; None until that is begun."""
-    is_waiting: bool = True
-    """Whether the snapshot has yet to be made."""
 
     @property
     def progress(self) -> Progress | None:
@@ -57,53 +55,44 @@ class FollowerHolds:
         self._context = context
         self._replicas = replicas
         self._sender = sender
+        sender.begun = self.snapshot_begun
         self._links = links
         self._holds: dict[tuple[int, int], _Hold] = {}
 
-    def add(self, replica: Replica, peer: int, making_index: int | None) -> None:
-        """A follower needs a snapshot; one as of `making_index` is being made already."""
-        hold = _Hold(replica, peer, self._context.now_ms(), making_index)
-        self._holds[replica.group.group_id, peer] = hold
-        self._send(hold)
+    def add(self, replica: Replica, peer: int) -> None:
+        """A follower needs a snapshot; it may be getting one since an earlier term."""
+        key = replica.group.group_id, peer
+        if key not in self._holds or self._holds[key].replica is not replica:
+            self._holds[key] = _Hold(replica, peer, self._context.now_ms())
+        self._sender.begin(replica, peer)
 
-    def snapshot_begun(self, group: int, index: int) -> None:
-        """Keep the log after a new snapshot for those who wait for one."""
-        for hold in self._of(group):
-            if hold.is_waiting:
-                hold.index = index
-
-    def snapshot_ended(self, group: int) -> None:
-        """Send the new snapshot to those who wait; if it has failed or is too old for them, they wait on."""
-        for hold in self._of(group):
-            if not hold.is_waiting:
-                continue
-            if (progress := hold.progress) is not None and progress.state is ProgressState.SNAPSHOT:
-                hold.index = None
-                self._send(hold)
-            else:  # during an election: the follower will ask again
-                hold.is_waiting = False
-
-    def _send(self, hold: _Hold) -> None:
-        if (index := self._sender.begin(hold.replica, hold.peer)) is not None:
-            hold.index, hold.is_waiting = index, False
+    def snapshot_begun(self, group: int, peer: int, index: int | None) -> None:
+        """Keep the log after a follower's snapshot; none while it waits for one."""
+        self._holds[group, peer].index = index
 
     def tick(self, now_ms: float, tail_bytes: int) -> None:
         """End the holds of followers that are gone, or lack no more than the tail that every log keeps."""
         for (group, peer), hold in list(self._holds.items()):
             replica, progress = hold.replica, hold.progress
             if self._replicas.get(group) is not replica or (replica.leads and progress is None):
-                del self._holds[group, peer]
+                self._end(hold)
             elif replica.raft.leader_id and not replica.leads:
-                del self._holds[group, peer]
-                if hold.is_waiting and hold.index is not None:
+                if peer in self._sender.progress(group):
                     self._started_over(hold, "another node leads the group")
+                self._end(hold)
             elif progress is None or not (progress.reachable and peer in self._links.by_peer):
                 if now_ms - hold.reached_ms > ABSENCE_MS:
                     self._give_up(hold, f"it has been unreachable for {ABSENCE_MS / 1000:.0f} s")
             elif _has_caught_up(hold, progress, tail_bytes):
-                del self._holds[group, peer]
+                self._end(hold)
             else:
                 hold.reached_ms = now_ms
+                if progress.state is ProgressState.REPLICATE:  # after an election it may need no snapshot
+                    self._sender.end(group, peer)
+
+    def _end(self, hold: _Hold) -> None:
+        del self._holds[hold.replica.group.group_id, hold.peer]
+        self._sender.end(hold.replica.group.group_id, hold.peer)
 
     def give_up(self, group: int, index: int, why: str) -> None:
         """The log is cut through `index`: the followers that need some of that start over."""
@@ -126,16 +115,6 @@ class FollowerHolds:
         indexes = (hold.pinned_index for hold in self._of(group))
         return min((index for index in indexes if index is not None), default=None)
 
-    def awaits_snapshot(self, group: int) -> bool:
-        """Whether a follower waits for a snapshot that has to be made first.
-
-        None is begun for a follower without a link: it would be too old for the node that replaces it.
-        """
-        linked = self._links.by_peer
-        return any(
-            hold.is_waiting and (hold.peer in linked or hold.index is not None) for hold in self._of(group)
-        )
-
     def _of(self, group: int) -> Iterator[_Hold]:
         return (hold for (of, _peer), hold in self._holds.items() if of == group)
 
@@ -143,4 +122,4 @@ class FollowerHolds:
 def _has_caught_up(hold: _Hold, progress: Progress, tail_bytes: int) -> bool:
     if progress.state is not ProgressState.REPLICATE:
         return False
-    return hold.is_waiting or progress.match_index >= hold.replica.raft.log.tail_index(tail_bytes)
+    return hold.index is None or progress.match_index >= hold.replica.raft.log.tail_index(tail_bytes)

@@ -30,10 +30,12 @@ from redraft.replica.topology_applier import TopologyApplier
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.node_log import NodeLog
     from redraft.node.startup.startup_state import StartupState
-    from redraft.node.storage.replica_storage import ReplicaStorage
+    from redraft.node.storage.replica_storage import ReplicaStorage, Staged
     from redraft.raft.liveness import Liveness
     from redraft.raft.log_view import LogView
     from redraft.replica.apply import Applier
@@ -47,7 +49,17 @@ log = logging.getLogger("redraft.node")
 class ReplicaLoader:
     """One node's; of a replica that runs it touches only the state that is staged or reloaded."""
 
-    __slots__ = ("_context", "_liveness", "_log", "_rng", "_snapshots", "_startup", "_storage")
+    __slots__ = (
+        "_context",
+        "_liveness",
+        "_log",
+        "_rng",
+        "_snapshots",
+        "_startup",
+        "_storage",
+        "incoming",
+        "outgoing",
+    )
 
     def __init__(
         self,
@@ -65,6 +77,7 @@ class ReplicaLoader:
         self._log = node_log
         self._snapshots = snapshots
         self._storage = storage
+        self.incoming, self.outgoing = storage.incoming, storage.outgoing
         self._liveness = liveness
         self._rng = rng
 
@@ -214,6 +227,14 @@ class ReplicaLoader:
         if group.group_id == TOPOLOGY_GROUP:
             return TopologyApplier(self._startup.initial_topology, view)
         return self._storage.stage(group, view)
+
+    def stage_files(self, group: Group, directory: Path, then: Staged) -> None:
+        """See `ReplicaStorage.stage_files`."""
+        self._storage.stage_files(group, self._log.group(group.group_id), directory, then)
+
+    def is_staged(self, group: int, applier: Applier) -> bool:
+        """Whether a staged state on disk is still open."""
+        return self._storage.is_staged(group, applier)
 
     def commit_staged(self, group: int) -> None:
         """The staged state is the group's from now on."""

@@ -1,30 +1,33 @@
 """Storage for the state machines of a node's replicas, in memory or in an engine on disk.
 
 With an engine on disk each group has a directory, which contains a directory for each *generation* of its
-state.  A received snapshot is loaded into a new generation, which replaces the current one when it is
-complete.  A generation is valid once it has a checkpoint.  Invalid ones, left by a crash, are removed when
-the group is opened.  A directory is renamed before it is removed, so that an incomplete one is never used.
+state.  A received snapshot becomes a new generation, which replaces the current one when it is complete.  A
+generation is valid once it has a checkpoint.  A crash may leave several: the one with the latest checkpoint
+is opened, and the others are removed.  A directory is renamed before it is removed, so that an incomplete one
+is never used.
 """
 
 from __future__ import annotations
 
 import logging
-import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
-from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.errors import CorruptionError, DirectoryError, StorageFailedError
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.disk_store import DiskStore, damage_note, fsync_path
+from redraft.engine.disk_store import DiskStore, damage_note
 from redraft.engine.hash_engine import HashEngine
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.storage.transfer_directories import INCOMING, OUTGOING, TransferDirectories
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
-from redraft.replica.snapshot_conversion import open_checkpoint
+from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoint
+from redraft.snapshot.file_tree import FileTree, OsFileTree
 from redraft.snapshot.format import Header
-from redraft.snapshot.worker import Worker
+from redraft.snapshot.worker import Lane, Worker
 from redraft.topology.cluster_map import Group
 
 log = logging.getLogger("redraft.node")
@@ -34,10 +37,16 @@ REMOVED_SUFFIX: Final = ".renamed"
 
 OpenStore = Callable[[Path], DiskStore]
 """Opens a store in a directory, creating it if needed."""
+Staged = Callable[[tuple[Applier, Header] | Exception], None]
+"""Gets a staged state; or an OSError, or what is wrong with its snapshot."""
+_OS_FILES: Final = OsFileTree()
 
 
 class ReplicaStorage(Protocol):
     """The states of a node's replicas, except that of the topology group."""
+
+    incoming: TransferDirectories | None
+    outgoing: TransferDirectories | None
 
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """Return the state of a group with the header of its checkpoint, or an empty state.
@@ -47,6 +56,12 @@ class ReplicaStorage(Protocol):
 
     def stage(self, group: Group, view: LogView) -> Applier:
         """Create an empty state for a group beside its current one, to load a snapshot into."""
+
+    def stage_files(self, group: Group, view: LogView, directory: Path, then: Staged) -> None:
+        """Make a synced directory in `incoming`, with the files of a store, the group's staged state."""
+
+    def is_staged(self, group: int, applier: Applier) -> bool:
+        """Whether a state that was staged on disk has not been discarded."""
 
     def commit_staged(self, group: int) -> None:
         """Replace the current state by the staged one."""
@@ -67,10 +82,12 @@ class ReplicaStorage(Protocol):
 class MemoryStorage:
     """States in memory, which start empty each time.  Implements `ReplicaStorage`."""
 
-    __slots__ = ("_make",)
+    __slots__ = ("_make", "incoming", "outgoing")
 
     def __init__(self, make: Callable[[Group, LogView], Applier] | None = None) -> None:
         self._make = make or _in_memory
+        self.incoming: TransferDirectories | None = None
+        self.outgoing: TransferDirectories | None = None
 
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """See `ReplicaStorage.open`."""
@@ -79,6 +96,14 @@ class MemoryStorage:
     def stage(self, group: Group, view: LogView) -> Applier:
         """See `ReplicaStorage.stage`."""
         return self._make(group, view)
+
+    def stage_files(self, group: Group, view: LogView, directory: Path, then: Staged) -> None:
+        """There is no `incoming`."""
+        raise NotImplementedError
+
+    def is_staged(self, group: int, applier: Applier) -> bool:
+        """Nothing is staged on disk."""
+        raise NotImplementedError
 
     def commit_staged(self, group: int) -> None:
         """See `ReplicaStorage.commit_staged`."""
@@ -103,9 +128,29 @@ def _in_memory(group: Group, view: LogView) -> Applier:
 class DiskStorage:
     """States in engines on disk.  Implements `ReplicaStorage`."""
 
-    __slots__ = ("_current", "_memory_bytes", "_open_store", "_path", "_removing", "_staged", "_worker")
+    __slots__ = (
+        "_adopting",
+        "_current",
+        "_files",
+        "_memory_bytes",
+        "_open_store",
+        "_path",
+        "_removing",
+        "_staged",
+        "_worker",
+        "incoming",
+        "outgoing",
+    )
 
-    def __init__(self, path: Path, open_store: OpenStore, worker: Worker, *, memory_bytes: int) -> None:
+    def __init__(
+        self,
+        path: Path,
+        open_store: OpenStore,
+        worker: Worker,
+        *,
+        memory_bytes: int,
+        files: FileTree = _OS_FILES,
+    ) -> None:
         """Keep states below `path`.  The worker closes and removes stores, after its other work for them."""
         self._path = path
         self._open_store = open_store
@@ -115,6 +160,15 @@ class DiskStorage:
         self._staged: dict[int, tuple[Path, DiskEngine]] = {}
         self._removing: dict[Path, DiskEngine | None] = {}
         """Directories that the worker is about to close and remove, which must not be opened again."""
+        self._adopting: dict[Path, list[DiskStore]] = {}
+        """Generations that the worker is about to make of received files, and their store once it is open."""
+        self._files = files
+        self.incoming: TransferDirectories | None = TransferDirectories(
+            path / INCOMING, files, worker, Lane.RECEIVING, resumes=True
+        )
+        self.outgoing: TransferDirectories | None = TransferDirectories(
+            path / OUTGOING, files, worker, Lane.SENDING, resumes=False
+        )
 
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """See `ReplicaStorage.open`.  Raises DirectoryError if the files cannot be opened."""
@@ -122,10 +176,10 @@ class DiskStorage:
         self._finish_removals(number)
         try:
             for path in reversed(self._generations(number)):
-                if number in self._current:
-                    self._remove(path)
-                else:
+                if number not in self._current:
                     self._open_generation(number, path)
+                elif path != self._staged.get(number, (None,))[0]:
+                    self._keep_later(number, path)
             if number not in self._current:
                 self._current[number] = self._new(number)
                 return self._empty_applier(group, view, self._current[number][1]), None
@@ -147,12 +201,75 @@ class DiskStorage:
         else:
             self._current[number] = path, engine
 
+    def _keep_later(self, number: int, path: Path) -> None:
+        """Remove an older generation, unless the newer one is a snapshot that came too late for it."""
+        newer = self._current.pop(number)
+        try:
+            self._open_generation(number, path)
+        except (CorruptionError, OSError):
+            self._remove(path)
+        older = self._current.get(number)
+        if older is not None and _checkpoint_index(older[1]) > _checkpoint_index(newer[1]):
+            self._close(newer)
+        else:
+            self._close(older)
+            self._current[number] = newer
+
     def stage(self, group: Group, view: LogView) -> Applier:
         """See `ReplicaStorage.stage`.  Raises OSError."""
         number = group.group_id
         self.discard_staged(number)
         self._staged[number] = self._new(number)
         return self._empty_applier(group, view, self._staged[number][1])
+
+    def stage_files(self, group: Group, view: LogView, directory: Path, then: Staged) -> None:
+        """See `ReplicaStorage.stage_files`.  The worker does it after its work for earlier generations."""
+        number, files, damage = group.group_id, self._files, list[Exception]()
+        try:
+            path = self._next_path(number)
+        except OSError as error:
+            then(error)
+            return
+        opened = self._adopting[path] = []
+
+        def adopt() -> None:
+            files.make_tree(path.parent)
+            files.move_tree(directory, path)
+            self._sync_parents(path.parent)
+            try:
+                opened.append(self._open_store(path))
+            except CorruptionError as error:
+                damage.append(error)
+
+        def adopted(error: OSError | None) -> None:
+            del self._adopting[path]
+            if error is not None or damage:
+                self._remove(path)
+                then(error or damage[0])
+            else:
+                then(self._stage_store(group, view, path, opened[0]))
+
+        self._worker.submit(adopt, adopted)
+
+    def _stage_store(
+        self, group: Group, view: LogView, path: Path, store: DiskStore
+    ) -> tuple[Applier, Header] | Exception:
+        try:
+            engine = open_disk_engine(store, self._memory_bytes)
+            if engine.checkpoint is None:
+                raise CorruptionError(f"{path} has no checkpoint.")
+            staged = open_checkpoint(engine, group.initial_slots, view)
+        except (CorruptionError, StorageFailedError, OSError) as error:
+            store.close()
+            self._remove(path)
+            return error
+        self.discard_staged(group.group_id)
+        self._staged[group.group_id] = path, engine
+        return staged
+
+    def is_staged(self, group: int, applier: Applier) -> bool:
+        """See `ReplicaStorage.is_staged`."""
+        return group in self._staged and self._staged[group][1] is applier.keyspace.engine
 
     def commit_staged(self, group: int) -> None:
         """See `ReplicaStorage.commit_staged`."""
@@ -187,24 +304,37 @@ class DiskStorage:
         for _path, engine in known:
             if engine is not None:
                 engine.close()
-        for kept in (self._current, self._staged, self._removing):
+        for store in (store for opened in self._adopting.values() for store in opened):
+            store.close()
+        for kept in (self._current, self._staged, self._removing, self._adopting):
             kept.clear()
 
     def _empty_applier(self, group: Group, view: LogView, engine: DiskEngine) -> Applier:
         return Applier(Keyspace(engine, group.initial_slots, (0, 0, 0)), view)
 
     def _generations(self, group: int) -> list[Path]:
-        """The generations of a group that are not being removed, the oldest first."""
-        return [path for path in generations(self._path, group) if path not in self._removing]
+        """The generations of a group that are not the worker's, the oldest first."""
+        found = generations(self._path, group, self._files)
+        return [path for path in found if path not in self._removing and path not in self._adopting]
+
+    def _next_path(self, group: int) -> Path:
+        below = self._path / str(group)
+        busy = [path for path in (*self._removing, *self._adopting) if path.parent == below]
+        names = [int(path.name) for path in (*generations(self._path, group, self._files), *busy)]
+        return below / str(max(names, default=0) + 1)
+
+    def _sync_parents(self, path: Path) -> None:
+        """Sync a directory and its parents up to the node's."""
+        top = self._path.parent.parent
+        for each in (path, *path.parents):
+            if each.is_relative_to(top):
+                self._files.sync_directory(each)
 
     def _new(self, group: int) -> tuple[Path, DiskEngine]:
-        below = self._path / str(group)
-        removing = [path for path in self._removing if path.parent == below]
-        names = [int(path.name) for path in (*generations(self._path, group), *removing)]
-        path = below / str(max(names, default=0) + 1)
-        path.mkdir(parents=True)
+        path = self._next_path(group)
+        self._files.make_tree(path)
         try:
-            _sync_parents(path.parent, self._path.parent.parent)
+            self._sync_parents(path.parent)
             return path, self._open_engine(path)
         except OSError:
             self._remove(path)
@@ -228,7 +358,7 @@ class DiskStorage:
         def remove() -> None:
             if engine is not None:
                 engine.close()
-            remove_directory(path)
+            remove_directory(path, self._files)
 
         def removed(error: OSError | None) -> None:
             self._removing.pop(path, None)
@@ -239,38 +369,41 @@ class DiskStorage:
 
     def _finish_removals(self, group: int) -> None:
         """Finish removals that a crash interrupted."""
-        self._worker.submit(lambda: remove_leftovers(self._path / str(group)), _log_error)
+        self._worker.submit(lambda: remove_leftovers(self._path / str(group), self._files), _log_error)
 
 
-def generations(path: Path, group: int) -> list[Path]:
+def generations(path: Path, group: int, files: FileTree = _OS_FILES) -> list[Path]:
     """Return the directories of a group's generations in an engine's directory, the oldest first."""
     below = path / str(group)
-    found = [each for each in below.iterdir() if each.name.isdecimal()] if below.exists() else []
-    return sorted(found, key=lambda each: int(each.name))
+    return [below / name for name in sorted(filter(str.isdecimal, files.children(below)), key=int)]
 
 
-def remove_directory(path: Path) -> None:
+def remove_directory(path: Path, files: FileTree = _OS_FILES) -> None:
     """Remove a directory atomically: after a crash it is complete or has another name.  Raises OSError."""
     renamed = path.with_name(path.name + REMOVED_SUFFIX)
-    shutil.rmtree(renamed, ignore_errors=True)
-    path.rename(renamed)
-    fsync_path(path.parent)
-    shutil.rmtree(renamed, ignore_errors=True)
+    with suppress(OSError):
+        files.remove_tree(renamed)
+    try:
+        files.move_tree(path, renamed)
+    except FileNotFoundError:
+        return
+    files.sync_directory(path.parent)
+    with suppress(OSError):
+        files.remove_tree(renamed)
 
 
-def remove_leftovers(below: Path) -> None:
+def remove_leftovers(below: Path, files: FileTree = _OS_FILES) -> None:
     """Remove directories whose removal a crash interrupted."""
-    for path in below.glob(f"*{REMOVED_SUFFIX}"):
-        shutil.rmtree(path, ignore_errors=True)
+    with suppress(OSError):
+        for name in files.children(below):
+            if name.endswith(REMOVED_SUFFIX):
+                files.remove_tree(below / name)
 
 
-def _sync_parents(path: Path, top: Path) -> None:
-    """Sync a directory and its parents up to `top`."""
-    while True:
-        fsync_path(path)
-        if path == top or not path.is_relative_to(top):
-            return
-        path = path.parent
+def _checkpoint_index(engine: DiskEngine) -> int:
+    checkpoint = engine.checkpoint
+    assert checkpoint is not None
+    return checkpoint_header(checkpoint).index
 
 
 def _log_error(error: OSError | None) -> None:

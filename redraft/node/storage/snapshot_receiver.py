@@ -1,20 +1,28 @@
-"""A snapshot that a leader sends: checked and loaded as it arrives, stored in a file, then installed.
+"""Snapshots that leaders send: each goes to a sink (`snapshot_sinks`) as it arrives, and is then installed.
 
-Invariants: a replica's state is replaced by the snapshot's only after the file is durable under its name, and
-before anything after it is applied; until then the replica goes on with the state it has.  A process that
-dies in between starts with the file and cuts its log to it (`replica_loader`).
+The sender gets its answers only as fast as the disk and the pacer allow, and so sends no faster.
+
+Invariants: a replica's state is replaced only after the snapshot is durable, and before anything after it is
+applied; until then the replica goes on with the state it has.  A process that dies in between starts with the
+snapshot and cuts its log to it (`replica_loader`).  SNAPSHOT_RECEIVES_MAX make progress at once.
 """
 
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from redraft.base.limits import MIB, SNAPSHOT_RECEIVES_MAX, SNAPSHOT_STALLED_MS
 from redraft.node.runtime.measurements import LongOperation
+from redraft.node.storage.snapshot_sinks import FilesSink, SnapshotSink, StreamSink, check_file_list
+from redraft.node.storage.snapshot_sources import file_format_of
+from redraft.node.storage.transfer_directories import KEEP_MS
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
-from redraft.replica.snapshot_conversion import SnapshotLoader
-from redraft.snapshot.format import Decoder, SnapshotCorruptionError
+from redraft.snapshot.format import Header, SnapshotCorruptionError
+from redraft.topology.state import TOPOLOGY_GROUP
+from redraft.transport.snapshot_messages import TRANSFER_ID_MIN, SnapshotOffer, SnapshotRefusal
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
@@ -23,60 +31,48 @@ if TYPE_CHECKING:
     from redraft.node.storage.replica_loader import ReplicaLoader
     from redraft.replica.apply import Applier
     from redraft.replica.replica import Replica
-    from redraft.snapshot.store import SnapshotStore, SnapshotWriter
+    from redraft.snapshot.store import SnapshotStore
 
-UNWRITTEN_BYTES_MAX: Final = 4 << 20
-"""With more bytes waiting for the disk the sender gets no answer, and so sends nothing."""
+UNWRITTEN_BYTES_MAX: Final = 8 * MIB
+"""With more bytes of all snapshots waiting for the disk the senders get no answer, and so send nothing."""
 RETRY_MS: Final = 5000.0
-"""How long after a failure (a full disk) nothing is taken, and the sender gets no answer."""
+"""How long after a failure (a full disk) a group takes nothing, and its sender gets no answer."""
 
 log = logging.getLogger("redraft.node")
 
 
 class IncomingSnapshot:
-    """One snapshot from one leader, as far as it has arrived."""
+    """One snapshot from one leader."""
 
-    __slots__ = ("_decoder", "loaded", "loader", "message", "offset", "owes_reply", "peer", "writer")
+    __slots__ = ("group", "heard_ms", "offer", "owes_reply", "peer", "replica", "sink")
 
-    def __init__(self, peer: int, message: InstallSnapshot, applier: Applier, writer: SnapshotWriter) -> None:
+    def __init__(self, peer: int, replica: Replica, offer: SnapshotOffer) -> None:
         self.peer = peer
-        self.message = message
-        self.loader = SnapshotLoader(applier)
-        self.writer = writer
-        self.offset = 0
-        self.loaded = False
+        self.replica = replica
+        self.group = replica.group.group_id
+        self.offer = offer
+        self.sink: SnapshotSink | None = None
+        """None while it waits for its turn."""
         self.owes_reply = False
-        self._decoder = Decoder()
+        self.heard_ms = 0.0
 
     def is_of(self, peer: int, message: InstallSnapshot) -> bool:
         """Whether a chunk belongs to this snapshot."""
-        mine = self.message
+        offer = self.offer
         return (peer, message.index, message.snapshot_term, message.size) == (
             self.peer,
-            mine.index,
-            mine.snapshot_term,
-            mine.size,
+            offer.index,
+            offer.snapshot_term,
+            offer.transfer_id,
         )
-
-    def take(self, data: bytes) -> None:
-        """Check, load and store the next bytes; raises SnapshotCorruptionError."""
-        for item in self._decoder.feed(data):
-            self.loaded = self.loader.take(item) or self.loaded
-        self.writer.write(data)
-        self.offset += len(data)
-        header = self.loader.header
-        if header is not None and header.index != self.message.index:
-            raise SnapshotCorruptionError(f"it is of entry {header.index}")
-        if self.offset >= self.message.size and not self.loaded:
-            raise SnapshotCorruptionError(f"it ends at offset {self.offset}")
 
 
 class SnapshotReceiver:
     """One node's; takes one snapshot at a time for each group."""
 
     __slots__ = (
-        "_context", "_hosted", "_incoming", "_installing", "_links", "_loader", "_replicas", "_retry_ms",
-        "_store",
+        "_budget", "_context", "_hosted", "_incoming", "_installing", "_links", "_loader", "_refused",
+        "_replicas", "_retry_ms", "_store",
     )  # fmt: skip
 
     def __init__(
@@ -94,136 +90,200 @@ class SnapshotReceiver:
         self._store = store
         self._loader = loader
         self._links = links
+        self._budget = context.pacer.budget(is_capped=False)
         self._incoming: dict[int, IncomingSnapshot] = {}
         self._installing: dict[int, IncomingSnapshot] = {}
-        self._retry_ms = 0.0
+        self._retry_ms: dict[int, float] = {}
+        self._refused: dict[int, tuple[int, SnapshotRefusal]] = {}
+        """By group: the last peer whose files did not open, in case it has not heard that."""
 
     def progress(self, group: int) -> tuple[int, int] | None:
         """Return (bytes arrived, size), None when nothing is coming in."""
         incoming = self._incoming.get(group) or self._installing.get(group)
-        return (incoming.offset, incoming.message.size) if incoming is not None else None
+        if incoming is None:
+            return None
+        offset = incoming.sink.offset if incoming.sink is not None else 0
+        return offset, offset if group in self._installing else max(offset, incoming.offer.size)
 
     @property
     def idle(self) -> bool:
         """Whether nothing is coming in."""
         return not self._incoming and not self._installing
 
-    def on_chunk(self, peer: int, replica: Replica, message: InstallSnapshot) -> None:
-        """Take a chunk that the group's Raft core accepts; answer how much has arrived."""
+    # ---- what the group's Raft core accepts ----
+
+    def on_message(self, peer: int, replica: Replica, message: InstallSnapshot | SnapshotOffer) -> None:
+        """Take a message of a group's leader.  During an installation the answer follows when it is done."""
         group = replica.group.group_id
-        if group in self._installing:
-            return  # the answer follows when it is done
-        if self._context.now_ms() < self._retry_ms:
+        if group in self._installing or self._context.now_ms() < self._retry_ms.get(group, 0.0):
+            return
+        if isinstance(message, SnapshotOffer):
+            self._on_offer(peer, replica, message)
+        else:
+            self._on_chunk(peer, replica, message)
+
+    def _on_offer(self, peer: int, replica: Replica, offer: SnapshotOffer) -> None:
+        """Begin a snapshot, or go on with it; answer how much has arrived."""
+        group = replica.group.group_id
+        if (refusal := self._refusal(peer, replica, offer)) is not None:
+            self._links.send(peer, group, refusal)
             return
         incoming = self._incoming.get(group)
-        if incoming is None or not incoming.is_of(peer, message):
-            if incoming is not None:
-                why = f"node {peer} sends another one, as of entry {message.index}"
+        if incoming is None or not incoming.is_of(peer, offer.probe):
+            if incoming is not None and incoming.sink is not None and incoming.sink.offset:
+                why = f"node {peer} sends another one, as of entry {offer.index}"
                 self._context.measurements.started_over(LongOperation.SNAPSHOT, f"group {group}", why)
             self.drop(group)
-            try:
-                applier = self._loader.stage(replica.group)
-            except OSError as error:
-                self._log_failure(group, error)
+            incoming = self._incoming[group] = IncomingSnapshot(peer, replica, offer)
+        incoming.owes_reply, incoming.heard_ms = True, self._context.now_ms()
+        self._advance(incoming)
+
+    def _on_chunk(self, peer: int, replica: Replica, message: InstallSnapshot) -> None:
+        """Take a chunk, and answer how much has arrived."""
+        group, size = replica.group.group_id, message.size
+        incoming = self._incoming.get(group)
+        if incoming is None or not incoming.is_of(peer, message):
+            known_size = size if size < TRANSFER_ID_MIN else 0
+            offer = SnapshotOffer(message.term, message.index, message.snapshot_term, size, known_size)
+            if message.data and not known_size:  # its sender asks again, and tells what it is
+                self._reply(peer, replica, offer, 0, done=False)
                 return
-            incoming = IncomingSnapshot(peer, message, applier, self._store.create(group, message.index))
-            self._incoming[group] = incoming
-        if message.data and message.offset == incoming.offset:
-            try:
-                incoming.take(message.data)
-            except SnapshotCorruptionError as error:
-                log.error("group %d: the snapshot that node %d sent is damaged: %s", group, peer, error)
+            self._on_offer(peer, replica, offer)  # older releases make no offers
+            incoming = self._incoming.get(group)
+            if incoming is None or not message.data:
+                return
+        incoming.owes_reply, incoming.heard_ms = True, self._context.now_ms()
+        if message.data and incoming.sink is not None:
+            self._budget.spend(len(message.data))
+            self._take(incoming, incoming.sink, message)
+        self._advance(incoming)
+
+    def _refusal(self, peer: int, replica: Replica, offer: SnapshotOffer) -> SnapshotRefusal | None:
+        if offer.store is None:
+            return None
+        of, refusal = self._refused.get(replica.group.group_id, (0, None))
+        if refusal is not None and (of, refusal.transfer_id) == (peer, offer.transfer_id):
+            return refusal
+        why = check_file_list(offer.store, file_format_of(replica) if self._loader.incoming else "")
+        return SnapshotRefusal(offer.transfer_id, why) if why else None
+
+    def _take(self, incoming: IncomingSnapshot, sink: SnapshotSink, message: InstallSnapshot) -> None:
+        group, peer = incoming.group, incoming.peer
+        try:
+            sink.take(message.offset, message.data)
+        except SnapshotCorruptionError as error:
+            log.error("group %d: the snapshot that node %d sent is damaged: %s", group, peer, error)
+            if incoming.offer.store is None:  # a chunk of a file is sent again after the next probe
                 self.drop(group)
-                self._reply(peer, group, message, 0, done=False)
-                return
-            except OSError as error:  # of an engine on disk
-                self.drop(group)
-                self._log_failure(group, error)
-                return
-            if incoming.loaded:
-                self._finish(replica, incoming)
-                return
-        incoming.owes_reply = True
-        self._answer(group, incoming)
+                self._reply(peer, incoming.replica, incoming.offer, 0, done=False)
+        except OSError as error:  # of an engine on disk
+            self.drop(group)
+            self._failed(group, error)
 
     def drop(self, group: int) -> None:
         """Forget what has arrived."""
         incoming = self._incoming.pop(group, None)
-        if incoming is not None:
-            self._abort(group, incoming)
+        if incoming is not None and incoming.sink is not None:
+            incoming.sink.abort()
 
-    def _abort(self, group: int, incoming: IncomingSnapshot) -> None:
-        incoming.writer.abort()
-        self._loader.discard_staged(group)
+    # ---- progress ----
 
-    def tick(self) -> None:
-        """Answer senders that had to wait for the disk; give up what can't be stored or is not needed."""
+    def tick(self, now_ms: float) -> None:
+        """Answer senders that had to wait; give up what is not needed, or whose sender is gone."""
+        if self._loader.incoming is not None:
+            self._loader.incoming.tick(now_ms)
         for group, incoming in list(self._incoming.items()):
-            raft = self._replicas[group].raft
-            if incoming.writer.error is not None:
+            raft = incoming.replica.raft
+            has_entries = incoming.offer.index <= raft.commit_index and not raft.is_uninitialized
+            if has_entries or now_ms - incoming.heard_ms > KEEP_MS:
                 self.drop(group)
-                self._log_failure(group, incoming.writer.error)
-            elif incoming.message.index <= raft.commit_index and not raft.is_uninitialized:
-                self.drop(group)  # another leader had the entries
-            else:
-                self._answer(group, incoming)
+        self._advance_all()
 
-    def _answer(self, group: int, incoming: IncomingSnapshot) -> None:
-        if incoming.owes_reply and incoming.writer.unwritten_bytes <= UNWRITTEN_BYTES_MAX:
+    def _advance_all(self) -> None:
+        for incoming in list(self._incoming.values()):
+            self._advance(incoming)
+
+    def _advance(self, incoming: IncomingSnapshot) -> None:
+        """Take the next step of a snapshot, whatever that is."""
+        group = incoming.group
+        if self._incoming.get(group) is not incoming:
+            return
+        sink = incoming.sink or self._begin(incoming)
+        if sink is None:
+            return
+        if (error := sink.error) is not None:
+            self.drop(group)
+            self._failed(group, error)
+        elif sink.is_complete:
+            self._installing[group] = self._incoming.pop(group)
+            sink.finish(partial(self._install, incoming, sink))
+        elif incoming.owes_reply and sink.is_ready and self._wants_more():
             incoming.owes_reply = False
-            self._reply(incoming.peer, group, incoming.message, incoming.offset, done=False)
+            self._reply(incoming.peer, incoming.replica, incoming.offer, sink.offset, done=False)
 
-    def _finish(self, replica: Replica, incoming: IncomingSnapshot) -> None:
-        """All has arrived: let an engine on disk finish its load, then the file, then install it."""
-        group = replica.group.group_id
-        self._installing[group] = self._incoming.pop(group)
-        engine = incoming.loader.applier.keyspace.engine
-        if engine.on_disk:
-            self._store.worker.submit(
-                engine.finish_load, lambda error: self._finish_file(replica, incoming, error)
-            )
-        else:
-            self._finish_file(replica, incoming, None)
+    def _wants_more(self) -> bool:
+        unwritten = sum(each.sink.unwritten_bytes for each in self._incoming.values() if each.sink)
+        return unwritten <= UNWRITTEN_BYTES_MAX and self._budget.available > 0
 
-    def _finish_file(self, replica: Replica, incoming: IncomingSnapshot, error: OSError | None) -> None:
-        if error is not None:
-            self._install(replica, incoming, error)
-            return
-        incoming.writer.finish(lambda error: self._install(replica, incoming, error))
+    def _begin(self, incoming: IncomingSnapshot) -> SnapshotSink | None:
+        """Give a snapshot its sink, if it has its turn."""
+        since_ms = self._context.now_ms() - SNAPSHOT_STALLED_MS
+        moving = sum(each.sink is not None and each.heard_ms > since_ms for each in self._incoming.values())
+        if moving + len(self._installing) >= SNAPSHOT_RECEIVES_MAX and incoming.group != TOPOLOGY_GROUP:
+            return None
+        group, offer, loader = incoming.replica.group, incoming.offer, self._loader
+        try:
+            if offer.store is not None:
+                assert loader.incoming is not None
+                incoming.sink = FilesSink(group, incoming.peer, offer, loader, loader.incoming)
+            else:
+                incoming.sink = StreamSink(group, offer, loader, self._store)
+        except OSError as error:
+            self.drop(incoming.group)
+            self._failed(incoming.group, error)
+            return None
+        incoming.sink.on_progress = self._advance_all
+        return incoming.sink
 
-    def _install(self, replica: Replica, incoming: IncomingSnapshot, error: OSError | None) -> None:
-        group = replica.group.group_id
+    # ---- the end ----
+
+    def _install(
+        self, incoming: IncomingSnapshot, sink: SnapshotSink, result: tuple[Applier, Header] | Exception
+    ) -> None:
+        group, replica, peer, offer = incoming.group, incoming.replica, incoming.peer, incoming.offer
         del self._installing[group]
-        if error is not None:
-            self._abort(group, incoming)
-            self._log_failure(group, error)
+        if self._replicas.get(group) is not replica:  # it was dropped meanwhile
+            sink.abort()
             return
-        if self._replicas.get(group) is not replica:
-            self._store.discard(group, incoming.writer.path)  # it was dropped meanwhile
+        if isinstance(result, Exception):
+            sink.abort()
+            if isinstance(result, OSError):
+                self._failed(group, result)
+            else:
+                log.error("group %d: the files that node %d sent can't be used: %s", group, peer, result)
+                self._refused[group] = peer, SnapshotRefusal(offer.transfer_id, "its files did not open")
+                self._links.send(peer, group, self._refused[group][1])
             return
-        header = incoming.loader.header
-        assert header is not None
-        installed = False
-        if self._store.add(header, incoming.writer.path, incoming.offset):
-            configuration = Configuration.decode(header.configuration)
-            try:
-                installed = self._hosted.install(replica, incoming.loader.applier, configuration, header.term)
-            except OSError as failure:  # the replica is still marked as dropped: the leader sends it again
-                self._store.drop(group)
-                self._loader.discard_staged(group)
-                self._log_failure(group, failure)
-                return
+        applier, header = result
+        try:
+            installed = (not isinstance(sink, StreamSink) or sink.keep_file(header)) and self._hosted.install(
+                replica, applier, Configuration.decode(header.configuration), header.term
+            )
+        except OSError as failure:  # the replica is still marked as dropped: the leader sends it again
+            self._store.drop(group)
+            sink.abort()
+            self._failed(group, failure)
+            return
         if installed:
             log.info("group %d: installed the snapshot of entry %d", group, header.index)
         else:
-            self._loader.discard_staged(group)
-        self._reply(incoming.peer, group, incoming.message, incoming.offset, done=True)
+            sink.abort()
+        self._reply(peer, replica, offer, sink.offset, done=True)
 
-    def _log_failure(self, group: int, error: OSError) -> None:
-        self._retry_ms = self._context.now_ms() + RETRY_MS
+    def _failed(self, group: int, error: OSError) -> None:
+        self._retry_ms[group] = self._context.now_ms() + RETRY_MS
         log.error("group %d: a snapshot could not be stored: %s", group, error.strerror or error)
 
-    def _reply(self, peer: int, group: int, message: InstallSnapshot, offset: int, *, done: bool) -> None:
-        raft = self._replicas[group].raft
-        reply = InstallSnapshotReply(raft.term, message.index, message.snapshot_term, offset, done)
-        self._links.send(peer, group, reply)
+    def _reply(self, peer: int, replica: Replica, offer: SnapshotOffer, offset: int, *, done: bool) -> None:
+        reply = InstallSnapshotReply(replica.raft.term, offer.index, offer.snapshot_term, offset, done)
+        self._links.send(peer, replica.group.group_id, reply)

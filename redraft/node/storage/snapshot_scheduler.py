@@ -10,8 +10,8 @@ One snapshot is made at a time on a node, a slice in each tick:
 - of every group, when a client asks for it (`saves`).
 
 After a snapshot is durable its group's log is cut (`log_compactor`).  An engine on disk writes checkpoints
-instead (`checkpoints`), and needs a snapshot only for followers (`follower_holds`) and backups
-(`backup_holds`).
+instead (`checkpoints`), and needs a file only for backups (`backup_holds`).  What followers get is made while
+it is sent (`snapshot_sources`).
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from redraft.node.storage.saves import Saves
 from redraft.node.storage.slice_size import SliceSize
 from redraft.node.storage.snapshot_receiver import SnapshotReceiver
 from redraft.node.storage.snapshot_sender import SnapshotSender
+from redraft.node.storage.snapshot_sources import SnapshotSources
 from redraft.replica.snapshot_conversion import SnapshotBuilder
 
 if TYPE_CHECKING:
@@ -91,6 +92,7 @@ class SnapshotScheduler:
         "receiver",
         "saves",
         "sender",
+        "sources",
     )  # fmt: skip
 
     def __init__(
@@ -107,7 +109,6 @@ class SnapshotScheduler:
         self._context = context
         self._replicas: Mapping[int, Replica] = hosted.replicas
         self._store = store
-        self.sender = SnapshotSender(context, hosted.replicas, store=store, links=links, work=work)
         self.receiver = SnapshotReceiver(context, hosted, store=store, loader=loader, links=links)
         self.checkpoints = Checkpoints(
             context,
@@ -117,6 +118,13 @@ class SnapshotScheduler:
             written=self._checkpoint_written,
             failed=self._checkpoint_failed,
         )
+        self.sources = SnapshotSources(
+            context,
+            loader.outgoing,
+            request_checkpoint=self.checkpoints.request,
+            is_view_taken=self._is_taken,
+        )
+        self.sender = SnapshotSender(context, hosted.replicas, sources=self.sources, links=links, work=work)
         self.defrag = Defrag(context, hosted.replicas, self.checkpoints, store.worker)
         self.saves = Saves(context)
         self.digests = Digests(self, context.now_ms)
@@ -153,16 +161,17 @@ class SnapshotScheduler:
     # ---- followers ----
 
     def send(self, replica: Replica, peer: int) -> None:
-        """A follower needs a snapshot; when there is none yet, one is made first."""
-        self._followers.add(replica, peer, self._index if self._replica is replica else None)
+        """A follower needs a snapshot."""
+        self._followers.add(replica, peer)
 
     # ---- time ----
 
     def tick(self, now_ms: float) -> None:
         """Every TICK_MS: do one slice of what is under way, or begin what is due."""
-        self.sender.tick(now_ms)
-        self.receiver.tick()
         self._followers.tick(now_ms, self._compactor.tail_bytes)
+        self.sender.tick(now_ms)
+        self.sources.tick(now_ms)
+        self.receiver.tick(now_ms)
         if self._builder is not None:
             self._abandon_if_useless()
         self.defrag.tick()
@@ -173,6 +182,7 @@ class SnapshotScheduler:
             self._next_release_ms = now_ms + check_ms
             self.backups.release_silent(now_ms)
             self._compactor.compact_delayed()
+            self._free_view_of_largest_log()
         if self._builder is not None:
             self._write_slice(self._builder)
         elif self._writer is None and self.checkpoints.may_begin and now_ms >= self._next_check_ms:
@@ -186,11 +196,24 @@ class SnapshotScheduler:
         elif self.saves.began_ms is not None and self._writer is None:
             self._continue_save()
 
+    def _free_view_of_largest_log(self) -> None:
+        """An engine in memory can't cut its log while a stream has its read view."""
+        if self.sources.idle or not (replicas := self._replicas.values()):
+            return
+        largest, bytes_max = max(replicas, key=lambda each: each.raft.log.bytes), self._compactor.bytes_max
+        if (
+            not largest.applier.keyspace.engine.on_disk
+            and sum(each.raft.log.bytes for each in replicas) > bytes_max
+        ):
+            self.sources.take_view(largest, f"the logs have outgrown {bytes_max} bytes")
+
     def _continue_save(self) -> None:
         if self._context.checkpoints_fail:
             self.saves.end(has_failed=True)
         elif self.checkpoints.may_begin:
             unsaved = self.saves.unsaved(self._replicas, self._compactor.durable_index)
+            for each in unsaved:
+                self.sources.ask_for_view(each)
             if (replica := next(filter(self._has_news, unsaved), None)) is not None:
                 self.make(replica)
 
@@ -198,7 +221,7 @@ class SnapshotScheduler:
     def idle(self) -> bool:
         """Whether nothing is going on that needs ticks."""
         own = self._writer is None and self.checkpoints.idle and self.digests.idle
-        return own and self.sender.idle and self.receiver.idle
+        return own and self.sources.idle and self.receiver.idle
 
     # ---- which replica is next ----
 
@@ -242,8 +265,8 @@ class SnapshotScheduler:
         return raft_log.bytes >= bytes_min and raft_log.tail_index(bytes_min) >= index
 
     def _is_awaited(self, group: int) -> bool:
-        """Whether a follower or a backup needs a snapshot, for which a checkpoint does not do."""
-        return self._followers.awaits_snapshot(group) or self.backups.awaits_snapshot(group)
+        """Whether a backup needs a snapshot, for which a checkpoint does not do."""
+        return self.backups.awaits_snapshot(group)
 
     def _has_news(self, replica: Replica) -> bool:
         """Whether a replica has applied something that is not in its newest snapshot or checkpoint."""
@@ -251,7 +274,8 @@ class SnapshotScheduler:
         awaited = self._is_awaited(group)
         known = compactor.snapshot_index(group) if awaited else compactor.durable_index(replica)
         has_news = replica.applier.applied_index > known and not raft.is_uninitialized
-        return has_news and not self.digests.reads(group)
+        needs_view = awaited or not replica.applier.keyspace.engine.on_disk
+        return has_news and not self.digests.reads(group) and not (needs_view and self.sources.reads(replica))
 
     # ---- making one ----
 
@@ -267,12 +291,14 @@ class SnapshotScheduler:
         self._context.measurements.snapshots_written += 1
         self._last_made_ms[group] = self._context.now_ms()
         self._compactor.compact(replica)
-        awaited = self._is_awaited(group)
+        self.sources.advance()  # before the next checkpoint begins
+        awaited = self._is_awaited(group) and not self.sources.reads(replica)
         if awaited and self._writer is None and not self.digests.reads(group):
             self._begin(replica)
 
     def _checkpoint_failed(self, replica: Replica) -> None:
         """Writes come first: while a B+ tree is read, it can neither grow its map nor reuse its pages."""
+        self.sources.take_view(replica, "the engine had no room for new writes meanwhile")
         if self._builder is not None and self._replica is replica:
             subject, why = (
                 f"group {replica.group.group_id}",
@@ -291,7 +317,6 @@ class SnapshotScheduler:
         self._slice = SliceSize(self._context.now_ms, STEP_KEYS)
         self._index = self._builder.header.index
         self._writer = self._store.create(group, self._index)
-        self._followers.snapshot_begun(group, self._index)
 
     def _write_slice(self, builder: SnapshotBuilder) -> None:
         writer = self._writer
@@ -320,7 +345,6 @@ class SnapshotScheduler:
             self._log_failure(group, error.strerror or str(error))
             self.saves.end(has_failed=True)
             self._next_check_ms = now_ms + RETRY_MS
-            self._followers.snapshot_ended(group)
             return
         self._context.measurements.snapshots_written += 1
         self._last_made_ms[group] = now_ms
@@ -329,7 +353,6 @@ class SnapshotScheduler:
             self._store.discard(group, writer.path)  # its replica was dropped meanwhile
             return
         is_newest = self._store.add(builder.header, writer.path, writer.size)
-        self._followers.snapshot_ended(group)
         if is_newest:
             self._compactor.compact(replica)
 
@@ -341,6 +364,13 @@ class SnapshotScheduler:
 
     def is_read(self, replica: Replica) -> bool:
         """Whether a replica's state is being written: nothing else can read it as of another entry."""
+        self.sources.ask_for_view(replica)
+        return self.sources.reads(replica) or self._is_written(replica)
+
+    def _is_taken(self, replica: Replica) -> bool:
+        return self.digests.reads(replica.group.group_id) or self._is_written(replica)
+
+    def _is_written(self, replica: Replica) -> bool:
         engine = replica.applier.keyspace.engine
         is_checkpointing = is_durable(engine) and engine.checkpointing
         return is_checkpointing or (self._builder is not None and self._replica is replica)
@@ -348,6 +378,7 @@ class SnapshotScheduler:
     def cancel(self, replica: Replica) -> None:
         """The replica's state is about to be replaced, or dropped: let go of it."""
         self.receiver.drop(replica.group.group_id)
+        self.sources.cancel(replica)
         self.digests.cancel(replica.group.group_id)
         if self._replica is replica:
             self._abandon()
@@ -368,16 +399,14 @@ class SnapshotScheduler:
     def _abandon(self) -> None:
         """Give up the snapshot under way, unless all of it has been read."""
         if self._builder is not None:
-            group = self._builder.header.group
             self._builder.close()
             assert self._writer is not None
             self._writer.abort()
             self._builder = self._writer = self._replica = None
-            self._followers.snapshot_ended(group)
 
     def close(self) -> None:
         """Close files."""
-        self.sender.close()
+        self.sources.close()
         self.backups.release_silent(math.inf)
         if self._replica is not None:
             self.cancel(self._replica)

@@ -1,34 +1,52 @@
 """Snapshots on their way to followers that are too far behind for the log: in chunks, a few at a time.
 
-The receiver says how much it has, so nothing is sent twice after a broken link.  Invariants: at most
-WINDOW_BYTES are under way to one follower; all together stay within `snapshot_bytes_per_s`; a file that is
-being sent stays readable until it has arrived or was given up.  `follower_holds` keeps the log after it.
+The receiver says how much it has, so nothing is sent twice after a broken link.  A transfer has a source
+(`snapshot_sources`): a store's files if the follower takes them, else the common format.  It keeps that
+source during an election; `follower_holds` decides when it is given up, and keeps the log after it.
+
+Invariants: one window of bytes is under way to a peer, and a chunk for each transfer beyond that; all
+transfers together follow the pacer; SNAPSHOT_SENDS_MAX make progress at once, and the others wait.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from redraft.base.limits import KIB, MIB, SNAPSHOT_SENDS_MAX, SNAPSHOT_STALLED_MS
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.runtime.measurements import LongOperation
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
-from redraft.raft.progress import ProgressState
+from redraft.raft.progress import Progress, ProgressState
+from redraft.snapshot.format import seal_file_chunk
+from redraft.topology.state import TOPOLOGY_GROUP
+from redraft.transport.snapshot_messages import (
+    TRANSFER_ID_MIN,
+    SnapshotFloor,
+    SnapshotOffer,
+    SnapshotRefusal,
+)
 
 if TYPE_CHECKING:
-    from redraft.base.errors import CorruptionError
     from redraft.node.peers.peer_links import Links
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.context import NodeContext
+    from redraft.node.storage.snapshot_sources import SnapshotSource, SnapshotSources
     from redraft.replica.replica import Replica
-    from redraft.snapshot.store import Snapshot, SnapshotReader, SnapshotStore
 
-CHUNK_BYTES: Final = 128 * 1024
-WINDOW_BYTES: Final = 8 * CHUNK_BYTES
+CHUNK_BYTES: Final = 128 * KIB
+STREAM_WINDOW_BYTES: Final = 1 * MIB
+"""Small, because the follower's loop may have to load all of it in one turn."""
+FILES_WINDOW_BYTES: Final = 4 * MIB
+QUEUED_BYTES_MAX: Final = 512 * KIB
+"""No chunk is added to a link that has this much to send: entries and replies wait behind it."""
 SILENCE_MS: Final = 2000.0
 """How long a follower may say nothing before it is asked again how much it has."""
-RESTARTS_MAX: Final = 2
-"""When a follower starts over more often than that, the file is checked for damage."""
+FLOOR_MS: Final = 1000.0
+"""How often followers are told a rate that they must not stay below."""
 
 log = logging.getLogger("redraft.node")
 
@@ -36,206 +54,262 @@ log = logging.getLogger("redraft.node")
 class SnapshotTransfer:
     """One snapshot to one follower."""
 
-    __slots__ = ("acked", "heard_ms", "peer", "probing", "reader", "replica", "restarts", "sent", "term")
+    __slots__ = (
+        "acked", "asked_ms", "begin_ms", "group", "heard_ms", "peer", "probing", "replica", "sent", "source",
+        "takes_files", "term", "transfer_id",
+    )  # fmt: skip
 
-    def __init__(self, replica: Replica, peer: int, reader: SnapshotReader, now_ms: float) -> None:
+    def __init__(self, replica: Replica, peer: int) -> None:
         self.replica = replica
-        self.term = replica.raft.term
+        self.group = replica.group.group_id
         self.peer = peer
-        self.reader = reader
-        self.acked = 0
-        self.sent = 0
+        self.source: SnapshotSource | None = None
+        """None while it waits for its turn."""
+        self.takes_files = True
+        self.transfer_id = 0
+        self.term = 0
+        """In which the follower was last asked how much it has; 0: it has to be asked."""
         self.probing = False
-        """The follower was asked how much it has, and has not answered."""
-        self.heard_ms = now_ms
-        self.restarts = 0
+        """It was asked, and has not answered."""
+        self.acked = self.sent = 0
+        self.heard_ms = self.asked_ms = 0.0
+        self.begin_ms = 0.0
+        """It waits until then after a failure."""
 
     @property
-    def snapshot(self) -> Snapshot:
-        """What is sent."""
-        return self.reader.snapshot
+    def follower(self) -> Progress | None:
+        """The follower, if this node leads and knows that it needs a snapshot."""
+        progress = self.replica.raft.progress.get(self.peer) if self.replica.leads else None
+        return progress if progress is not None and progress.state is ProgressState.SNAPSHOT else None
 
 
 class SnapshotSender:
     """All transfers of a node."""
 
     __slots__ = (
-        "_budget",
-        "_context",
-        "_links",
-        "_replicas",
-        "_store",
-        "_transfers",
-        "_work",
-    )
+        "_budget", "_context", "_floor_ms", "_links", "_replicas", "_sources", "_transfers", "_work", "begun",
+    )  # fmt: skip
 
     def __init__(
         self,
         context: NodeContext,
         replicas: Mapping[int, Replica],
         *,
-        store: SnapshotStore,
+        sources: SnapshotSources,
         links: Links,
         work: PendingWork,
     ) -> None:
         self._context = context
         self._replicas = replicas
-        self._store = store
+        self._sources = sources
         self._links = links
         self._work = work
         self._transfers: dict[tuple[int, int], SnapshotTransfer] = {}
         self._budget = context.pacer.budget()
+        self._floor_ms = 0.0
+        self.begun: Callable[[int, int, int | None], None] = lambda _group, _peer, _index: None
+        """Called with the entry after which a follower needs the log; None while its snapshot waits."""
 
-    def begin(self, replica: Replica, peer: int) -> int | None:
-        """Send the newest snapshot to a follower; return its last entry, or None if nothing is sent."""
-        group, raft = replica.group.group_id, replica.raft
-        if (group, peer) in self._transfers:
-            self._end(group, peer)
-        progress = raft.progress.get(peer)
-        if progress is None or progress.state is not ProgressState.SNAPSHOT:
-            return None  # it needs none any more, or is gone
-        snapshot = self._store.newest.get(group)
-        if snapshot is None or snapshot.index < max(progress.snapshot_index, raft.log.first_index - 1):
-            return None
-        try:
-            reader = self._store.open(snapshot)
-        except OSError as error:
-            log.error("group %d: %s can't be read: %s", group, snapshot.path, error)
-            self._store.mark_damaged(snapshot, f"{snapshot.path} can't be read: {error}")
-            return None
-        transfer = SnapshotTransfer(replica, peer, reader, self._context.now_ms())
-        self._transfers[group, peer] = transfer
-        log.info(
-            "group %d: sending node %d the snapshot of entry %d, %d bytes",
-            group,
-            peer,
-            snapshot.index,
-            snapshot.size,
-        )
-        self._probe(transfer)
-        return snapshot.index
+    def begin(self, replica: Replica, peer: int) -> None:
+        """A follower needs a snapshot: go on with the one that it is getting, or let it wait for a turn."""
+        key = replica.group.group_id, peer
+        transfer = self._transfers.get(key)
+        if transfer is None or transfer.replica is not replica:
+            self.end(*key)
+            transfer = self._transfers[key] = SnapshotTransfer(replica, peer)
+        source, follower = transfer.source, transfer.follower
+        transfer.term = 0
+        if source is None:
+            self.begun(*key, None)
+        elif follower is not None:
+            source.index_min = max(source.index_min, follower.snapshot_index)
+
+    def end(self, group: int, peer: int) -> None:
+        """Send a follower no more of its snapshot."""
+        transfer = self._transfers.pop((group, peer), None)
+        if transfer is not None and transfer.source is not None:
+            transfer.source.close()
 
     def give_up(self, replica: Replica, peer: int) -> None:
-        """Send a follower no more of its snapshot.  It is probed again, and gets another one if need be."""
-        if (replica.group.group_id, peer) in self._transfers:
-            self._end(replica.group.group_id, peer)
+        """End a transfer.  The follower is probed again, and gets another snapshot if need be."""
+        self.end(replica.group.group_id, peer)
         replica.raft.snapshot_finished(peer, 0)
         self._work.stepped(replica)
 
     def progress(self, group: int) -> dict[int, tuple[int, int]]:
-        """Return (bytes arrived, size) by follower."""
-        return {each.peer: (each.acked, each.snapshot.size) for each in self._of(group)}
+        """Return (bytes arrived, size) by follower, for the snapshots that have begun."""
+        return {
+            peer: (each.acked, max(each.acked, each.source.size))
+            for (of, peer), each in self._transfers.items()
+            if of == group and each.source is not None and each.source.header is not None
+        }
 
-    @property
-    def idle(self) -> bool:
-        """Whether nothing is under way."""
-        return not self._transfers
+    # ---- what followers say ----
 
     def on_reply(self, peer: int, group: int, message: InstallSnapshotReply) -> None:
         """The follower says how much it has."""
         transfer = self._transfers.get((group, peer))
-        if transfer is None or message.index != transfer.snapshot.index or not self._is_valid(transfer):
+        if transfer is None or (source := self._offered(transfer)) is None or message.index != source.index:
             return
+        offset = message.offset
         transfer.heard_ms = self._context.now_ms()
         if message.done:
             log.info("group %d: node %d has the snapshot of entry %d", group, peer, message.index)
-            self._end(group, peer)
+            self.end(group, peer)
             transfer.replica.raft.snapshot_finished(peer, message.index)
             self._work.stepped(transfer.replica)
-            return
-        if message.offset < transfer.acked or (transfer.sent and not message.offset and not transfer.probing):
-            transfer.restarts += 1
-            self._context.measurements.started_over(
-                LongOperation.SNAPSHOT, f"group {group}, node {peer}", "it has lost the part that it had"
-            )
-            if transfer.restarts > RESTARTS_MAX:
-                self._check_file(transfer)
-                return
-            transfer.probing = True
-        if transfer.probing:
-            transfer.probing = False
-            transfer.sent = message.offset
-        transfer.acked = message.offset
-        transfer.sent = max(transfer.sent, message.offset)
-        self._send_chunks(transfer)
+        elif not transfer.probing and (offset < transfer.acked or (transfer.sent and not offset)):
+            self._probe(transfer, source)  # it has lost a part, or this reply is old
+        elif offset < source.released:
+            self._start_over(transfer, "it has lost the part that it had")
+        elif source.has(offset):  # else the reply is of an earlier transfer
+            transfer.sent = offset if transfer.probing else max(transfer.sent, offset)
+            transfer.acked, transfer.probing = offset, False
+            source.release(offset)
+            self._send_chunks(transfer)
+
+    def on_refusal(self, peer: int, group: int, message: SnapshotRefusal) -> None:
+        """The follower can't use the files."""
+        transfer = self._transfers.get((group, peer))
+        if transfer is not None and transfer.source and transfer.transfer_id == message.transfer_id:
+            log.info("group %d: node %d gets the common format: %.200s", group, peer, message.why)
+            transfer.takes_files = False
+            self._reset(transfer)
 
     def on_link_up(self, peer: int) -> None:
-        """What was under way on the old link is lost."""
+        """What was under way on the old link is lost, and the peer may run another release now."""
         for transfer in list(self._transfers.values()):
-            if transfer.peer == peer and self._is_valid(transfer):
-                self._probe(transfer)
+            if transfer.peer == peer:
+                transfer.term = 0
+                self._advance(transfer)
+
+    # ---- time ----
 
     def tick(self, now_ms: float) -> None:
-        """Send what the rate allows by now, and ask followers that are silent."""
+        """Begin the transfers that have their turn, send what the rate allows, ask silent followers."""
+        if not self._transfers:
+            return
         for transfer in list(self._transfers.values()):
-            if not self._is_valid(transfer):
-                self._end(transfer.replica.group.group_id, transfer.peer)
-            elif now_ms - transfer.heard_ms > SILENCE_MS:
-                transfer.heard_ms = now_ms
-                self._probe(transfer)
-            else:
-                self._send_chunks(transfer)
+            if transfer.source is None and self._has_turn(transfer, now_ms):
+                self._open(transfer)
+            self._advance(transfer)
+        sending = [key for key, each in self._transfers.items() if each.source is not None]
+        if sending:  # another one is the first to spend the next budget
+            self._transfers[sending[0]] = self._transfers.pop(sending[0])
+        floor = self._context.pacer.log_floor
+        if floor > FLOOR_BYTES_PER_S and now_ms - self._floor_ms >= FLOOR_MS:
+            self._floor_ms = now_ms
+            for group, peer in sending:
+                if self._links.semantics(peer) >= RELEASE_0_3:
+                    self._links.send(peer, group, SnapshotFloor(floor))
 
-    def close(self) -> None:
-        """Close all files."""
-        for group, peer in list(self._transfers):
-            self._end(group, peer)
+    def _has_turn(self, transfer: SnapshotTransfer, now_ms: float) -> bool:
+        """None is begun for a follower without a link: it would be too old for the node that replaces it."""
+        if transfer.peer not in self._links.by_peer or now_ms < transfer.begin_ms:
+            return False
+        moving = sum(
+            each.source is not None and now_ms - each.heard_ms < SNAPSHOT_STALLED_MS
+            for each in self._transfers.values()
+        )
+        return moving < SNAPSHOT_SENDS_MAX or transfer.group == TOPOLOGY_GROUP
 
-    def _of(self, group: int) -> Iterator[SnapshotTransfer]:
-        return (each for (of, _peer), each in self._transfers.items() if of == group)
+    def _open(self, transfer: SnapshotTransfer) -> None:
+        replica, follower, source = transfer.replica, transfer.follower, None
+        if follower is None or self._replicas.get(transfer.group) is not replica:
+            return
+        if transfer.takes_files and self._may_send_files(transfer.peer):
+            source = self._sources.open_files(replica, follower.snapshot_index)
+        source = transfer.source = source or self._sources.open_stream(replica, follower.snapshot_index)
+        source.on_ready = partial(self._advance, transfer)
+        transfer.transfer_id = TRANSFER_ID_MIN + self._sources.new_id()
+        transfer.heard_ms = self._context.now_ms()
+        self.begun(transfer.group, transfer.peer, source.index)
 
-    def _is_valid(self, transfer: SnapshotTransfer) -> bool:
-        """Whether this node still leads the group in that term, and the follower still needs a snapshot."""
-        replica = transfer.replica
-        if self._replicas.get(replica.group.group_id) is not replica:
-            return False  # it was dropped
-        raft = replica.raft
-        progress = raft.progress.get(transfer.peer)
-        needs_one = progress is not None and progress.state is ProgressState.SNAPSHOT
-        return needs_one and raft.term == transfer.term
+    def _may_send_files(self, peer: int) -> bool:
+        return min(self._context.semantics, self._links.semantics(peer)) >= RELEASE_0_3
 
-    def _probe(self, transfer: SnapshotTransfer) -> None:
+    def _advance(self, transfer: SnapshotTransfer) -> None:
+        """Take the next step of a transfer, whatever that is."""
+        source, peer = transfer.source, transfer.peer
+        if source is None or transfer.follower is None or peer not in self._links.by_peer:
+            return
+        if source.error:
+            transfer.takes_files = False  # if it is the files that fail
+            self._start_over(transfer, source.error)
+        elif source.header is None:
+            return
+        elif source.index < source.index_min or (source.store and not self._may_send_files(peer)):
+            self._start_over(transfer, "it needs another one")
+        elif (
+            transfer.term != transfer.replica.raft.term
+            or self._context.now_ms() - max(transfer.heard_ms, transfer.asked_ms) > SILENCE_MS
+        ):
+            self._probe(transfer, source)
+        else:
+            self._send_chunks(transfer)
+
+    def _start_over(self, transfer: SnapshotTransfer, why: str) -> None:
+        subject = f"group {transfer.group}, node {transfer.peer}"
+        self._context.measurements.started_over(LongOperation.SNAPSHOT, subject, why)
+        transfer.begin_ms = self._context.now_ms() + (SILENCE_MS if transfer.begin_ms else 1)
+        self._reset(transfer)
+
+    def _reset(self, transfer: SnapshotTransfer) -> None:
+        assert transfer.source is not None
+        transfer.source.close()
+        transfer.source = None
+        transfer.term = transfer.acked = transfer.sent = 0
+        transfer.asked_ms = 0.0
+        self.begun(transfer.group, transfer.peer, None)
+
+    # ---- sending ----
+
+    def _offered(self, transfer: SnapshotTransfer) -> SnapshotSource | None:
+        """Return the source of a transfer if the follower has been told of it in this term."""
+        source = transfer.source
+        is_current = transfer.follower is not None and transfer.term == transfer.replica.raft.term
+        return source if source is not None and is_current and not source.error else None
+
+    def _probe(self, transfer: SnapshotTransfer, source: SnapshotSource) -> None:
         """Ask the follower how much it has."""
-        transfer.probing = True
-        self._send(transfer, 0, b"")
+        group, peer, header = transfer.group, transfer.peer, source.header
+        assert header is not None
+        if not transfer.asked_ms:
+            self.begun(group, peer, header.index)
+            what = f"{len(source.store.files)} files," if source.store else "about"
+            text = "group %d: sending node %d the snapshot of entry %d, %s %d bytes"
+            log.info(text, group, peer, header.index, what, source.size)
+        transfer.term, transfer.probing = transfer.replica.raft.term, True
+        transfer.asked_ms = self._context.now_ms()
+        offer = SnapshotOffer(
+            transfer.term, header.index, header.term, transfer.transfer_id, source.size, source.store
+        )
+        self._links.send(peer, group, offer if self._links.semantics(peer) >= RELEASE_0_3 else offer.probe)
 
     def _send_chunks(self, transfer: SnapshotTransfer) -> None:
-        size = transfer.snapshot.size
-        while (
-            not transfer.probing
-            and transfer.sent < size
-            and transfer.sent - transfer.acked < WINDOW_BYTES
-            and self._budget.available > 0
+        source, peer, links = transfer.source, transfer.peer, self._links
+        if transfer.probing or source is None or (header := source.header) is None:
+            return
+        room = (FILES_WINDOW_BYTES if source.store else STREAM_WINDOW_BYTES) - sum(
+            each.sent - each.acked
+            for each in self._transfers.values()
+            if each.peer == peer and not each.probing
+        )
+        while self._budget.available > 0 and (
+            transfer.sent == transfer.acked or (room > 0 and links.queued_bytes(peer) < QUEUED_BYTES_MAX)
         ):
-            try:
-                data = transfer.reader.read(transfer.sent, CHUNK_BYTES)
-            except OSError as error:
-                log.error("%s can't be read: %s", transfer.snapshot.path, error)
-                data = b""
+            offset = transfer.sent
+            data = source.read(offset, CHUNK_BYTES)
             if not data:
-                self._check_file(transfer)
                 return
-            self._send(transfer, transfer.sent, data)
+            if offset == transfer.acked:  # the follower's silence begins now
+                transfer.asked_ms = self._context.now_ms()
             transfer.sent += len(data)
+            room -= len(data)
             self._budget.spend(len(data))
-
-    def _send(self, transfer: SnapshotTransfer, offset: int, data: bytes) -> None:
-        header, raft = transfer.snapshot.header, transfer.replica.raft
-        message = InstallSnapshot(raft.term, header.index, header.term, transfer.snapshot.size, offset, data)
-        self._links.send(transfer.peer, header.group, message)
-
-    def _check_file(self, transfer: SnapshotTransfer) -> None:
-        """Something is wrong with the file or the follower: check the file, then begin again."""
-        self._end(transfer.replica.group.group_id, transfer.peer)
-        self._store.check(transfer.snapshot, lambda error: self._checked(transfer, error))
-
-    def _checked(self, transfer: SnapshotTransfer, error: CorruptionError | None) -> None:
-        group, snapshot = transfer.replica.group.group_id, transfer.snapshot
-        if error is not None and self._store.newest.get(group) == snapshot:
-            log.error("group %d: %s Another one is made.", group, error)
-            self._store.mark_damaged(snapshot, str(error))
-        if (group, transfer.peer) not in self._transfers and self._is_valid(transfer):
-            self.give_up(transfer.replica, transfer.peer)
-
-    def _end(self, group: int, peer: int) -> None:
-        self._transfers.pop((group, peer)).reader.close()
+            if source.store:
+                data = seal_file_chunk(transfer.transfer_id, offset, data)
+            chunk = InstallSnapshot(
+                transfer.term, header.index, header.term, transfer.transfer_id, offset, data
+            )
+            links.send(peer, transfer.group, chunk)

@@ -131,7 +131,7 @@ def log_compacted_before_snapshot_is_durable() -> Iterator[None]:
 
 @mutation("the log after a snapshot is held while the snapshot is made")
 def log_not_held_while_snapshot_is_made() -> Iterator[None]:
-    with replaced(FollowerHolds, snapshot_begun=lambda _holds, _group, _index: None):
+    with replaced(FollowerHolds, snapshot_begun=lambda _holds, _group, _peer, _index: None):
         yield
 
 

@@ -53,7 +53,7 @@ from redraft.simulation.world.timed_applier import TimedApplier
 from redraft.simulation.world.trace import Trace, format_message
 from redraft.simulation.world.violations import Checker
 from redraft.snapshot.store import SUFFIX_DAMAGED, SnapshotStore
-from redraft.snapshot.worker import Done, Job, Worker
+from redraft.snapshot.worker import Done, Job, Lane, Worker
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.state import initial_topology
 from redraft.transactions.coordinator import Coordinator
@@ -99,12 +99,12 @@ class _Worker(Worker):
         self._files = files
         files.event_fds.append(self.fileno())
 
-    def submit(self, job: Job, done: Done) -> None:
+    def submit(self, job: Job, done: Done, lane: Lane = Lane.MAIN) -> None:
         """Queue a job."""
-        self._files.hand_over(partial(self._take, job, done))
+        self._files.hand_over(partial(self._take, job, done, lane))
 
-    def _take(self, job: Job, done: Done) -> None:
-        super().submit(job, done)
+    def _take(self, job: Job, done: Done, lane: Lane) -> None:
+        super().submit(job, done, lane)
         self._files.on_work()
 
 

@@ -17,6 +17,7 @@ class MemoryStore:
     needs_refresh = False
     tells_waits = False
     copies_by_links = True
+    file_format = ""
 
     def __init__(
         self, items: dict[bytes, bytes] | None = None, copies: dict[Path, MemoryStore] | None = None
