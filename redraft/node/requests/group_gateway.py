@@ -134,6 +134,10 @@ class GroupGateway:
             leader, term = replica.raft.leader_id, replica.raft.term
             if leader == services.context.node_id:
                 return (leader, term, 0) if replica.can_propose else None
+            if not replica.is_voter:  # a later leader tells a removed replica nothing
+                claimed, claimed_term = services.liveness.claimed_leader(self.group_id)
+                if claimed and (claimed_term > term or not leader):
+                    leader, term = claimed, claimed_term
         link_id = services.links.link_id(leader) if leader else 0
         return (leader, term, link_id) if link_id else None
 
