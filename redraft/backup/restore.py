@@ -12,7 +12,7 @@ from redraft.backup.manifest import BackupError
 from redraft.backup.state import BackupState
 from redraft.topology.users import UserRecord
 from redraft.transfer.client import Client, Endpoint, Word
-from redraft.transfer.loader import load, load_libraries
+from redraft.transfer.loader import load_in_parallel, load_libraries
 
 _AFTER_KEYS: Final = ("maxmemory", "notify_")
 """Settings that would evict or announce the keys while they are written."""
@@ -52,7 +52,7 @@ def restore(
             check_is_empty(client)
         _configure(client, settings, after_keys=False)
         with _without_eviction(client):
-            count = load(endpoint, state.records(), on_progress)
+            count = load_in_parallel(endpoint, state.records(), on_progress)
         load_libraries(endpoint, state.libraries())
         for script in state.scripts():
             _call(client, "SCRIPT", "LOAD", script)

@@ -15,6 +15,8 @@ from redraft.base.units import format_duration, format_size
 WINDOW_S: Final = 60.0
 """The time left follows the rate of this last period."""
 SAMPLE_S: Final = 1.0
+SHARE_MIN: Final = 1e-4
+"""Less progress in that period gives no estimate."""
 LOG_INTERVAL_S: Final = 10.0
 SHOWN_MAX: Final = 12
 BYTES: Final = "bytes"
@@ -67,7 +69,7 @@ class TimeLeft:
         while len(samples) > 1 and now_s - samples[1][0] >= WINDOW_S:
             samples.popleft()
         since_s, done_then = samples[0]
-        if not total or done <= done_then or now_s - since_s < SAMPLE_S / 2:
+        if not total or done - done_then < total * SHARE_MIN or now_s - since_s < SAMPLE_S / 2:
             return None
         return round(max(0.0, total - done) * (now_s - since_s) / (done - done_then), 1)
 

@@ -13,9 +13,10 @@ from rich.table import Table
 from rich.text import Text
 
 from redraft.base.address import Address, parse_address
+from redraft.base.units import format_duration, format_size
 from redraft.cli.node_client import NoAnswerError, fetch
 from redraft.cli.options import at_option, timeout_option
-from redraft.cli.status_report import fetch_report
+from redraft.cli.status_report import fetch_merged_report, fetch_report
 from redraft.cli.status_view import stdout_console
 
 SHOWN_MAX = 20
@@ -46,6 +47,9 @@ class ControllerReport(msgspec.Struct):
     plan: list[DecisionRow] = []
     held: list[str] = []
     layout: str = ""
+    remaining: dict[str, int] = {}
+    left_s: float | None = None
+    """Set by the command, from the node's status."""
     decisions: list[DecisionRow] = []
     thresholds: dict[str, object] = {}
 
@@ -64,6 +68,9 @@ def controller(at: str, as_json: bool, timeout_s: float) -> None:
         sys.stdout.write(trio.run(fetch, address, timeout_s, "REDRAFT", "CONTROLLER").decode() + "\n")
         return
     report = trio.run(fetch_controller_report, address, timeout_s)
+    if report.remaining.get("moves"):
+        operations = trio.run(fetch_merged_report, address, timeout_s).operations
+        report.left_s = next((each.left_s for each in operations if each.kind == "rebalance"), None)
     print_controller_report(report, stdout_console())
 
 
@@ -99,6 +106,11 @@ def print_controller_report(report: ControllerReport, console: Console) -> None:
     console.print(_head(report))
     if report.layout:
         console.print(Text(report.layout))
+    if moves := report.remaining.get("moves"):
+        left = "" if report.left_s is None else f", {format_duration(report.left_s)} left"
+        console.print(
+            Text(f"still to move: {moves} replicas, {format_size(report.remaining['bytes'])}{left}")
+        )
     if report.plan:
         console.print(Text("\nplanned", style="bold"), _table(report.plan, dated=False), sep="\n")
     for sentence in report.held:

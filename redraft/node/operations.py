@@ -45,11 +45,9 @@ class Operations:
 
     def migrations(self) -> list[dict[str, Any]]:
         """Return the status of each migration that is carried out here, with `remaining_s`."""
-        left_s = {each.subject: each.left_s for each in self.current()}
-        return [
-            each | {"remaining_s": left_s[f"migration {each['id']}"]}
-            for each in self._node.migrations.status()
-        ]
+        statuses = self._node.migrations.status()
+        left_s = {each.subject: each.left_s for each in self.current()} if statuses else {}
+        return [each | {"remaining_s": left_s[f"migration {each['id']}"]} for each in statuses]
 
     def _find(self) -> Iterator[Operation]:
         node, snapshots = self._node, self._node.snapshots

@@ -8,6 +8,8 @@ again from its start.  Other clients may see a collection before it is complete.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
@@ -22,6 +24,8 @@ WINDOW_KEYS_MAX: Final = 10_000
 WINDOW_BYTES: Final = 4 * MIB
 PIPELINE_BYTES: Final = CLIENT_READ_BYTES * 7 // 8
 """A node executes no more than one read of its socket at a time, and a full one leaves the fast path."""
+CONNECTIONS: Final = 16
+"""Of `load_in_parallel`.  One connection writes one pipeline in the time of a commit."""
 
 
 def load(
@@ -39,13 +43,45 @@ def load_with(
     client: Client, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None
 ) -> int:
     """Do what `load` does, with a client that `records` and `on_progress` may use too."""
-    written, database_of = 0, attrgetter("database")
+    written = 0
     for window in _windows(records):
-        for database, alike in groupby(sorted(window, key=database_of), database_of):
-            client.retry(partial(_write, client, database, list(alike)))
+        _write_window(client, window)
         written += len(window)
         on_progress(written)
     return written
+
+
+def load_in_parallel(
+    endpoint: Endpoint, records: Iterable[KeyRecord], on_progress: Callable[[int], None]
+) -> int:
+    """Do what `load` does for distinct keys, in any order; `on_progress` is told how many are written."""
+    written = 0
+    under_way: dict[Future[None], tuple[Client, int]] = {}
+    idle: list[Client] = []
+
+    def wait_for_one() -> None:
+        nonlocal written
+        for future in wait(under_way, return_when=FIRST_COMPLETED).done:
+            future.result()
+            client, count = under_way.pop(future)
+            idle.append(client)
+            on_progress(written := written + count)
+
+    with ExitStack() as clients, ThreadPoolExecutor(CONNECTIONS) as threads:
+        for window in _windows(records, share=CONNECTIONS // 4):
+            if len(under_way) == CONNECTIONS:
+                wait_for_one()
+            client = idle.pop() if idle else clients.enter_context(closing(Client(endpoint)))
+            under_way[threads.submit(_write_window, client, window)] = client, len(window)
+        while under_way:
+            wait_for_one()
+    return written
+
+
+def _write_window(client: Client, window: list[KeyRecord]) -> None:
+    database_of = attrgetter("database")
+    for database, alike in groupby(sorted(window, key=database_of), database_of):
+        client.retry(partial(_write, client, database, list(alike)))
 
 
 def load_libraries(endpoint: Endpoint, sources: Iterable[bytes]) -> None:
@@ -55,13 +91,13 @@ def load_libraries(endpoint: Endpoint, sources: Iterable[bytes]) -> None:
             client.retry(partial(client.call, "FUNCTION", "LOAD", "REPLACE", source))
 
 
-def _windows(records: Iterable[KeyRecord]) -> Iterator[list[KeyRecord]]:
+def _windows(records: Iterable[KeyRecord], share: int = 1) -> Iterator[list[KeyRecord]]:
     window: list[KeyRecord] = []
     size = 0
     for record in records:
         window.append(record)
         size += len(record.key) + len(record.payload)
-        if size >= WINDOW_BYTES or len(window) == WINDOW_KEYS_MAX:
+        if size * share >= WINDOW_BYTES or len(window) * share >= WINDOW_KEYS_MAX:
             yield window
             window, size = [], 0
     if window:
