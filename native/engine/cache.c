@@ -50,17 +50,22 @@ static item *read_stored(const cache *c, hashed_key key) {
     return it;
 }
 
+int64_t cache_add_key(table *t, hashed_key key, item *it) {
+    int64_t bytes = weight(t->cache, it);
+    count(&t->cache->keys, key.slot, bytes);
+    item_release(tree_put(&t->keys[key.slot], key.hash, it));
+    return bytes;
+}
+
 bool cache_load_key(table *t, hashed_key key) {
     cache *c = t->cache;
-    /* While all keys of a slot are cached, a new or missing one costs no read. */
-    if ((int64_t)tree_size(t->keys[key.slot]) == *slot_size(c, key.slot) || table_get(t, key)) return true;
+    if (cache_has_slot(t, key.slot) || table_get(t, key)) return true;
     item *it = table_get(c->memtable, key);
     if (!it && c->immutable) it = table_get(c->immutable, key);
     if (it && it->kind == VALUE_DELETED) return true;
     it = it ? item_retain(it) : read_stored(c, key);
     if (!it) return !PyErr_Occurred();
-    count(&c->keys, key.slot, weight(c, it));
-    item_release(tree_put(&t->keys[key.slot], key.hash, it));
+    cache_add_key(t, key, it);
     return true;
 }
 
@@ -116,7 +121,7 @@ static int next_slot(usage *u) { return u->hand = (u->hand + 1) % SLOTS; }
 
 void cache_evict_keys(table *t) {
     cache *c = t->cache;
-    while (c->keys.bytes > c->key_bytes_max) {
+    while (c->keys.bytes > c->key_bytes_max + c->slack_bytes) {
         int slot = next_slot(&c->keys);
         if (!t->keys[slot]) continue;
         garbage pile = {0};

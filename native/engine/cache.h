@@ -24,12 +24,21 @@ typedef struct cache {
     PyObject *memtables; /* keeps the next two alive */
     table *memtable, *immutable;
     int64_t item_bytes, key_bytes_max, dirty_bytes;
+    int64_t slack_bytes; /* by which the keys may exceed their limit, so that a batch finds what was loaded for it */
     usage keys, members;
 } cache;
 
 void init_caches(void);
 /* Accepts NULL. */
 void cache_free(cache *c);
+
+/* While all keys of a slot are cached, a new or missing one costs no read. */
+static inline bool cache_has_slot(const table *t, int slot) {
+    return (int64_t)tree_size(t->keys[slot]) == ((const int64_t *)t->cache->sizes.buf)[slot];
+}
+
+/* Cache the current item of a key that is not cached; takes over the reference, and returns the item's memory. */
+int64_t cache_add_key(table *t, hashed_key key, item *it);
 
 /* Call `load_key` before a key is read or written: it is in the table then, if it exists.  False after an exception. */
 bool cache_load_key(table *t, hashed_key key);

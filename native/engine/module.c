@@ -5,6 +5,7 @@
  */
 #include "batch.h"
 #include "overlay.h"
+#include "survey.h"
 
 typedef struct {
     PyObject_HEAD
@@ -319,6 +320,24 @@ METHOD(limit_keys, 1) {
     Py_RETURN_NONE;
 }
 
+METHOD(survey, 2) {
+    slice data;
+    uint64_t keys_max;
+    if (!is_cache(t) || !as_slice(args[0], &data) || !as_number(args[1], &keys_max)) return NULL;
+    return survey_requests(t, data, keys_max);
+}
+
+METHOD(uncached, 2) { return is_cache(t) ? uncached_keys(t, args[0], args[1]) : NULL; }
+
+METHOD(fill, 3) { return is_cache(t) ? fill_cache(t, args[0], args[1], args[2]) : NULL; }
+
+METHOD(trim, 0) {
+    if (!is_cache(t)) return NULL;
+    t->cache->slack_bytes = 0;
+    cache_evict_keys(t);
+    Py_RETURN_NONE;
+}
+
 METHOD(evict_members, 1) {
     int64_t bytes_max;
     if (!is_cache(t) || !as_bytes_count(args[0], &bytes_max)) return NULL;
@@ -415,7 +434,7 @@ static PyMethodDef methods[] = {
     ROW(lookup), ROW(lookup_many), ROW(write), ROW(write_many), ROW(rank), ROW(read),
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),
-    ROW(limit_keys), ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
+    ROW(limit_keys), ROW(survey), ROW(uncached), ROW(fill), ROW(trim), ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
     ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(execute), ROW(expire_due),
     {0},
 };

@@ -65,6 +65,21 @@ class Table:
     def cache_bytes(self) -> tuple[int, int, int]:
         """Return the memory of the memtable, of the cached keys, and of the cached members."""
 
+    def survey(self, requests: bytes, keys_max: int, /) -> tuple[list[int], list[bytes], bytes]:
+        """Return the slots and keys of commands in C that only the store knows, and the other requests.
+
+        Commands on uncached collections are among the others too.  It stops after `keys_max` keys.
+        """
+
+    def uncached(self, slots: list[int], keys: list[bytes], /) -> tuple[list[int], list[bytes]]:
+        """Return those of some keys that only the store knows."""
+
+    def fill(self, slots: list[int], keys: list[bytes], records: list[bytes | None], /) -> bool:
+        """Cache what the store has of such keys; return whether one has an uncached collection."""
+
+    def trim(self) -> None:
+        """Evict down to the limit; `survey` and `fill` let the cache exceed it until then."""
+
     def cache_members(self, slot: int, number: int, source: Table, /) -> None:
         """Take all members of a collection from another table, without a write to the memtable."""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import random
+import select
 import sys
 import threading
 import time
@@ -35,6 +36,7 @@ from redraft.node.control.acl_file import Users, configured_users
 from redraft.node.driver import Driver
 from redraft.node.node import Node
 from redraft.node.runtime.clock import SystemClock
+from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.startup.bootstrap import Bootstrap, InitialCluster
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.discovery import form_cluster
@@ -76,6 +78,7 @@ async def serve(config: Config, stop: trio.Event, security: Security | None = No
         closing(_open_log(config, directory)) as node_log,
         ExitStack() as after_worker,
         closing(Worker()) as worker,
+        closing(ReadThreads()) as readers,
         closing(Reactor()) as reactor,
         closing(ProcessHeap()) as heap,
     ):
@@ -99,7 +102,8 @@ async def serve(config: Config, stop: trio.Event, security: Security | None = No
                 store = _open_snapshots(directory, worker)
                 storage = _replica_storage(config, directory.engine_path, worker)
                 after_worker.callback(storage.close)
-                node = _node(config, cluster, bootstrap, directory, node_log, store, storage, users)
+                node = _node(config, cluster, bootstrap, directory, node_log, store, storage, users, readers)
+                reactor.register(readers.fileno(), lambda _mask: readers.take_done(), select.EPOLLIN)
                 node.memory.attach(
                     system_memory, heap, log_cache=node_log.entry_cache, block_cache=BLOCK_CACHE
                 )
@@ -226,6 +230,7 @@ def _node(
     store: SnapshotStore,
     storage: ReplicaStorage,
     users: Users | None,
+    read_threads: ReadThreads,
 ) -> Node:
     identity = directory.identity
     descriptor = bootstrap.descriptor()
@@ -255,6 +260,7 @@ def _node(
         storage=storage,
         rng=random.Random(),
         first_start=bootstrap.first_start,
+        read_threads=read_threads,
     )
 
 

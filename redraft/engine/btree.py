@@ -27,11 +27,11 @@ from zlib import crc32
 import lmdb
 
 from redraft.base.errors import StorageFailedError
+from redraft.base.read_gate import ReadGate
 from redraft.engine.disk_store import (
     KeyRange,
     Page,
     PageRequest,
-    ReadGate,
     Write,
     fsync_path,
     new_directory,

@@ -13,6 +13,7 @@ from __future__ import annotations
 import weakref
 from binascii import crc32
 from collections.abc import Iterable
+from itertools import compress
 from typing import Final
 
 from redraft.accel.native import NATIVE
@@ -85,13 +86,16 @@ class CachedDiskEngine(DiskEngine):
         stored = self._prefix(slot) + pack_position(crc32(key)) + key
         if stored in self._absent:
             return None
-        record = self._store.get(stored)
+        record = self.reader.get(stored)
         if record is None:
-            self._absent.add(stored)
-            self._absent_bytes += len(stored) + ITEM_OVERHEAD_BYTES
-            if self._absent_bytes * ABSENT_SHARE > self.memtable_bytes_max:
-                self._forget_absent()
+            self._note_absent([stored])
         return record
+
+    def _note_absent(self, stored: list[bytes]) -> None:
+        if self._absent_bytes * ABSENT_SHARE > self.memtable_bytes_max:
+            self._forget_absent()
+        self._absent.update(stored)
+        self._absent_bytes += sum(map(len, stored)) + len(stored) * ITEM_OVERHEAD_BYTES
 
     def _forget_absent(self) -> None:
         self._absent.clear()
@@ -113,7 +117,9 @@ class CachedDiskEngine(DiskEngine):
         if size:
             self.loader.count_miss(slot, number, size, members_bytes + size * ITEM_OVERHEAD_BYTES)
         loading = self.loader.collection
-        if loading is not None and self.loader.step(self.members(*loading)):
+        if loading is not None and self.reader.read_or_fetch(
+            lambda: self.loader.step(self.members(*loading))
+        ):
             self._move_writes(*loading)
 
     def _move_writes(self, slot: int, number: int) -> None:
@@ -153,10 +159,39 @@ class CachedDiskEngine(DiskEngine):
                 for slot in deleted:
                     table.delete_slot(slot)
 
+    # ---- loading ahead ----
+
+    def load_keys_of(self, requests: bytes, keys_max: int) -> bytes:
+        """See `DurableEngine.load_keys_of`."""
+        slots, keys, others = self.table.survey(requests, keys_max)
+        return self.table.survey(requests, keys_max)[2] if keys and self._fill(slots, keys) else others
+
+    def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
+        """See `DurableEngine.load_keys`."""
+        self._fill(*self.table.uncached(slots, keys))
+
+    def _fill(self, slots: list[int], keys: list[bytes]) -> bool:
+        """Read keys that only the store knows; return whether one has an uncached collection."""
+        prefix, absent = self._prefix, self._absent
+        stored = [
+            prefix(slot) + pack_position(crc32(key)) + key for slot, key in zip(slots, keys, strict=True)
+        ]
+        if absent and not absent.isdisjoint(stored):
+            unknown = [each not in absent for each in stored]
+            slots, keys, stored = (list(compress(each, unknown)) for each in (slots, keys, stored))  # type: ignore[assignment]
+        records = self.reader.get_many(stored)
+        if not all(records):
+            self._note_absent([each for each, record in zip(stored, records, strict=True) if record is None])
+        return self.table.fill(slots, keys, records)
+
+    def trim_cache(self) -> None:
+        """See `DurableEngine.trim_cache`."""
+        self.table.trim()
+
     # ---- members ----
 
     def is_cached(self, slot: int, number: int) -> bool:
-        """Whether the cache has all members of a collection, of which there may be none."""
+        """See `DurableEngine.is_cached`."""
         return (
             self.table.rank(slot, number, None) > 0
             or (

@@ -171,7 +171,7 @@ class DiskEngine(LayeredStore):
         value = self._find_in_memory(slot, key)
         if value is MISSING:
             prefix = self._prefix(slot)
-            value = self._store.get(prefix + pack_position(crc32(key)) + key)
+            value = self.reader.get(prefix + pack_position(crc32(key)) + key)
             self.cache.values(prefix, by_position=True)[key] = value
             self.cache_grew(len(key) + len(value or b""))
         return value
@@ -182,7 +182,7 @@ class DiskEngine(LayeredStore):
         return (
             value
             if value is not MISSING
-            else self._store.get(self._prefix(slot) + pack_position(crc32(key)) + key)
+            else self.reader.get(self._prefix(slot) + pack_position(crc32(key)) + key)
         )
 
     def _find_in_memory(self, slot: int, key: bytes) -> bytes | None:
@@ -293,7 +293,43 @@ class DiskEngine(LayeredStore):
             self.range_caches.clear()
             self._delete_prefixes(deleted)
 
+    # ---- loading ahead ----
+
+    def load_keys_of(self, requests: bytes, _keys_max: int) -> bytes:
+        """See `DurableEngine.load_keys_of`: this class knows no command."""
+        return requests
+
+    def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
+        """See `DurableEngine.load_keys`."""
+        uncached = [
+            (slot, key)
+            for slot, key in zip(slots, keys, strict=True)
+            if key not in (self.tables[slot] or ()) and self._find_in_memory(slot, key) is MISSING
+        ]
+        stored = [self._prefix(slot) + pack_position(crc32(key)) + key for slot, key in uncached]
+        for (slot, key), record in zip(uncached, self.reader.get_many(stored), strict=True):
+            self.cache.values(self._prefix(slot), by_position=True)[key] = record
+            self.cache_grew(len(key) + len(record or b""))
+
+    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:
+        """See `DurableEngine.load_slots`."""
+        prefixes = ((self._prefix(slot), position) for slot, position in starts)
+        ranges = ((prefix + pack_position(start), prefix_end(prefix)) for prefix, start in prefixes)
+        self.reader.load_ranges(ranges, keys_max)
+
+    def load_expiring(self, cutoff_ms: int, limit: int) -> None:
+        """See `DurableEngine.load_expiring`."""
+        if self.reader.is_cold:
+            self.load_keys(*self._expiry_queue.keys_to_read(cutoff_ms, limit))
+
+    def trim_cache(self) -> None:
+        """See `DurableEngine.trim_cache`: this cache never exceeds its limit."""
+
     # ---- members ----
+
+    def is_cached(self, _slot: int, _number: int, /) -> bool:
+        """See `DurableEngine.is_cached`."""
+        return False
 
     def members(self, slot: int, number: int) -> DiskMemberMap:
         """See `Engine.members`."""
@@ -431,6 +467,7 @@ class DiskEngine(LayeredStore):
         """See `DurableEngine.finish_checkpoint`."""
         assert self._immutable is not None
         self._store.refresh()
+        self.reader.forget()
         self._release_copies()
         self.cache, self._immutable = self._immutable, None
         self.install_super_version()

@@ -7,11 +7,13 @@ is only a lower bound for each slot: no deadline of the slot comes before it.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
-from heapq import heapify, heappop, heappush
+from collections.abc import Callable, Iterable, Iterator
+from heapq import heapify, heappop, heappush, nsmallest
 from typing import Final
 
+from redraft.engine.disk_store import prefix_end
 from redraft.engine.layered_store import LayeredStore
+from redraft.engine.store_reader import PAGE_ROWS_MIN
 
 _DEADLINE: Final = struct.Struct(">Q")
 STALE_HEADS_MAX: Final = 1024
@@ -72,9 +74,36 @@ class DiskExpiryQueue:
             elif self.is_current(*entry):
                 return entry
             else:
-                heappop(heads)
                 self._advance_bound(entry)
         return None
+
+    def keys_to_read(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]]:
+        """Return the slots and keys that `first` looks at while up to `limit` due keys are removed."""
+        due = [each for each in self._bounds.values() if each[0] <= cutoff_ms and each[1] not in self._paused]
+        due = nsmallest(limit, due)
+        starts = [
+            (self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key) for deadline_ms, slot, key in due
+        ]
+        self._store.reader.load_ranges(
+            ((prefix + name, prefix_end(prefix)) for prefix, name in starts),
+            max(PAGE_ROWS_MIN, 2 * limit // max(1, len(due))),
+        )
+        rests = {bound[1]: self._entries_from(bound) for bound in due}
+        seen = [entry for rest in rests.values() if (entry := next(rest, None)) is not None]
+        heads = sorted(seen)
+        for _ in range(limit):
+            if not heads or heads[0][0] > cutoff_ms:
+                break
+            if (entry := next(rests[heappop(heads)[1]], None)) is not None:
+                seen.append(entry)
+                heappush(heads, entry)
+        seen += [bound for bound in due if bound[2]]
+        return [entry[1] for entry in seen], [entry[2] for entry in seen]
+
+    def _entries_from(self, bound: Entry) -> Iterator[Entry]:
+        deadline_ms, slot, key = bound
+        for name, _ in self._store.iterate(self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key, None):
+            yield _DEADLINE.unpack_from(name)[0], slot, name[_DEADLINE.size :]
 
     def pause_slots(self, slots: Iterable[int]) -> None:
         """See `ExpiryQueue.pause_slots`."""
@@ -123,16 +152,19 @@ class DiskExpiryQueue:
         heapify(self._heads)
 
     def _advance_bound(self, bound: Entry) -> None:
-        """Raise the bound of a slot, which is no current deadline, to the first deadline after it."""
-        deadline_ms, slot, key = bound
-        prefix = self._prefix_of(slot)
-        stale: list[bytes] = []
-        del self._bounds[slot]
-        for name, _ in self._store.iterate(prefix, _DEADLINE.pack(deadline_ms) + key, None):
-            entry = _DEADLINE.unpack_from(name)[0], slot, name[_DEADLINE.size :]
+        """Raise the bound of a slot, which is no current deadline, to the first deadline after it.
+
+        Its reads come first, as they may raise NotCachedError.
+        """
+        slot, following = bound[1], None
+        stale: list[Entry] = []
+        for entry in self._entries_from(bound):
             if self.is_current(*entry):
-                self._lower_bound(entry)
+                following = entry
                 break
-            stale.append(name)
-        for name in stale:
-            self._store.memtable.put(prefix, name, None)
+            stale.append(entry)
+        del self._bounds[slot]
+        if following is not None:
+            self._lower_bound(following)
+        for entry in stale:
+            self.discard(*entry)

@@ -67,8 +67,16 @@ class DiskMemberMap:
             values = list(map(self._cached.get, names, repeat(MISSING)))
         else:
             values = list(map(self._written.get, names, repeat(MISSING)))
+        stored = []
         for at in [at for at, value in enumerate(values) if value is MISSING]:
-            values[at] = self._fetch(names[at])
+            values[at] = self._find_in_memory(names[at])
+            if values[at] is MISSING:
+                stored.append(at)
+        if stored:
+            read = self._store.reader.get_many([self._prefix + names[at] for at in stored])
+            for at, value in zip(stored, read, strict=True):
+                values[at] = value
+                self._cache(names[at], value)
         return values
 
     def put(self, name: bytes, value: bytes) -> bytes | None:
@@ -213,24 +221,27 @@ class DiskMemberMap:
 
     def _fetch(self, name: bytes) -> bytes | None:
         """Return the value of a name that is not in the memtable, and cache what the store says."""
-        store = self._store
         if self._see_new_writes() and name in self._written:
             return self._written[name]
         value = self._find_in_memory(name)
         if value is MISSING:
-            value = store.read_store(self._prefix + name)
-            if not self._cached:
-                self._cached = store.cache.values(self._prefix)
-            self._cached[name] = value
-            store.cache_grew(len(name) + len(value or b""))
+            value = self._store.reader.get(self._prefix + name)
+            self._cache(name, value)
         return value
+
+    def _cache(self, name: bytes, value: bytes | None) -> None:
+        store = self._store
+        if not self._cached:
+            self._cached = store.cache.values(self._prefix)
+        self._cached[name] = value
+        store.cache_grew(len(name) + len(value or b""))
 
     def _peek(self, name: bytes) -> bytes | None:
         """Do what `_fetch` does for a name that is about to be written: do not cache it."""
         if self._see_new_writes() and name in self._written:
             return self._written[name]
         value = self._find_in_memory(name)
-        return value if value is not MISSING else self._store.read_store(self._prefix + name)
+        return value if value is not MISSING else self._store.reader.get(self._prefix + name)
 
     def _see_new_writes(self) -> bool:
         """Use the collection's table in the memtable if another object has created it.

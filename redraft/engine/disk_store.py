@@ -12,10 +12,8 @@ Any number of further threads may call `get_many` and `read_page` at any time, a
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 import shutil
-import threading
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
@@ -51,37 +49,6 @@ def take_page(rows: Iterable[tuple[bytes, bytes]], rows_max: int, taken: list[tu
         if len(taken) >= rows_max or size >= PAGE_BYTES_MAX:
             return taken, False
     return taken, True
-
-
-class ReadGate:
-    """Keeps a store open while threads read it: a context manager, which raises OSError once it is closed."""
-
-    __slots__ = ("_left", "_lock", "_readers", "is_open")
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._left = threading.Condition(self._lock)
-        self._readers = 0
-        self.is_open = True
-
-    def __enter__(self) -> None:
-        with self._lock:
-            if not self.is_open:
-                raise OSError(errno.EBADF, "The store is closed")
-            self._readers += 1
-
-    def __exit__(self, _kind: object, _error: object, _trace: object) -> None:
-        with self._lock:
-            self._readers -= 1
-            if not self.is_open:
-                self._left.notify_all()
-
-    def close(self) -> None:
-        """Let no further thread in, and wait for those that are."""
-        with self._lock:
-            self.is_open = False
-            while self._readers:
-                self._left.wait()
 
 
 class StoreCorruptionError(CorruptionError):

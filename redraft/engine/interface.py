@@ -16,10 +16,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import Protocol, Self, TypeGuard
+from typing import TYPE_CHECKING, Protocol, Self, TypeGuard
 from zlib import crc32
 
 import msgspec
+
+if TYPE_CHECKING:
+    from redraft.engine.store_reader import StoreReader
 
 Bounds = tuple[bytes, bytes | None]
 """The first name of a range and the name after its last one; None for no end."""
@@ -293,6 +296,30 @@ class DurableEngine(Engine, Protocol):
 
     durable_index: int
     """The last log entry in the newest checkpoint on disk."""
+    reader: StoreReader
+    """While it refuses waits, any read of the engine may raise NotCachedError; nothing may be written."""
+
+    def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
+        """Cache keys with one batch of reads, so that NotCachedError names all that are missing."""
+
+    def load_keys_of(self, requests: bytes, keys_max: int, /) -> bytes:
+        """Do that for the commands that the engine knows, until `keys_max` keys were not cached.
+
+        Return the other requests, and the commands on uncached collections.
+        """
+
+    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:
+        """Do the same for a `scan` of so many keys from each (slot, position)."""
+
+    def load_expiring(self, cutoff_ms: int, limit: int) -> None:
+        """Do the same for the removal of up to `limit` keys whose deadline is not after `cutoff_ms`."""
+
+    def trim_cache(self) -> None:
+        """The keys that were loaded have been used: the cache need not exceed its limit for them any more."""
+
+    def is_cached(self, slot: int, number: int, /) -> bool:
+        """Whether the cache has all members of a collection, of which there may be none."""
+
     stall_bytes: int
     """The `dirty_bytes` beyond which writes are stalled."""
     cache_bytes_max: int

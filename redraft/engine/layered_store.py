@@ -18,6 +18,7 @@ from redraft.engine.interface import Bounds, Cached
 from redraft.engine.lazy_copy import LazyCopy, StoredLayer, newest_of
 from redraft.engine.memtable import ENTRY_OVERHEAD_BYTES, Layer, Memtable
 from redraft.engine.range_cache import RangeCache, ReadRange
+from redraft.engine.store_reader import StoreReader
 
 SORT_NAMES_MAX: Final = 1000
 """Names sorted by one `scan_prefix`."""
@@ -50,12 +51,15 @@ class LayeredStore:
         "memtable_bytes_max",
         "range_caches",
         "read_ahead_bytes_max",
+        "reader",
         "stall_bytes",
         "super_version",
     )  # fmt: skip
 
     def __init__(self, store: DiskStore, memtable_bytes_max: int) -> None:
         self._store = store
+        self.reader = StoreReader(store)
+        """For the reads of commands."""
         self.memtable_bytes_max = memtable_bytes_max
         """Also the limit of each cache in Python."""
         self.stall_bytes = 2 * memtable_bytes_max
@@ -79,10 +83,6 @@ class LayeredStore:
         """By the prefix of a collection."""
         self._range_caches_bytes = 0
         self.read_ahead_bytes_max = memtable_bytes_max // RANGE_CACHE_SHARE // 1000
-
-    def read_store(self, key: bytes) -> bytes | None:
-        """Return the value that the store has of a key."""
-        return self._store.get(key)
 
     def cache_grew(self, size: int) -> None:
         """Count an entry that was added to the cache; replace the cache when it has become too large."""
@@ -231,7 +231,7 @@ class LayeredStore:
         """Do what `iterate` does, and also yield names that the memtables have deleted, with None."""
         end = prefix + high if high is not None else prefix_end(prefix)
         cut = len(prefix)
-        stored = ((key[cut:], value) for key, value in self._store.range(prefix + low, end, reverse=reverse))
+        stored = ((key[cut:], value) for key, value in self.reader.range(prefix + low, end, reverse=reverse))
         newer, older = self._written_layers(prefix)
         tables = [table for table in (newer, self._with_copy(prefix, older)) if table is not None]
         if not tables:
@@ -262,4 +262,5 @@ class LayeredStore:
     def bulk_load(self, batch: Iterable[Write]) -> None:
         """Write to the store directly, while the engine is not in use yet."""
         self._store.bulk_load(batch)
+        self.reader.forget()
         self._store.refresh()

@@ -36,11 +36,11 @@ from rocksdict import (
 
 from redraft.accel import library_reads
 from redraft.accel.library_syncs import redirect_syncs, unlocked_syncs
+from redraft.base.read_gate import ReadGate
 from redraft.engine.disk_store import (
     KeyRange,
     Page,
     PageRequest,
-    ReadGate,
     StoreCorruptionError,
     Write,
     fsync_path,

@@ -25,8 +25,9 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
+from redraft.accel.words import slots_of_keys
 from redraft.base.changes import Author, KeyEvent
 from redraft.base.databases import MARK
 from redraft.base.entry_settings import DEFAULT_SETTINGS
@@ -70,6 +71,7 @@ NAMED_KEYS_MAX: Final = 1000
 NO_SINGLE_SLOT: Final = (-1, -2)
 """What the native scan reports instead of a slot: no keys, or keys in different slots."""
 
+T = TypeVar("T")
 Counts = tuple[int, int, int]
 """(key_count, expiring_count, data_bytes)"""
 
@@ -419,6 +421,17 @@ class Keyspace:
             raise ExpiredKeyError(deadline_ms)
         self.remove(slot, key)
         return None
+
+    def load_keys(self, keys: Sequence[bytes]) -> None:
+        """A read is about to look up these keys: on disk, that is one batch, and one NotCachedError."""
+        engine = self.engine
+        if is_durable(engine) and engine.reader.refuses_waits:
+            engine.load_keys(slots_of_keys(keys), list(keys))
+
+    def read_slice(self, read: Callable[[], T]) -> T | None:
+        """Make the reads for a slice of a long read; None: they wait for the disk, and the slice is empty."""
+        engine = self.engine
+        return engine.reader.read_or_postpone(read) if is_durable(engine) else read()
 
     def is_expired(self, slot: int, key: bytes, now_ms: int) -> bool:
         """Whether a key is still stored although its deadline has passed."""

@@ -181,6 +181,8 @@ class FlushCycle:
             position = self._log.flush()
             for replica, output in outputs:
                 self._gated.append((position, replica, output))
+                if output.wrote and replica.applier.keyspace.engine.on_disk:
+                    self._gateways[replica.group.group_id].entries.look_ahead(replica)
             if not wrote and len(self._gated) == len(outputs):
                 # Nothing waits for the disk, so nothing will be reported durable either: all is.
                 self.release_durable(position)

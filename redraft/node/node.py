@@ -40,6 +40,7 @@ from redraft.node.requests.group_gateway import GatewayServices, GroupGateway
 from redraft.node.requests.key_usage import KeyUsage
 from redraft.node.requests.long_read_scheduler import LongReads
 from redraft.node.requests.pending_work import PendingWork
+from redraft.node.requests.prefetcher import Prefetcher, Threads
 from redraft.node.requests.read_rounds import ReadRounds
 from redraft.node.requests.request_router import RequestRouter
 from redraft.node.runtime.clock import Clock
@@ -81,7 +82,9 @@ class Node:
         storage: ReplicaStorage,
         rng: random.Random,
         first_start: bool,
+        read_threads: Threads | None = None,
     ) -> None:
+        """`read_threads` read from stores on disk; by default the worker of the snapshots does."""
         # Groups, links, and who leads what.
         self._log = node_log
         self.gateways: dict[int, GroupGateway] = {}
@@ -144,7 +147,8 @@ class Node:
         )
         self.reloads = Reloads(self.hosted, self.snapshots)
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
-        long_reads = LongReads(context.now_ms)
+        self.prefetcher = Prefetcher(read_threads or store.worker, context.now_ms)
+        long_reads = LongReads(context.now_ms, self.prefetcher)
         self.change_feed = ChangeFeed(context, gateways, links, heartbeat)
         self.key_usage = KeyUsage(context, replicas, links)
         self.eviction = Eviction(
@@ -167,6 +171,7 @@ class Node:
             read_window=BatchWindow(work.timers, context.now_ms, READ_CLIENTS_MAX),
             read_rounds=self.read_rounds,
             long_reads=long_reads,
+            prefetcher=self.prefetcher,
             step_aside=self.leader_balance.step_aside,
             steady_wall_clock=self._steady_wall_clock,
             change_feed=self.change_feed,
@@ -336,6 +341,7 @@ class Node:
             self._expired_ms = now_ms
             self.health.measure()
             self.key_usage.resize()
+            self.prefetcher.tick(now_ms)
             for group in self.leaders.led:
                 self.gateways[group].expire_keys()
                 self.gateways[group].follow_wall_clocks()

@@ -9,8 +9,8 @@ clock and randomness its seed.  That time is never earlier than what imported sl
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
-from itertools import accumulate
+from collections.abc import Callable, Iterable
+from itertools import accumulate, takewhile
 
 import msgspec
 
@@ -20,6 +20,7 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.context import Context, Usage
+from redraft.engine.store_reader import NotCachedError
 from redraft.keyspace.keyspace import ChangeObserver, ExpiredKeyError, Keyspace
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.log_view import LogView
@@ -93,10 +94,16 @@ class Applier:
         self._reserved_until_ms = 0.0
         """When reads stop waiting for the last entry's reservations, should no other entry follow."""
 
-    def apply_slice(self, commit_index: int, bytes_max: int) -> list[BatchResult]:
-        """Apply entries after `applied_index` up to `commit_index`, about `bytes_max` bytes of them."""
+    def apply_slice(
+        self, commit_index: int, bytes_max: int, may_apply: Callable[[Entry], bool] | None = None
+    ) -> list[BatchResult]:
+        """Apply entries after `applied_index` up to `commit_index`, about `bytes_max` bytes of them.
+
+        `may_apply` is asked just before each entry, and may end the slice.
+        """
         assert self._log is not None
-        return self.apply_entries(self._log.slice(self.applied_index + 1, commit_index + 1, bytes_max))
+        entries = self._log.slice(self.applied_index + 1, commit_index + 1, bytes_max)
+        return self.apply_entries(entries if may_apply is None else takewhile(may_apply, entries))
 
     def apply_entries(self, entries: Iterable[Entry]) -> list[BatchResult]:
         """Apply the entries that follow `applied_index`; one that requests a digest is the last."""
@@ -164,7 +171,7 @@ class Applier:
             replies = execute_batch(context, data, marks)
             self.reads += len(replies)
             return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, marks)
-        except ExpiredKeyError:
+        except (ExpiredKeyError, NotCachedError):
             keyspace.hits, keyspace.misses = lookups  # the reads are repeated
             raise
         finally:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -50,6 +51,12 @@ class ReadBatch(msgspec.Struct):
     since_ms: float = 0.0
     tries: int = 0
     """How often a long read had to start again."""
+    prefetch: Any = None
+    """For a batch of one request: what its owner has fetched for it from the disk."""
+
+    def part(self, requests: list[Request]) -> ReadBatch:
+        """Return a batch of some of its requests."""
+        return replace(self, requests=requests, followers=[])
 
 
 class ReadIndexQueue:
@@ -121,7 +128,7 @@ class ReadIndexQueue:
 
     def postpone(self, batch: ReadBatch, requests: Iterable[Request]) -> None:
         """Let requests of a batch that was ready wait for their turn."""
-        self.postponed.extend(replace(batch, requests=[request], followers=[]) for request in requests)
+        self.postponed.extend(batch.part([request]) for request in requests)
 
     def take_large(self, may_take: Callable[[Request], bool]) -> ReadBatch | None:
         """Return the first batch with large replies that may be taken."""

@@ -281,9 +281,9 @@ class Replica:
             and self.group.group_id != TOPOLOGY_GROUP
         )
 
-    def apply(self, bytes_max: int) -> list[BatchResult]:
+    def apply(self, bytes_max: int, may_apply: Callable[[Entry], bool] | None = None) -> list[BatchResult]:
         """Apply one slice of what is committed."""
-        results = self.applier.apply_slice(self.raft.commit_index, bytes_max)
+        results = self.applier.apply_slice(self.raft.commit_index, bytes_max, may_apply)
         if self.clock is not None:
             self.clock.advance_to(self.applier.clock_ms)
             self.clock.offset_ms = self.applier.clock_offset_ms

@@ -75,6 +75,17 @@ class Request:
         """Return one request for each connection, in order; these are answered instead of this one."""
         return [self]
 
+    def partition(self, is_apart: Callable[[bytes], bool]) -> tuple[list[Request], list[Request]]:
+        """Return requests that are answered instead of this one: the others, and connections that are apart.
+
+        `is_apart` gets the commands of each connection.
+        """
+        others: list[Request] = []
+        apart: list[Request] = []
+        for request in self.split():
+            (apart if is_apart(request.data) else others).append(request)
+        return others, apart
+
     def leave_out(self, count: int) -> None:
         """Forget the first commands, which have their replies; at least one must be left."""
         assert 0 < count < self.count, "no replica could apply a request whose count does not fit its data"

@@ -5,9 +5,9 @@ handler.  The most frequent ones also have a version in C (`execute_native`).  B
 the tests run every sequence through each of them.
 
 A failed request does not fail the batch: what its handler wrote is undone, and the reply is an error.  Some
-exceptions do propagate: ExpiredKeyError from a read (see `redraft.keyspace.keyspace`), MemoryError, and
-errors of a disk that cannot be read or is damaged.  The last two concern this machine alone, so they must not
-become a reply that every replica would have to give.
+exceptions do propagate: ExpiredKeyError and NotCachedError from a read (see `redraft.keyspace.keyspace` and
+`redraft.engine.store_reader`), MemoryError, and errors of a disk that cannot be read or is damaged.  The last
+two concern this machine alone, so they must not become a reply that every replica would have to give.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ from redraft.commands.table.all_commands import (
     NEWER_COMMANDS,
     scan_table,
 )
+from redraft.engine.store_reader import NotCachedError
 from redraft.keyspace.keyspace import ExpiredKeyError
 from redraft.keyspace.recent_writes import Precision
 from redraft.state import group_reads, group_transactions
@@ -179,7 +180,7 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         ):
             keyspace.hits += 1
         return refused.reply
-    except (ExpiredKeyError, MemoryError, CorruptionError, OSError):
+    except (ExpiredKeyError, NotCachedError, MemoryError, CorruptionError, OSError):
         raise
     except Exception as bug:  # noqa: BLE001 - must not stop every replica; reported in `ctx.bugs`
         keyspace.undo_command()

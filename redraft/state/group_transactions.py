@@ -71,7 +71,7 @@ from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.generic.database_commands import check_size
 from redraft.commands.reply import OK, REFUSED, bulk, simple
 from redraft.commands.transaction import Execute
-from redraft.keyspace.group_votes import Branch, Phase, TransactionId, Vote, locks_of
+from redraft.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote, locks_of
 from redraft.state.shared_locks import SharedLocks
 from redraft.topology.slots import decode_slots
 
@@ -121,6 +121,13 @@ def encode_branches(branches: Sequence[Branch]) -> bytes:
 def locks_of_step(words: Sequence[bytes]) -> tuple[list[int], list[bytes] | None]:
     """Return the slots and the keys that a step may lock; None: all keys of the slots."""
     return locks_of(_decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK"} else ())
+
+
+def branches_of_step(transactions: GroupVotes, words: Sequence[bytes]) -> Sequence[Branch]:
+    """Return the branches that a step checks or executes, as far as they are known now."""
+    if words[2] == b"COMMIT" and (vote := transactions.votes.get(TransactionId.decode(words[3]))) is not None:
+        return vote.branches
+    return _decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK"} else ()
 
 
 def decode_replies(reply: bytes) -> list[bytes]:

@@ -66,6 +66,11 @@ def keys_of_write_set(words: Sequence[bytes]) -> list[bytes]:
     return _decode_keys(words[3])
 
 
+def writes_of(words: Sequence[bytes]) -> list[KeyWrite]:
+    """Return what the request writes."""
+    return _decode_writes(words[4])
+
+
 def write_set(ctx: Context, words: list[bytes]) -> bytes:
     """Execute the request."""
     keyspace, (index, _, latest_ms) = ctx.keyspace, words[2].partition(b":")

@@ -1,8 +1,9 @@
 """What one try on a workspace reads: each group as of one index of its log.
 
 The first access to a group is a linearizable read, which gives that index and the group's time.  Later ones
-go to this node's replica, at the cost of a function call; without one, each is a request to the group.  Any
-of them raises ConflictError if its key has changed since, and AbortError if the group does not answer.
+go to this node's replica, at the cost of a function call; without one, or if it would wait for the disk,
+each is a request to the group.  Any of them raises ConflictError if its key has changed since, and AbortError
+if the group does not answer.
 
 A try that is expected to write saves that read if it begins with one group, and this node leads that: it
 takes the applied state and the leader's clock.  Such a view is *unconfirmed*, as the node may have been
@@ -15,7 +16,9 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from redraft.accel.scan import key_slot
@@ -27,8 +30,10 @@ from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.engine.cached_disk_engine import CachedDiskEngine
+from redraft.engine.interface import is_durable
+from redraft.engine.store_reader import NotCachedError
 from redraft.engine.value_record import body_of, deadline_of, with_deadline
-from redraft.keyspace.keyspace import KEY_BYTES
+from redraft.keyspace.keyspace import KEY_BYTES, Keyspace
 from redraft.scripting.interpreter import AbortError
 from redraft.state.stored_reads import (
     NOW,
@@ -101,6 +106,7 @@ class ReadSet:
         self._node = node
         self._fiber = fiber
         self._check_key = check_reserved_key if has_priority else check_key
+        self._has_priority = has_priority
         self._failures = failures
         self._may_skip_round = expects_writes and locked is not None and not locked
         self._gaps: deque[tuple[bytes, bytes, bytes | None]] = deque(maxlen=GAPS_MAX)
@@ -131,12 +137,17 @@ class ReadSet:
         for group, own in by_group.items():
             view = self.views.get(group)
             missing = []
-            if self._node.keyspace_of(group) is None:
+            keyspace = self._node.keyspace_of(group)
+            if keyspace is None or self._is_on_disk(keyspace, own):
                 missing = [key for key in dict.fromkeys(own) if view is None or key not in view.records]
             if missing or view is None:
                 self.wanted += missing
                 queries[group] = Records(missing, self.unlocked(missing))
-        if len(queries) == 1 and self._view_as_leader(*queries):
+        if (
+            len(queries) == 1
+            and not any(each.keys for each in queries.values())
+            and self._view_as_leader(*queries)
+        ):
             return
         for (group, query), records in zip(queries.items(), self.fetch(queries), strict=True):
             self.views[group].records.update(zip(query.keys, records, strict=False))
@@ -195,7 +206,7 @@ class ReadSet:
         else:
             self.wanted.append(key)
             keyspace = self._node.keyspace_of(group)
-            if keyspace is None or keyspace.index < view.index:
+            if keyspace is None or keyspace.index < view.index or self._is_on_disk(keyspace, (key,)):
                 record = self.fetch({group: Records([key], self.unlocked([key]))})[0][0]
             else:
                 may_differ = keyspace.index > view.index or slot in (keyspace.guarded or ())
@@ -253,11 +264,25 @@ class ReadSet:
         group = self.slot_map[slot := key_slot(key)]
         keyspace, view = self._node.keyspace_of(group), self.views[group]
         is_own = self.locked is None or key in self.locked
-        if keyspace is None or keyspace.index < view.index:
-            return self.fetch({group: kind(key, view.records[key], is_own, *arguments)})[0]
-        if not is_own:
-            self._check_key(keyspace, slot, key, view.index)
-        return kind(key, view.records[key], True, *arguments).read(keyspace, view.index)
+        if keyspace is not None and keyspace.index >= view.index:
+            if not is_own:
+                self._check_key(keyspace, slot, key, view.index)
+            query, engine = kind(key, view.records[key], True, *arguments), keyspace.engine
+            if self._has_priority or not is_durable(engine):
+                return query.read(keyspace, view.index)
+            with suppress(NotCachedError):
+                return engine.reader.read_now(partial(query.read, keyspace, view.index))
+        return self.fetch({group: kind(key, view.records[key], is_own, *arguments)})[0]
+
+    def _is_on_disk(self, keyspace: Keyspace, keys: Sequence[bytes]) -> bool:
+        """Whether to ask the group, which waits for the disk in threads, but refuses reserved keys."""
+        engine = keyspace.engine
+        if not self._has_priority and is_durable(engine):
+            try:
+                engine.reader.read_now(partial(keyspace.load_keys, keys))
+            except NotCachedError:
+                return True
+        return False
 
     def _read(self, group: int, query: Query) -> Any:
         """A replica may be dropped or replaced whenever the fiber waits, so it is looked up each time."""

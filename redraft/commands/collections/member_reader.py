@@ -7,6 +7,7 @@ replaced its members are gone (`MembersGoneError`).
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import repeat
 from types import TracebackType
 from typing import Self
@@ -97,6 +98,9 @@ class MemberReader:
 
         Raises MembersGoneError.
         """
+        return self._keyspace.read_slice(partial(self._read, limit)) or ([], [])
+
+    def _read(self, limit: int) -> Rows:
         bounds = self._rest
         assert bounds is not None
         self._check()

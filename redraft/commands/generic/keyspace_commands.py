@@ -12,11 +12,12 @@ goes back to the client, whose next call goes to that group.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, compress, islice
 from typing import Final
 
 from redraft.accel.glob import matching_texts
+from redraft.accel.words import slots_of_keys
 from redraft.base.databases import PREFIX_BYTES, name_of, split_database
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
@@ -34,8 +35,9 @@ from redraft.commands.generic.database_commands import (
     swapdb,
 )
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
-from redraft.engine.interface import POSITION_END
+from redraft.engine.interface import POSITION_END, is_durable
 from redraft.engine.value_record import deadline_of
+from redraft.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_slots
 
 CURSOR_POSITION_BITS: Final = 48
@@ -61,30 +63,45 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
     slot, position = parse_cursor(args[1], ctx.semantics)
     pattern, limit, type_wanted = scan_options(ctx, args[2:], takes_type=True)
     keyspace, engine = ctx.keyspace, ctx.keyspace.engine
-    found: list[bytes] = []
-    seen = 0
+    if is_durable(engine):
+        engine.load_slots(_scan_starts(keyspace, slot, position, limit), limit + 1)
+    stored: list[bytes] = []
     owned = keyspace.slots
     index = bisect_left(owned, slot)
-    while index < len(owned) and owned[index] == slot and keyspace.serves(slot) and seen < limit:
+    while index < len(owned) and owned[index] == slot and keyspace.serves(slot) and len(stored) < limit:
         if slot in keyspace.transactions.locked:
             break  # the next call waits for the transaction
         if not (size := engine.slot_size(slot)) or not keyspace.databases.in_slot(database, slot, size):
             slot, position, index = slot + 1, 0, index + 1
             continue
-        keys, position = engine.scan(slot, position, limit - seen)
-        seen += len(keys)
-        for key in keys_in(database, keys):
-            record = engine.get(slot, key)
-            assert record is not None
-            if (pattern is None or pattern.match(name_of(key))) and (
-                type_wanted is None or data_type_of(record).name == type_wanted
-            ):
-                deadline_ms = deadline_of(record)
-                if deadline_ms is None or deadline_ms > ctx.now_ms:
-                    found.append(bulk(name_of(key)))
+        keys, position = engine.scan(slot, position, limit - len(stored))
+        stored += keys
         if position == POSITION_END:
             slot, position, index = slot + 1, 0, index + 1
-    return array([bulk(format_cursor(slot, position)), array(found)])
+    found = [key for key in keys_in(database, stored) if pattern is None or pattern.match(name_of(key))]
+    if type_wanted is not None or keyspace.expiring_count:
+        keyspace.load_keys(found)
+        records = map(engine.get, slots_of_keys(found), found)
+        found = list(compress(found, [_is_wanted(ctx, record, type_wanted) for record in records]))
+    return array([bulk(format_cursor(slot, position)), array([bulk(name_of(key)) for key in found])])
+
+
+def _scan_starts(keyspace: Keyspace, slot: int, position: int, limit: int) -> Iterator[tuple[int, int]]:
+    """Yield the slots that a scan of `limit` keys may read, each with its first position."""
+    for each in islice(keyspace.slots, bisect_left(keyspace.slots, slot), None):
+        if (size := keyspace.engine.slot_size(each)) and position < POSITION_END:
+            yield each, position
+            limit -= size * (POSITION_END - position) // POSITION_END
+            if limit <= 0 and not position:
+                return
+        position = 0
+
+
+def _is_wanted(ctx: Context, record: bytes | None, type_wanted: bytes | None) -> bool:
+    assert record is not None
+    if type_wanted is not None and data_type_of(record).name != type_wanted:
+        return False
+    return (deadline_ms := deadline_of(record)) is None or deadline_ms > ctx.now_ms
 
 
 def slots(ctx: Context, args: list[bytes]) -> bytes:

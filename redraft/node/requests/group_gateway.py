@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
+from redraft.node.requests.entry_prefetch import EntryPrefetch
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.write_path import WritePath
 from redraft.raft.core import LEADER
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from redraft.node.requests.key_usage import KeyUsage
     from redraft.node.requests.long_read_scheduler import LongReads
     from redraft.node.requests.pending_work import PendingWork
+    from redraft.node.requests.prefetcher import Prefetcher
     from redraft.node.requests.read_rounds import ReadRounds
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.health import Health
@@ -58,6 +61,7 @@ class GatewayServices:
     read_window: BatchWindow
     read_rounds: ReadRounds
     long_reads: LongReads
+    prefetcher: Prefetcher
     step_aside: Callable[[Group], bool]
     """Hands a group over to a voter with room on its disk; returns False if there is none."""
     steady_wall_clock: SteadyWallClock
@@ -69,7 +73,8 @@ class GroupGateway:
     """One group as this node's clients see it."""
 
     __slots__ = (
-        "_expiry_index", "_services", "_work", "group", "group_id", "reads", "replica", "route", "writes",
+        "_expiry_index", "_services", "_work", "entries", "group", "group_id", "reads", "replica", "route",
+        "writes",
     )  # fmt: skip
 
     def __init__(self, group: Group, replica: Replica | None, services: GatewayServices) -> None:
@@ -82,6 +87,7 @@ class GroupGateway:
         """As of the last `pump`."""
         self.writes = WritePath(self, services)
         self.reads = ReadPath(self, services)
+        self.entries = EntryPrefetch(services.prefetcher, partial(services.work.wake, self))
         self._expiry_index = 0
         """The entry that removes expired keys; another is proposed once it is applied."""
 
@@ -163,6 +169,8 @@ class GroupGateway:
             self.reads.execute(replica)  # those that were left for this turn
         if applier.keyspace.engine.write_stalled:
             return False  # until a checkpoint has made room (`redraft.node.storage.checkpoints`)
+        if self.entries.is_waiting:
+            return False  # until threads have read what the next entry needs
         if applier.applied_index < replica.raft.commit_index:
             self._apply_slice(replica)
             wall_ms, now_ms = services.heartbeat.wall_ms(), services.context.now_ms()
@@ -194,7 +202,10 @@ class GroupGateway:
         if feed.is_recording and keyspace.changes is None:
             feed.publish(replica)
         lookups = keyspace.hits, keyspace.misses
-        results = replica.apply(APPLY_SLICE_BYTES)
+        if keyspace.engine.on_disk:
+            results = self.entries.apply(replica, APPLY_SLICE_BYTES)
+        else:
+            results = replica.apply(APPLY_SLICE_BYTES)
         if not leads:  # reads in entries count once
             keyspace.hits, keyspace.misses = lookups
         if feed.is_recording:
@@ -248,6 +259,7 @@ class GroupGateway:
     def replica_removed(self) -> None:
         """The group's replica here is gone."""
         self.reads.replica_removed()
+        self.entries.reset()
         self.replica = None
         self._work.touch(self)
 
@@ -256,6 +268,9 @@ class GroupGateway:
         replica = self.replica
         assert replica is not None
         self._expiry_index = 0
+        if self.entries.is_waiting:
+            self._work.wake(self)
+        self.entries.reset()
         self.reads.execute(replica)
         if self.reads.queue.expired:
             self.reads.retry_expired(replica)

@@ -2,7 +2,8 @@
 
 The others wait in the order in which they came, and have made nothing yet.  A read goes on while entries are
 applied: it shows the state at its start (`redraft.commands.collections.member_reader`).  It starts again when
-its collection or the whole state of the replica was replaced.
+its collection or the whole state of the replica was replaced.  On disk it pauses while threads fetch its
+next slice.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from redraft.base.limits import SLICES_MS, SLICES_PER_TURN
 from redraft.base.resp import error
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.errors import INTERNAL_ERROR
+from redraft.engine.interface import is_durable
+from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 
 if TYPE_CHECKING:
     from redraft.commands.collections.long_read import LongRead
@@ -36,15 +39,26 @@ class _Started:
     batch: ReadBatch
     read: LongRead
     applier: Applier
+    prefetch: Prefetch | None = None
+    """For the next slice."""
+    previous: Prefetch | None = None
+    """The one before, whose last page may reach into that slice."""
+    has_advanced: bool = False
+    """Whether a slice was made since `prefetch` began."""
+
+    @property
+    def is_fetching(self) -> bool:
+        return self.prefetch is not None and self.prefetch.jobs > 0
 
 
 class LongReads:
     """One node's; `run` it in every turn while it `is_busy`."""
 
-    __slots__ = ("_current", "_now_ms", "_waiting", "is_busy")
+    __slots__ = ("_current", "_now_ms", "_prefetcher", "_waiting", "is_busy")
 
-    def __init__(self, now_ms: Callable[[], float]) -> None:
+    def __init__(self, now_ms: Callable[[], float], prefetcher: Prefetcher) -> None:
         self._now_ms = now_ms
+        self._prefetcher = prefetcher
         self._current: _Started | None = None
         self._waiting: deque[tuple[ReadPath, ReadBatch]] = deque()
         self.is_busy = False
@@ -63,6 +77,8 @@ class LongReads:
         if self._current is not None:
             end_ms = self._now_ms() + SLICES_MS
             for _ in range(SLICES_PER_TURN):
+                if self._current.is_fetching:
+                    return False
                 self._advance(self._current)
                 if self._current is None or self._now_ms() >= end_ms:
                     break
@@ -84,7 +100,7 @@ class LongReads:
             self._restart(current)
             return
         try:
-            next(current.read.slices)
+            self._make_slice(current)
         except StopIteration as end:
             self._current = None
             path.answer_long(batch, end.value)
@@ -97,6 +113,28 @@ class LongReads:
             log.exception("a long read had an internal error:")
             self._current = None
             path.answer_long(batch, error(INTERNAL_ERROR))
+
+    def _make_slice(self, current: _Started) -> None:
+        engine = current.applier.keyspace.engine
+        if not is_durable(engine):
+            next(current.read.slices)
+            return
+        reader, prefetch = engine.reader, current.prefetch
+        reader.may_postpone = prefetch is None or current.has_advanced or not prefetch.has_given_up
+        try:
+            next(current.read.slices)
+        finally:
+            missed, reader.may_postpone, reader.postponed = reader.postponed, False, None
+            engine.trim_cache()
+        if missed is None:
+            current.has_advanced = True
+            return
+        if prefetch is None or current.has_advanced:
+            if current.previous is not None:
+                self._prefetcher.release(current.previous)
+            current.previous, current.has_advanced = prefetch, False
+            prefetch = current.prefetch = Prefetch(reader)
+        self._prefetcher.fetch(prefetch, missed, lambda: None)  # a turn follows, and `run` in it
 
     def _restart(self, current: _Started) -> None:
         current.read.slices.close()

@@ -57,6 +57,11 @@ class PendingWork:
         """Let the next flush pump a gateway, and collect what its replica has to send."""
         self.to_pump[gateway] = None
 
+    def wake(self, gateway: GroupGateway) -> None:
+        """Let the next flush apply entries and execute reads that have waited, unless the replica is gone."""
+        if gateway.replica is not None:
+            self.to_apply[gateway] = None
+
     def stepped(self, replica: Replica) -> None:
         """A replica's core took an input: see what that changed of its leader and its commit index."""
         gateway = self._gateways[replica.group.group_id]

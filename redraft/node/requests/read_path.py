@@ -6,7 +6,7 @@ them.  Always true: a read is executed only at an index that a current leader co
 submitted; when the route to the leader changes, everything unanswered is asked again.
 
 A read can't delete a key past its deadline, so one that meets such a key waits for an entry that does
-(`read_expiry`).
+(`read_expiry`).  One that lacks something on disk waits for threads to fetch it (`read_prefetch`).
 
 Large replies are made as they can be sent.  A connection gets about REPLIES_BYTES_MAX of them, and asks for
 more when its client has read those, with a new read index.  A node that forwards asks again when it has the
@@ -18,8 +18,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final
-
-from msgspec.structs import replace
 
 from redraft.base.limits import (
     BATCH_REPLIES_BYTES_MAX,
@@ -33,9 +31,11 @@ from redraft.base.limits import (
 from redraft.commands import semantics
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.reply import POSTPONED
+from redraft.engine.store_reader import NotCachedError
 from redraft.keyspace.keyspace import ExpiredKeyError
 from redraft.node.requests.batch_delay import BatchDelay
 from redraft.node.requests.read_expiry import ReadExpiry
+from redraft.node.requests.read_prefetch import ReadPrefetch
 from redraft.node.requests.thrifty import Thrifty
 from redraft.node.requests.write_path import REPLY_TOO_LARGE, sendable
 from redraft.raft.core import LEADER
@@ -83,6 +83,7 @@ class ReadPath:
         "_links",
         "_liveness",
         "_long_reads",
+        "_prefetch",
         "_request_id",
         "_rounds",
         "_sorting_turns",
@@ -103,6 +104,7 @@ class ReadPath:
         self._heartbeat = services.heartbeat
         self._usage = services.key_usage
         self._expiry = ReadExpiry(gateway, context, services.links)
+        self._prefetch = ReadPrefetch(services.prefetcher, partial(services.work.wake, gateway))
         self._rounds = services.read_rounds
         self._long_reads = services.long_reads
         self.queue = ReadIndexQueue(unconfirmed_max=context.config.inflight_reads_max)
@@ -131,13 +133,14 @@ class ReadPath:
             or queue.expired
             or self.has_executable
             or self._forwarded
+            or self._prefetch.waiting
             or self._long_reads.has(self)
         )
 
     @property
     def has_executable(self) -> bool:
         """Whether reads wait for apply or for a turn, but for no leader."""
-        return bool(self.queue.ready or self.queue.postponed or self.queue.large)
+        return bool(self.queue.ready or self.queue.postponed or self.queue.large or self._prefetch.fetched)
 
     @property
     def waits_for_apply(self) -> bool:
@@ -324,10 +327,23 @@ class ReadPath:
             else:
                 self._execute_batch(replica, batch)
             self.delay.answered(count_connections(batch.requests))
+        if self._prefetch.fetched:
+            self._execute_fetched(replica)
         if queue.postponed or queue.large:
             self._execute_postponed(replica)
         if len(queue.expired) > expired:
             self._expiry.request(replica, queue.expired)
+
+    def _execute_fetched(self, replica: Replica) -> None:
+        """Try the reads again that have waited for the disk, as far as one turn allows."""
+        fetched, made = self._prefetch.fetched, 0
+        while fetched and made < REPLIES_BYTES_PER_TURN:
+            if self.queue.large or self._context.clients.over_memory:
+                self.queue.postponed.append(fetched.popleft())
+            else:
+                made += self._execute_batch(replica, fetched.popleft())
+        if fetched:
+            self._work.wake(self._gateway)
 
     def _execute_postponed(self, replica: Replica) -> None:
         """Do one turn's share of the reads whose replies may be large, and one of those whose replies are."""
@@ -351,14 +367,22 @@ class ReadPath:
         queue, applier, (request,) = self.queue, replica.applier, batch.requests
         marks = [(request.count, request.proto)]
         try:
-            replies = applier.read(
-                request.data, marks, batch.clock_ms, reply_bytes_max=LARGE_REPLY_BYTES, in_pieces=True
-            )
+            if applier.keyspace.engine.on_disk:
+                replies = self._prefetch.read(applier, batch, request.data, marks, LARGE_REPLY_BYTES)
+            else:
+                replies = applier.read(
+                    request.data, marks, batch.clock_ms, reply_bytes_max=LARGE_REPLY_BYTES, in_pieces=True
+                )
         except ExpiredKeyError:
             self._met_expired_key(batch, batch.requests)
             return 0
+        except NotCachedError as missed:
+            self._missed(applier, batch, missed)
+            return 0
         made = LARGE_REPLY_BYTES - applier.reply_bytes_left
         if made <= LARGE_REPLY_BYTES:
+            if batch.prefetch is not None:
+                self._prefetch.executed(batch)
             queue.postpone(batch, deliver_any(batch.requests, replies, self._context.refused))
             return made
         if applier.has_long_replies and (long_read := _long_read_in(replies)) is not None:
@@ -376,12 +400,22 @@ class ReadPath:
         else:
             self.queue.expired.append((requests[0], batch.clock_ms))
 
+    def _missed(self, applier: Applier, batch: ReadBatch, missed: NotCachedError) -> None:
+        if len(batch.requests) > 1 or (batch.requests[0].is_bundle and batch.requests[0].connections > 1):
+            self.queue.postpone(batch, split_all(batch.requests))  # to find out which of them it is
+            self._work.wake(self._gateway)
+        else:
+            self._prefetch.wait(applier, batch, missed)
+
     def has_memory_for(self, request: Request) -> bool:
         """Whether a large reply may be made now; what peers get does not count as memory of clients."""
         return isinstance(request, ForwardedRead) or not self._context.clients.over_memory
 
-    def _execute_batch(self, replica: Replica, batch: ReadBatch) -> int:
-        """Execute reads until their replies are large; return the bytes of these, without small ones."""
+    def _execute_batch(self, replica: Replica, batch: ReadBatch, *, is_sorted: bool = False) -> int:
+        """Execute reads until their replies are large; return the bytes of these, without small ones.
+
+        `is_sorted`: the connections that are known to lack something on disk have been set apart.
+        """
         queue, applier, requests = self.queue, replica.applier, batch.requests
         if self._from_peers and not (requests := self._postpone_backed_up(requests)):
             return 0
@@ -394,10 +428,21 @@ class ReadPath:
             limit = BATCH_REPLIES_BYTES_MAX
         data = b"".join(pieces)
         try:
-            replies = applier.read(data, marks, batch.clock_ms, reply_bytes_max=limit, in_pieces=True)
+            if applier.keyspace.engine.on_disk:
+                replies = self._prefetch.read(applier, batch, data, marks, limit)
+            else:
+                replies = applier.read(data, marks, batch.clock_ms, reply_bytes_max=limit, in_pieces=True)
         except ExpiredKeyError:
             self._met_expired_key(batch, requests)
             return 0
+        except NotCachedError as missed:
+            if is_sorted or batch.prefetch is not None or count_connections(requests) == 1:
+                self._missed(applier, batch.part(requests), missed)
+            elif others := self._prefetch.set_apart(applier, batch, requests):
+                return self._execute_batch(replica, batch.part(others), is_sorted=True)
+            return 0
+        if batch.prefetch is not None:
+            self._prefetch.executed(batch)
         if applier.has_long_replies:
             requests = split_all(requests)
             join_long_replies(requests, replies)
@@ -427,7 +472,7 @@ class ReadPath:
             begin += request.count
         untouched = deliver(requests, replies, self._context.refused)
         if is_first:
-            own = replace(batch, requests=[untouched.pop(0)], followers=[])
+            own = batch.part([untouched.pop(0)])
             self._long_reads.add(self, own, read, applier)
         else:
             read.slices.close()
@@ -493,7 +538,12 @@ class ReadPath:
         queue.pending += [request for batch in queue.ready for request in batch.requests]
         postponed = [
             request
-            for batch in (*queue.postponed, *queue.large, *self._long_reads.take(self))
+            for batch in (
+                *queue.postponed,
+                *queue.large,
+                *self._long_reads.take(self),
+                *self._prefetch.take_all(),
+            )
             for request in batch.requests
         ]
         _restart_wait(postponed, self._context.request_clock.now_ms())

@@ -338,6 +338,28 @@ class Bundle(Request):
             yield number, self.data[begin : begin + size]
             begin += size
 
+    def partition(self, is_apart: Callable[[bytes], bool]) -> tuple[list[Request], list[Request]]:
+        """See `Request.partition`: the parts of a bundle of plain reads are bundles."""
+        if self.afterwards or self.calls is not None:
+            return super().partition(is_apart)
+        others: list[tuple[tuple[int, ...], bytes]] = []
+        apart: list[Request] = []
+        for member, (_, data) in zip(MEMBER.iter_unpack(self.members), self.shares(), strict=True):
+            if is_apart(data):
+                apart.append(self._part([(member, data)]))
+            else:
+                others.append((member, data))
+        return [self._part(others)] if others else [], apart
+
+    def _part(self, shares: list[tuple[tuple[int, ...], bytes]]) -> Bundle:
+        data = b"".join([data for _, data in shares])
+        members = b"".join([MEMBER.pack(*member) for member, _ in shares])
+        count = sum([member[2] for member, _ in shares])
+        bundled: Bundled = self.group, data, count, self.proto, self.write, members, self.has_transactions, []
+        part = Bundle(self._fast_path, bundled)
+        part.began_ms, part.submitted_ms = self.began_ms, self.submitted_ms
+        return part
+
     def split(self) -> list[Request]:
         """Return a request for each connection, which leaves the fast path."""
         requests: list[Request] = []

@@ -1,0 +1,108 @@
+#include "survey.h"
+
+#include "collection.h"
+#include "overlay.h"
+#include "requests.h"
+
+/* What the writes of a batch add to a cache, at most, for each of its bytes; more only if they edit long values. */
+enum { GROWTH_FACTOR = 4 };
+
+typedef struct {
+    const table *table;
+    PyObject *slots, *keys;
+    buffer others;
+} survey;
+
+/* Set the item of a key, NULL if it does not exist; return false if only the store can tell. */
+static bool is_known(const table *t, hashed_key key, const item **it) {
+    const cache *c = t->cache;
+    if ((*it = table_get(t, key)) || cache_has_slot(t, key.slot)) return true;
+    *it = table_get(c->memtable, key);
+    if (!*it && c->immutable) *it = table_get(c->immutable, key);
+    if (!*it) return false;
+    if ((*it)->kind == VALUE_DELETED) *it = NULL;
+    return true;
+}
+
+static bool lacks_members(const table *t, int slot, const item *it) {
+    if (!it) return false;
+    slice record = value_of(it), body = has_deadline(record) ? skip(record, BODY_AT) : record;
+    return has_members(body.data[0]) && !table_members(t, slot, read_header(body).id);
+}
+
+static void note_key(survey *s, hashed_key key) {
+    append_object(s->slots, allocated(PyLong_FromLong(key.slot)));
+    append_object(s->keys, new_bytes(key.name));
+}
+
+static void note_other(survey *s, const request *r) {
+    append_line(&s->others, '*', r->word_count);
+    append(&s->others, r->bulks);
+}
+
+/* As in transactions.c: EXEC 1 count proto requests, without watched keys. */
+static bool is_plain_transaction(const request *r) {
+    return r->word_count == 5 && IS_WORD(r->words[0], "exec") && equal(r->words[1], LITERAL("1"));
+}
+
+static void survey_part(survey *s, slice data, uint64_t keys_max, bool is_nested) {
+    window w;
+    open_window(&w, s->table, data);
+    for (const request *r; (uint64_t)Py_SIZE(s->keys) < keys_max && (r = next_request(&w));) {
+        if (!r->command && !is_nested && is_plain_transaction(r)) {
+            survey_part(s, r->words[4], UINT64_MAX, true);
+            continue;
+        }
+        bool is_other = !r->command;
+        for (int i = 0; i < r->key_count; i++) {
+            const item *it;
+            if (!is_known(s->table, r->keys[i], &it)) note_key(s, r->keys[i]);
+            else is_other |= lacks_members(s->table, r->keys[i].slot, it);
+        }
+        if (is_other) note_other(s, r);
+    }
+}
+
+PyObject *survey_requests(table *t, slice data, uint64_t keys_max) {
+    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), {0}};
+    t->cache->slack_bytes += GROWTH_FACTOR * (int64_t)data.size;
+    survey_part(&s, data, keys_max, false);
+    PyObject *others = new_bytes(s.others.size ? contents(&s.others) : LITERAL(""));
+    PyMem_Free(s.others.data);
+    return Py_BuildValue("NNN", s.slots, s.keys, others);
+}
+
+static bool key_at(PyObject *slots, PyObject *keys, Py_ssize_t at, hashed_key *key) {
+    PyObject *slot = PyList_GetItem(slots, at);
+    if (!slot || !as_slot(slot, &key->slot) || !as_slice(PyList_GetItem(keys, at), &key->name)) return false;
+    key->hash = crc32_of(key->name);
+    return true;
+}
+
+PyObject *uncached_keys(table *t, PyObject *slots, PyObject *keys) {
+    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), {0}};
+    hashed_key key;
+    const item *it;
+    for (Py_ssize_t at = 0; at < PyList_Size(keys) && key_at(slots, keys, at, &key); at++) {
+        if (!is_known(t, key, &it)) note_key(&s, key);
+    }
+    PyObject *found = Py_BuildValue("NN", s.slots, s.keys);
+    if (PyErr_Occurred()) Py_CLEAR(found);
+    return found;
+}
+
+PyObject *fill_cache(table *t, PyObject *slots, PyObject *keys, PyObject *records) {
+    bool has_collections = false;
+    hashed_key key;
+    for (Py_ssize_t at = 0; at < PyList_Size(keys) && key_at(slots, keys, at, &key); at++) {
+        PyObject *record = PyList_GetItem(records, at);
+        const item *known;
+        slice bytes;
+        if (record == Py_None || (record && is_known(t, key, &known))) continue;
+        if (!as_slice(record, &bytes)) return NULL;
+        item *it = item_new(key.name, bytes, record);
+        t->cache->slack_bytes += cache_add_key(t, key, it);
+        has_collections |= lacks_members(t, key.slot, it);
+    }
+    return PyErr_Occurred() ? NULL : PyBool_FromLong(has_collections);
+}

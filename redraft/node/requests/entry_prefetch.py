@@ -1,0 +1,120 @@
+"""Keeps a replica on disk from applying an entry until what it reads is in memory.
+
+On a cold store the fetches begin as soon as entries are in the log: they run beside its sync and the
+followers', and beside those of the entries before.  Each entry is looked at again just before it is applied,
+as the state may have changed.  Only the time of apply depends on this, never its result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final, cast
+
+from redraft.accel.words import slots_of_keys
+from redraft.base.limits import EXPIRE_KEYS_MAX, MIB
+from redraft.engine.store_reader import NotCachedError
+from redraft.node.requests.prefetcher import Prefetch, Prefetcher
+from redraft.raft.entry import Entry, EntryKind
+from redraft.replica.request_batch import decode_batches, decode_evicted, decode_header
+from redraft.state.preload import preload
+
+if TYPE_CHECKING:
+    from redraft.engine.interface import DurableEngine
+    from redraft.keyspace.keyspace import Keyspace
+    from redraft.replica.apply import BatchResult
+    from redraft.replica.replica import Replica
+
+AHEAD_ENTRIES_MAX: Final = 16
+AHEAD_BYTES_MAX: Final = 1 * MIB
+"""How far beyond the applied entries fetches begin, and how much of the log is looked at in one turn."""
+
+
+class EntryPrefetch:
+    """One gateway's, for a replica on disk."""
+
+    __slots__ = ("_by_index", "_keyspace", "_prefetcher", "_seen_index", "_wake", "is_waiting")
+
+    def __init__(self, prefetcher: Prefetcher, wake: Callable[[], None]) -> None:
+        """`wake` is called when apply can go on."""
+        self._prefetcher = prefetcher
+        self._wake = wake
+        self._keyspace: Keyspace | None = None
+        self._by_index: dict[int, Prefetch] = {}
+        self._seen_index = 0
+        self.is_waiting = False
+        """Whether the next entry waits for threads."""
+
+    def apply(self, replica: Replica, bytes_max: int) -> list[BatchResult]:
+        """Do what `Replica.apply` does, up to the first entry that has to wait."""
+        engine = self._engine_of(replica)
+        results = replica.apply(bytes_max, self._is_loaded)
+        engine.trim_cache()
+        for index in [index for index in self._by_index if index <= replica.applier.applied_index]:
+            self._prefetcher.release(self._by_index.pop(index))
+        self.look_ahead(replica)
+        return results
+
+    def look_ahead(self, replica: Replica) -> None:
+        """Begin to fetch for entries that are in the log, committed or not."""
+        engine, log, applied_index = self._engine_of(replica), replica.raft.log, replica.applier.applied_index
+        if not engine.reader.is_cold:
+            return
+        first = max(min(self._seen_index, log.last_index), applied_index, log.first_index - 1) + 1
+        last = min(log.last_index, applied_index + AHEAD_ENTRIES_MAX)
+        if first <= last and 2 * self._prefetcher.bytes < self._prefetcher.bytes_max:
+            for entry in log.slice(first, last + 1, AHEAD_BYTES_MAX):
+                self._load(entry)
+                self._seen_index = entry.index
+            engine.trim_cache()
+
+    def reset(self) -> None:
+        """The replica is gone, or its state was replaced."""
+        for prefetch in self._by_index.values():
+            self._prefetcher.release(prefetch)
+        self._keyspace, self._by_index, self._seen_index, self.is_waiting = None, {}, 0, False
+
+    def _engine_of(self, replica: Replica) -> DurableEngine:
+        keyspace = replica.applier.keyspace
+        engine = cast("DurableEngine", keyspace.engine)
+        if keyspace is not self._keyspace:
+            self.reset()
+            self._keyspace, engine.reader.fetcher = keyspace, self._prefetcher
+        return engine
+
+    def _is_loaded(self, entry: Entry) -> bool:
+        self.is_waiting = not self._load(entry)
+        return not self.is_waiting
+
+    def _load(self, entry: Entry) -> bool:
+        """Return whether an entry may be applied now; otherwise threads are fetching for it."""
+        keyspace, prefetch = self._keyspace, self._by_index.get(entry.index)
+        assert keyspace is not None
+        if prefetch is not None and (prefetch.jobs or prefetch.has_given_up):
+            return not prefetch.jobs
+        reader = cast("DurableEngine", keyspace.engine).reader
+        try:
+            reader.read_now(partial(_preload_entry, keyspace, entry))
+        except NotCachedError as missed:
+            prefetch = self._by_index[entry.index] = prefetch or Prefetch(reader)
+            self._prefetcher.fetch(prefetch, missed, self._fetched)
+            return False
+        return True
+
+    def _fetched(self) -> None:
+        if self.is_waiting:
+            self.is_waiting = False
+            self._wake()
+
+
+def _preload_entry(keyspace: Keyspace, entry: Entry) -> None:
+    engine = cast("DurableEngine", keyspace.engine)
+    if entry.kind == EntryKind.BATCHES:
+        header = decode_header(entry.data)
+        batches = decode_batches(entry.data, header.batch_count)
+        preload(keyspace, b"".join([batch.commands for batch in batches]), header.seed)
+    elif entry.kind == EntryKind.EXPIRE:
+        engine.load_expiring(decode_header(entry.data).clock_ms, EXPIRE_KEYS_MAX)
+    elif entry.kind == EntryKind.EVICT:
+        keys = decode_evicted(entry.data)[1]
+        engine.load_keys(slots_of_keys(keys), keys)

@@ -1,0 +1,263 @@
+"""No client waits for another's disk read: a node whose stores answer only when a test lets them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import pytest
+
+from redraft.engine.cached_disk_engine import open_disk_engine
+from redraft.engine.interface import Cached
+from redraft.keyspace.keyspace import Keyspace
+from redraft.node.storage.replica_storage import MemoryStorage
+from redraft.replica.apply import Applier
+from redraft.simulation.world.memory_store import MemoryStore
+from tests.node.cluster_in_memory import Cluster
+from tests.server.harness import request
+from tests.server.served_cluster import ServedCluster
+
+
+class SlowStore(MemoryStore):
+    """Nothing is in its page cache.  It counts the reads for which the node's thread would have waited."""
+
+    tells_waits = True
+    waits = 0
+
+    def get(self, key):
+        SlowStore.waits += 1
+        return super().get(key)
+
+    def range(self, low, high, *, reverse=False):
+        SlowStore.waits += 1
+        return super().range(low, high, reverse=reverse)
+
+    def get_many(self, keys, *, wait=True):
+        if not wait:
+            raise BlockingIOError
+        return super().get_many(keys)
+
+    def read_page(self, wanted, *, wait=True):
+        if not wait:
+            raise BlockingIOError
+        return self.view().read_page(wanted)
+
+
+@dataclass
+class OnSlowStores(Cluster):
+    """Its threads read at once, unless it is `stalled`."""
+
+    def __post_init__(self):
+        self.stalled = False
+        self.jobs = []
+        self.results = []
+        super().__post_init__()
+
+    def states(self, _number, _worker):
+        return MemoryStorage(
+            lambda group, view: Applier(
+                Keyspace(open_disk_engine(SlowStore()), group.initial_slots, (0, 0, 0)), view
+            )
+        )
+
+    def boot(self, number):
+        node = super().boot(number)
+        node.prefetcher._threads = self
+        return node
+
+    def submit(self, job, done):
+        self.jobs.append((job, done))
+
+    def read(self):
+        """Let the threads read; the node does not hear of it yet."""
+        while self.jobs:
+            job, done = self.jobs.pop()
+            job()
+            self.results.append(done)
+
+    def settle(self, until=lambda: False):
+        super().settle(until)
+        while not self.stalled and (self.jobs or self.results):
+            self.read()
+            while self.results:
+                self.results.pop()(None)
+            super().settle(until)
+
+
+class Site(ServedCluster):
+    """Keys with the tag {b} are in one group."""
+
+    def __init__(self, size=1, **settings):
+        super().__init__(size, OnSlowStores, **settings)
+        self.node = self.cluster.nodes[1]
+
+    def checkpoint(self):
+        """Move all writes to the stores, and empty the caches."""
+        self.run(100)
+        for node in self.cluster.nodes.values():
+            for replica in node.replicas.values():
+                keyspace = replica.applier.keyspace
+                if (engine := keyspace.engine).on_disk:
+                    engine.begin_checkpoint(b"")
+                    engine.write_checkpoint()
+                    engine.finish_checkpoint()
+                    keyspace.open_collections.clear()
+                    for kind in Cached:
+                        engine.evict(kind, 0)
+        SlowStore.waits = 0
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    """One node."""
+    with Site() as made:
+        yield made
+
+
+def fill(client, count, name="{b}%d"):
+    """Store strings whose values are their numbers; return the keys."""
+    keys = [name % number for number in range(count)]
+    assert client.call("MSET", *[word for at, key in enumerate(keys) for word in (key, at)]) == "OK"
+    return keys
+
+
+def test_cached_keys_are_served_while_others_wait_for_the_disk(site: Site) -> None:
+    """Also in the same group and the same bundle; each connection keeps its order."""
+    cold, pipelined, warm = site.client(), site.client(), site.client()
+    keys = fill(cold, 600)
+    site.checkpoint()
+    assert warm.call("GET", keys[0]) == "0"
+    site.cluster.stalled = True
+    cold.post("MGET", *keys[100:])
+    pipelined.sock.sendall(request("GET", keys[1]) + request("GET", keys[0]))
+    warm.sock.sendall(request("GET", keys[0]))
+    assert warm.next() == "0"
+    assert [warm.call("PING"), warm.call("INCR", keys[0]), warm.call("GET", keys[0])] == ["PONG", 1, "1"]
+    site.run(6000)  # longer than a read waits for a leader
+    assert not cold.read()
+    assert not pipelined.read()
+    site.cluster.stalled = False
+    assert cold.next() == list(map(str, range(100, 600)))
+    assert [pipelined.next(), pipelined.next()] == ["1", "1"]
+    assert (SlowStore.waits, site.node.prefetcher.bytes) == (0, 0)
+
+
+MEMBERS = [f"{number:0100}" for number in range(12_000)]
+SCRIPT = "return {redis.call('incr', KEYS[1]), redis.call('hincrby', KEYS[2], ARGV[1], 1)}"
+COMMANDS = [
+    ("GET", "{b}7"),
+    ("EXISTS", "{b}7", "{b}missing"),
+    ("GETRANGE", "{b}17", 1, 1),
+    ("MGET", "{a}1", "{b}2", "{c}3"),
+    ("MSET", "{a}1", 1, "{b}2", 2, "{c}3", 3),
+    ("RENAME", "{a}5", "{c}6"),
+    ("INCR", "{b}8"),
+    ("DEL", "{b}9", "{b}10"),
+    ("HGET", "hash", MEMBERS[5]),
+    ("HMGET", "hash", *MEMBERS[:40]),
+    ("HSET", "hash", MEMBERS[6], 1, MEMBERS[7], 1, "new", 1),
+    ("HGETALL", "hash"),
+    ("HSCAN", "hash", 0),
+    ("SISMEMBER", "set", MEMBERS[9]),
+    ("SREM", "set", *MEMBERS[:3]),
+    ("SMEMBERS", "set"),
+    ("ZSCORE", "zset", MEMBERS[9]),
+    ("ZADD", "zset", 1000, MEMBERS[9]),
+    ("ZPOPMIN", "zset", 2),
+    ("ZRANGE", "zset", 5, 150, "REV"),
+    ("ZRANK", "zset", MEMBERS[170]),
+    ("LINDEX", "list", 150),
+    ("LRANGE", "list", 0, -1),
+    ("RPOP", "list", 3),
+    ("SCAN", 0, "COUNT", 1000, "TYPE", "string"),
+    ("SORT", "{b}numbers", "GET", "{b}*"),
+    ("EVAL", SCRIPT, 2, "{b}11", "hash", MEMBERS[20]),
+]
+
+
+def fill_all_types(client) -> None:
+    """Store what COMMANDS use."""
+    for tag in "abc":
+        fill(client, 30, "{" + tag + "}%d")
+    few = MEMBERS[:200]
+    client.call("HSET", "hash", *[word for member in few for word in (member, 1)])
+    client.call("ZADD", "zset", *[word for row in enumerate(few) for word in row])
+    client.call("SADD", "set", *MEMBERS)
+    client.call("RPUSH", "list", *few)
+    client.call("RPUSH", "{b}numbers", *range(20, 30))
+
+
+def test_no_command_makes_a_node_wait_for_its_disk() -> None:
+    """Nor its followers; and the replies are those of the engine in memory."""
+    with Site(3) as site, ServedCluster(1) as in_memory:
+        client, expected = site.client(), in_memory.client()
+        fill_all_types(client)
+        fill_all_types(expected)
+        transaction = [("WATCH", "{b}14"), ("MULTI",), ("INCR", "{b}12"), ("INCR", "{c}13"), ("EXEC",)]
+        for commands in [*([command] for command in COMMANDS), transaction]:
+            site.checkpoint()
+            for node in site.cluster.nodes.values():
+                for replica in node.replicas.values():
+                    if replica.applier.keyspace.engine.on_disk:
+                        replica.applier.keyspace.engine.reader.took(1.0, 0.0)
+            for command in commands:
+                assert client.call(*command) == expected.call(*command), command
+            site.run(60)
+            assert not SlowStore.waits, commands
+
+
+@pytest.mark.parametrize("change", ["write", "checkpoint", "flush"])
+def test_fetched_value_never_replaces_a_newer_one(site: Site, change: str) -> None:
+    """The key changes after a thread has read it, and before the node hears of that."""
+    reader, writer = site.client(), site.client()
+    key, _ = fill(writer, 2)
+    site.checkpoint()
+    site.cluster.stalled = True
+    reader.post("GET", key)
+    site.run(20)
+    site.cluster.read()
+    late, site.cluster.results, site.cluster.stalled = site.cluster.results, [], False
+    assert late
+    assert writer.call(*(("FLUSHALL",) if change == "flush" else ("SET", key, "new"))) == "OK"
+    if change == "checkpoint":
+        site.checkpoint()
+    site.cluster.results += late
+    value = None if change == "flush" else "new"
+    assert (reader.next(), writer.call("GET", key)) == (value, value)
+
+
+def test_request_may_lack_more_than_can_be_kept() -> None:
+    """Neither the cache nor what is kept for it exceeds its limit afterwards."""
+    with Site(engine_memory_bytes=64 * 1024) as site:
+        client = site.client()
+        keys = fill(client, 3000)
+        site.checkpoint()
+        values = list(map(str, range(3000)))
+        assert (client.call("MGET", *keys), SlowStore.waits) == (values, 0)
+        site.node.prefetcher.bytes_max = 10_000
+        assert client.call("MGET", *keys) == values
+        assert client.call("DEL", *keys) == 3000
+        assert site.node.prefetcher.bytes == 0
+        assert site.node.replicas[1].applier.keyspace.engine.cached_bytes()[Cached.KEYS] <= 64 * 1024
+
+
+def test_followers_fetch_before_an_entry_is_committed() -> None:
+    """On a cold store the fetch runs beside the sync of the log."""
+    with Site(3) as site:
+        cluster = site.cluster
+        leader = cluster.leader(1)
+        client = site.client(leader)
+        keys = fill(client, 3)
+        site.checkpoint()
+        assert client.call("INCR", keys[0]) == 1
+        site.run(60)
+        followers = [node for number, node in cluster.nodes.items() if number != leader]
+        cluster.stalled, committed = True, cluster.nodes[leader].replicas[1].raft.commit_index
+        client.sock.sendall(request("INCR", keys[1]))
+        site.reactors[leader].cycle()
+        assert cluster.catch(100, lambda: any(node.gateways[1].entries._by_index for node in followers))
+        assert [node.replicas[1].raft.commit_index for node in followers] == [committed] * 2
+        cluster.stalled = False
+        assert client.next() == 2
+        site.run(60)
+        assert [node.prefetcher.fetched for node in followers] == [2, 2]
