@@ -187,6 +187,10 @@ class BTreeStore:
         self.write((key, None) for key in keys)
         return done
 
+    def reclaim(self, *, anew: bool) -> bool:  # noqa: ARG002
+        """See `DiskStore.reclaim`: LMDB reuses free pages, and only `write_copy` shrinks its file."""
+        return True
+
     def copy_to(self, path: Path) -> None:
         """See `DiskStore.copy_to`: LMDB changes its file in place, so all pages in use are copied."""
         with new_directory(path) as partial:

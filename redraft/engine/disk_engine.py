@@ -10,10 +10,11 @@ crash the log has the rest.  `redraft.engine.layered_store` reads through these 
     deadline  = version u32, slot u16, "e", deadline u64, key           -> nothing
     tombstone = FF "j", prefix                                          -> nothing: all below it is deleted
     FF "c" -> the checkpoint's metadata; FF "s" -> `EngineState`
+    FF "r" -> nothing: the space of deleted data has yet to be reclaimed (`redraft.engine.shrinkage`)
 
 Numbers are big-endian.  To delete a slot the engine increments its version; to delete a collection it adds a
 tombstone for the prefix.  What is stored under an old version or a tombstone does not exist any more, and is
-removed from the store in steps (`collect_garbage`).
+removed from the store by ranges (`collect_garbage`).
 
 Nodes use the subclass in `redraft.engine.cached_disk_engine`, of which this class is the specification.
 """
@@ -33,7 +34,7 @@ import msgspec
 
 from redraft.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.engine.disk_member_map import DiskMemberMap
-from redraft.engine.disk_store import DiskStore, StoreView, prefix_end
+from redraft.engine.disk_store import DiskStore, KeyRange, StoreView, prefix_end
 from redraft.engine.interface import POSITION_END, Chunk
 from redraft.engine.layered_store import LayeredStore
 from redraft.engine.memtable import (
@@ -45,6 +46,7 @@ from redraft.engine.memtable import (
     Memtable,
     pack_position,
 )
+from redraft.engine.shrinkage import Shrinkage
 from redraft.topology.slots import SLOTS
 
 _PREFIX: Final = struct.Struct(">IHc")
@@ -60,11 +62,12 @@ _ALL_SLOTS: Final = tuple(range(SLOTS))
 """Made once: most of the time of a small checkpoint would go into these numbers."""
 CHECKPOINT_KEY: Final = b"\xffc"
 STATE_KEY: Final = b"\xffs"
+RECLAIM_KEY: Final = b"\xffr"
 
 MEMTABLE_BYTES_MAX: Final = 32 << 20
 """The size of a memtable at which a checkpoint is due.  At twice the size writes stall."""
-GARBAGE_KEYS_MAX: Final = 20_000
-"""Keys deleted by one `collect_garbage`."""
+TOMBSTONES_MAX: Final = SLOTS
+"""Tombstones handled by one `collect_garbage`."""
 VIEW_BYTES_MAX: Final = 4 << 20
 """Bytes that a read view returns at once, except that a record is never split."""
 LAZY_COPY_BYTES_MIN: Final = 1 << 20
@@ -88,6 +91,17 @@ def parse_prefix(prefix: bytes) -> tuple[int, int] | None:
     return (slot, int.from_bytes(prefix[_PREFIX_BYTES:], "big")) if kind != b"e" else None
 
 
+def _ranges_below(prefixes: list[bytes]) -> list[KeyRange]:
+    """Return the keys below prefixes of slots and collections as ranges: in order, and as few as possible."""
+    ranges: list[KeyRange] = []
+    for prefix in sorted(prefixes):
+        if ranges and prefix == ranges[-1][1].ljust(len(prefix), b"\0"):  # no key is between the two
+            ranges[-1] = ranges[-1][0], prefix_end(prefix)
+        elif not ranges or prefix >= ranges[-1][1]:  # else it is a collection in a deleted slot
+            ranges.append((prefix, prefix_end(prefix)))
+    return ranges
+
+
 class EngineState(msgspec.Struct, array_like=True):
     """What the engine knows besides its keys; stored with each checkpoint."""
 
@@ -108,10 +122,12 @@ class DiskEngine(LayeredStore):
 
     __slots__ = (
         "_expiry_queue",
-        "_garbage_cursor",
         "_immutable_index",
+        "_immutable_reclaims",
         "_immutable_tombstones",
+        "_is_reclaiming",
         "_member_maps",
+        "_must_reclaim",
         "_new_tombstones",
         "_prefixes",
         "_read_view",
@@ -119,6 +135,7 @@ class DiskEngine(LayeredStore):
         "collected_tombstones",
         "durable_index",
         "last_applied",
+        "shrinkage",
         "sizes",
         "state",
         "tables",
@@ -150,12 +167,13 @@ class DiskEngine(LayeredStore):
         """Deleted prefixes that are in the store, the oldest first."""
         self.collected_tombstones = 0
         """How many have left that queue."""
-        self._garbage_cursor = b""
-        """The last key that was removed below the first of them."""
         self._new_tombstones: list[bytes] = []
         """Those in the memtable."""
         self._immutable_tombstones: list[bytes] = []
         """Those in the immutable memtable."""
+        self.shrinkage = Shrinkage()
+        self._must_reclaim = store.get(RECLAIM_KEY) is not None
+        self._is_reclaiming = self._immutable_reclaims = False
         self.last_applied = self.durable_index = 0
 
     # ---- keys ----
@@ -282,6 +300,7 @@ class DiskEngine(LayeredStore):
         deleted = []
         for slot in slots:
             if sizes[slot] or even_if_empty:
+                self.shrinkage.slots_dropped(sizes[slot])
                 sizes[slot] = 0
                 tables.pop(slot, None)
                 version = versions.get(slot, first)
@@ -423,6 +442,9 @@ class DiskEngine(LayeredStore):
         sizes = self.sizes
         self.state.slot_sizes = {slot: sizes[slot] for slot in compress(_ALL_SLOTS, sizes)}
         self.state.expiry_bounds = self._expiry_queue.bounds
+        self._immutable_reclaims = self.shrinkage.checkpoint_begins(sum(self.state.slot_sizes.values()))
+        if self._immutable_reclaims:
+            immutable.put(RECLAIM_KEY, b"", b"")
         immutable.put(CHECKPOINT_KEY, b"", checkpoint)
         immutable.put(STATE_KEY, b"", msgspec.msgpack.encode(self.state))
         self._immutable, self._immutable_index = immutable, self.last_applied
@@ -473,37 +495,37 @@ class DiskEngine(LayeredStore):
         self.install_super_version()
         self.durable_index = self._immutable_index
         self._tombstones += self._immutable_tombstones
+        self._must_reclaim |= self._immutable_reclaims
+
+    @property
+    def has_garbage(self) -> bool:
+        """See `DurableEngine.has_garbage`."""
+        return bool(self._tombstones) or self._must_reclaim or self._is_reclaiming
 
     def collect_garbage(self) -> bool:
         """See `DurableEngine.collect_garbage`."""
-        if not self._tombstones:
-            return False
-        keys: list[bytes] = []
-        done: list[bytes] = []
-        cursor, left = self._garbage_cursor, GARBAGE_KEYS_MAX
-        view = self._store.view()
-        try:
-            for prefix in islice(self._tombstones, GARBAGE_KEYS_MAX):
-                for key, _ in view.range(max(prefix, cursor), prefix_end(prefix)):
-                    keys.append(key)
-                    left -= 1
-                    if not left:
-                        break
-                if not left:
-                    cursor = keys[-1]
-                    break
-                done.append(prefix)
-                cursor = b""
-                left -= 1
-        finally:
-            view.close()
-        writes = dict.fromkeys(keys) | dict.fromkeys(TOMBSTONE + prefix for prefix in done)
-        self._store.write((key, None) for key in sorted(writes))
-        for _ in done:
-            self._tombstones.popleft()
-        self.collected_tombstones += len(done)
-        self._garbage_cursor = cursor
-        return bool(self._tombstones)
+        if self._tombstones:
+            self._delete_below_tombstones()
+        if not self._tombstones and (self._must_reclaim or self._is_reclaiming):
+            anew, self._is_reclaiming, self._must_reclaim = self._must_reclaim, True, False
+            if self._store.reclaim(anew=anew):
+                self._store.write([(RECLAIM_KEY, None)])
+                self._is_reclaiming = False
+        return self.has_garbage
+
+    def _delete_below_tombstones(self) -> None:
+        """Delete what is below the oldest tombstones, as far as the store gets in a step; then these too."""
+        prefixes = list(islice(self._tombstones, TOMBSTONES_MAX))
+        ranges = _ranges_below(prefixes)
+        done, count = set(prefixes), self._store.delete_ranges(ranges)
+        if count < len(ranges):
+            with closing(self._store.view()) as view:
+                first = next((key for key, _ in view.range(*ranges[count])), ranges[count][1])
+            done = {prefix for prefix in done if prefix_end(prefix) <= first}
+        self._store.write((TOMBSTONE + prefix, None) for prefix in sorted(done))
+        left = [prefix for prefix in prefixes if prefix not in done]
+        self._tombstones = deque(chain(left, islice(self._tombstones, len(prefixes), None)))
+        self.collected_tombstones += len(prefixes) - len(left)
 
     @property
     def written_tombstones(self) -> int:

@@ -156,6 +156,13 @@ class DiskStore(Protocol):
         go later, so nothing may be written to the ranges before a call has succeeded.
         """
 
+    def reclaim(self, *, anew: bool) -> bool:
+        """Give back the disk space of deleted keys in the background; return whether that has ended.
+
+        `anew` includes all that was deleted until now; without it the call only asks.  Raises OSError if the
+        attempt has failed; the next call makes another.  The store forgets all this when it is closed.
+        """
+
     @property
     def file_format(self) -> str:
         """Stores with the same format open the files of each other's copies; "" if these are not sent."""

@@ -23,6 +23,7 @@ import msgspec
 
 if TYPE_CHECKING:
     from redraft.engine.store_reader import StoreReader
+from redraft.engine.shrinkage import Shrinkage
 
 Bounds = tuple[bytes, bytes | None]
 """The first name of a range and the name after its last one; None for no end."""
@@ -369,8 +370,16 @@ class DurableEngine(Engine, Protocol):
     def finish_checkpoint(self) -> None:
         """Note that the checkpoint is durable."""
 
+    @property
+    def shrinkage(self) -> Shrinkage:
+        """Wants to know the size of the data now and then, and tells when space should be reclaimed."""
+
+    @property
+    def has_garbage(self) -> bool:
+        """Whether the files have dropped data that `collect_garbage` has yet to remove."""
+
     def collect_garbage(self) -> bool:
-        """Delete some of the dropped data from disk; return whether there is more.
+        """Delete some of the dropped data from disk, or see how far the store is; return `has_garbage`.
 
         Runs in a worker, never during a checkpoint.  Raises OSError.
         """

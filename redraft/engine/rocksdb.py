@@ -50,6 +50,7 @@ from redraft.engine.disk_store import (
     take_page,
 )
 from redraft.engine.file_allowance import OPEN_FILES, STORE_FILES_MIN
+from redraft.engine.rocksdb_compaction import Compactions, set_compaction_options
 
 SLICE: Final = 500
 """Keys written at once: about half a millisecond, during which rocksdict holds the interpreter's lock."""
@@ -128,7 +129,7 @@ def _options(files_max: int = STORE_FILES_MIN) -> Options:
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX)
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
-    options.set_max_background_jobs(2)
+    set_compaction_options(options)
     tables = BlockBasedOptions()
     tables.set_bloom_filter(FILTER_BITS, False)
     tables.set_block_cache(BLOCK_CACHE.cache)
@@ -144,7 +145,16 @@ def _options(files_max: int = STORE_FILES_MIN) -> Options:
 class RocksDBStore:
     """Implements `redraft.engine.disk_store.DiskStore`."""
 
-    __slots__ = ("_db", "_filled", "_gate", "_path", "_pause", "_write_options", "tells_waits")
+    __slots__ = (
+        "_compactions",
+        "_db",
+        "_filled",
+        "_gate",
+        "_path",
+        "_pause",
+        "_write_options",
+        "tells_waits",
+    )
 
     needs_refresh = False
     copies_by_links = True
@@ -172,6 +182,7 @@ class RocksDBStore:
                 raise
             self.tells_waits = _READS_ARE_REDIRECTED and library_reads.tells_waits(path / "CURRENT")
         self._gate = ReadGate()
+        self._compactions = Compactions(self._db, path)
 
     @property
     def file_format(self) -> str:
@@ -227,11 +238,15 @@ class RocksDBStore:
         """See `DiskStore.write`."""
         path = self._path / BATCH
         with _errors(self._path), unlocked_syncs():
+            self._compactions.delay_write()
             try:
                 if self._write_sst(path, batch):
+                    size = path.stat().st_size
                     options = IngestExternalFileOptions()
                     options.set_move_files(True)
-                    self._db.ingest_external_file([str(path)], options)
+                    with self._compactions.changing:
+                        self._db.ingest_external_file([str(path)], options)
+                    self._compactions.written(size)
             finally:
                 path.unlink(missing_ok=True)
 
@@ -239,16 +254,19 @@ class RocksDBStore:
         """Write a batch to an SST file; return False if the batch is empty."""
         writer = SstFileWriter(_options())
         writer.open(str(path))
-        count = 0
+        count, first_deleted, last_deleted = 0, b"", b""
         for count, (key, value) in enumerate(batch, start=1):
             if value is None:
                 del writer[key]
+                first_deleted, last_deleted = first_deleted or key, key
             else:
                 writer[key] = value
             if not count % SLICE:
                 self._pause()
         if not count:
             return False
+        if last_deleted:
+            self._compactions.note_deleted(first_deleted, last_deleted)
         writer.finish()
         fsync_path(path)  # RocksDB only syncs its manifest
         return True
@@ -257,18 +275,31 @@ class RocksDBStore:
         """See `DiskStore.delete_ranges`: rocksdict can't put them into a file, so RocksDB flushes them."""
         taken = ranges[:RANGES_MAX]
         with _errors(self._path):
+            self._compactions.delay_write()
             for start in range(0, len(taken), SLICE):
                 batch = WriteBatch(raw_mode=True)
                 for low, high in taken[start : start + SLICE]:
                     batch.delete_range(low, high)
-                self._db.write(batch, self._write_options)
+                with self._compactions.changing:
+                    self._db.write(batch, self._write_options)
                 self._pause()
             self._db.flush(True)
+        if taken:
+            self._compactions.note_deleted(min(taken)[0], max(high for _, high in taken))
         return len(taken)
+
+    def reclaim(self, *, anew: bool) -> bool:
+        """See `DiskStore.reclaim`."""
+        return self._compactions.reclaim(anew=anew)
 
     def copy_to(self, path: Path) -> None:
         """See `DiskStore.copy_to`."""
-        with new_directory(path) as partial, _errors(self._path), unlocked_syncs():
+        with (
+            new_directory(path) as partial,
+            _errors(self._path),
+            self._compactions.changing,
+            unlocked_syncs(),
+        ):
             Checkpoint(self._db).create_checkpoint(str(partial))
 
     def recover(self, room_bytes: int = 0) -> None:
@@ -299,6 +330,7 @@ class RocksDBStore:
     def close(self) -> None:
         """See `DiskStore.close`: an unfinished bulk load may be lost."""
         self._gate.close()
+        self._compactions.close()
         with contextlib.suppress(OSError, StoreCorruptionError), _errors(self._path):
             self._db.close()
         OPEN_FILES.release(self._path)
@@ -383,5 +415,5 @@ class _errors:  # noqa: N801 - reads like a keyword
             raise note_damage(self._path, text) from error
         if "No space" in text:
             raise OSError(errno.ENOSPC, text, str(self._path)) from error
-        if "IO error" in text or isinstance(error, DbClosedError):
+        if "IO error" in text or "Shutdown in progress" in text or isinstance(error, DbClosedError):
             raise OSError(errno.EIO, text, str(self._path)) from error

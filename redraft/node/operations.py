@@ -62,7 +62,9 @@ class Operations:
         yield from self._count_down("defrag", len(snapshots.defrag.progress.waiting), "groups")
         engines = (replica.applier.keyspace.engine for replica in node.replicas.values())
         on_disk = (each for each in engines if isinstance(each, DiskEngine))
-        deleted = sum(each.written_tombstones - each.collected_tombstones for each in on_disk)
+        deleted = sum(
+            max(each.written_tombstones - each.collected_tombstones, each.has_garbage) for each in on_disk
+        )
         yield from self._count_down("freeing", deleted, "slots and collections")
 
     def _count_down(self, kind: str, rest: int, unit: str) -> Iterator[Operation]:

@@ -256,4 +256,5 @@ def open_checkpoint(engine: DurableEngine, slots: list[int], view: LogView) -> t
     assert header is not None
     loader.take(Footer(0, 0))
     engine.durable_index = header.index
+    engine.shrinkage.note(applier.keyspace.data_bytes, is_stored=True)
     return applier, header

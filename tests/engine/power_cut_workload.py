@@ -8,11 +8,12 @@ The marks "begun N" and "written N" surround the call that makes batch N durable
 
 from __future__ import annotations
 
+import os
 import random
 import sys
 from pathlib import Path
 
-from redraft.engine import registry, rocksdb
+from redraft.engine import registry, rocksdb, rocksdb_compaction
 from redraft.engine.disk_store import fsync_path
 from tests.engine.syscall_recorder import mark
 
@@ -22,6 +23,8 @@ BATCHES = 20
 KEYS = 1500
 FILLED = 12
 """The number of parts of a bulk load."""
+HALVED_BATCHES = 10
+DELETED = (b"k", b"k00750")
 Items = dict[bytes, bytes]
 
 
@@ -84,7 +87,28 @@ def fill(kind: str, path: Path, seed: int, first: int) -> None:
     store.close()
 
 
-WORKLOADS = {"write": write, "fill": fill}
+def halve(kind: str, path: Path, seed: int, _first: int) -> None:
+    """Write batches, copy the store, delete the lower keys in the original, and reclaim their space."""
+    rocksdb_compaction.BLOB_BYTES_MIN = 50  # type: ignore[misc]
+    rocksdb_compaction.GARBAGE_BYTES_MIN = rocksdb_compaction.SPARE_BYTES = 0  # type: ignore[misc]
+    (path / "store").mkdir()
+    fsync_path(path)
+    store = registry.opener(kind)(path / "store")
+    for number in range(1, HALVED_BATCHES + 1):
+        store.write(sorted(batch_of(seed, number).items()))
+    mark("filled")
+    store.copy_to(path / "copy")
+    mark("copied")
+    while not store.delete_ranges([DELETED]):
+        pass
+    mark("deleted")
+    store.reclaim(anew=True)
+    while not store.reclaim(anew=False):
+        os.sched_yield()
+    store.close()
+
+
+WORKLOADS = {"write": write, "fill": fill, "halve": halve}
 
 if __name__ == "__main__":
     WORKLOADS[sys.argv[1]](sys.argv[2], Path(sys.argv[3]), int(sys.argv[4]), int(sys.argv[5]))

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from redraft.engine import disk_engine, registry
 from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_engine import CHECKPOINT_KEY, STATE_KEY, TOMBSTONE, DiskEngine
+from redraft.engine.disk_engine import CHECKPOINT_KEY, RECLAIM_KEY, STATE_KEY, TOMBSTONE, DiskEngine
 from redraft.engine.disk_store import DiskStore
 from redraft.engine.hash_engine import HashEngine
 from redraft.engine.memtable import SLOT_BYTES
@@ -39,7 +40,9 @@ def write_checkpoint(engine: DiskEngine, checkpoint: bytes = b"a checkpoint") ->
 def stored_keys(engine: DiskEngine) -> list[bytes]:
     """Return all keys in an engine's store, except those of its own state."""
     view = engine._store.view()
-    found = [key for key, _ in view.range(b"", b"\xff\xff") if key not in {CHECKPOINT_KEY, STATE_KEY}]
+    found = [
+        key for key, _ in view.range(b"", b"\xff\xff") if key not in {CHECKPOINT_KEY, RECLAIM_KEY, STATE_KEY}
+    ]
     view.close()
     return found
 
@@ -228,11 +231,12 @@ def test_garbage_collection_removes_many_collections_in_one_step(open_store: Ope
     engine.close()
 
 
-def test_garbage_collection_removes_a_large_slot_in_steps(
-    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+def test_garbage_collection_of_btree_removes_a_large_slot_in_steps(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each step has a limit, and the next one continues after a restart."""
-    monkeypatch.setattr("redraft.engine.disk_engine.GARBAGE_KEYS_MAX", 40)
+    monkeypatch.setattr("redraft.engine.btree.DELETED_KEYS_MAX", 40)
+    open_store = partial(STORES["btree"], tmp_path)
     engine = open_disk_engine(open_store())
     for number in range(500):
         engine.put(1, b"%d" % number, b"v")

@@ -6,6 +6,7 @@ import random
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,17 @@ import pytest
 from redraft.engine import registry
 from redraft.engine.disk_store import damage_note
 from tests.engine.lossy_disk import Disk
-from tests.engine.power_cut_workload import BATCHES, FILLED, NUMBER, Items, applied, batch_of, filled_of
+from tests.engine.power_cut_workload import (
+    BATCHES,
+    DELETED,
+    FILLED,
+    HALVED_BATCHES,
+    NUMBER,
+    Items,
+    applied,
+    batch_of,
+    filled_of,
+)
 from tests.engine.power_cuts import CUTS, SEED, check_recording, cut_everywhere
 from tests.engine.syscall_recorder import compiled, record
 
@@ -127,6 +138,33 @@ def test_power_cut_keeps_a_finished_bulk_load(kind: str, library: Path, root: Pa
     disk, marks = Disk(root), Marks(0)
     calls = record(library, root, LOAD, "fill", kind, str(root), str(SEED), "1")
     cut_everywhere(disk, calls, CUTS, random.Random(SEED), marks.take, check)
+    check_recording(disk)
+
+
+def test_power_cut_keeps_a_copy_and_a_deletion_of_ranges(kind: str, library: Path, root: Path) -> None:
+    """A copy is whole or absent.  Deleting and compacting lose no other key, and bring back none."""
+    print("seed", SEED)
+    items: Items = {}
+    for number in range(1, HALVED_BATCHES + 1):
+        items = applied(items, batch_of(SEED, number))
+    left = {key: value for key, value in items.items() if not DELETED[0] <= key < DELETED[1]}
+
+    def read(path: Path) -> Items:
+        with closing(registry.opener(kind)(path)) as store:
+            return dict(store.range(b"", END))
+
+    def check(path: Path) -> None:
+        found = read(path / "store")
+        assert left.items() <= found.items() <= (left if "deleted" in marks else items).items()
+        if "copied" in marks or (path / "copy").exists():
+            assert read(path / "copy") == items
+
+    disk, marks = Disk(root), list[str]()
+    calls = record(library, root, LOAD, "halve", kind, str(root), str(SEED), "1")
+    filled = next(at for at, call in enumerate(calls) if call.op == "k")
+    for call in calls[:filled]:
+        disk.take(call)
+    cut_everywhere(disk, calls[filled:], CUTS, random.Random(SEED), marks.append, check)
     check_recording(disk)
 
 

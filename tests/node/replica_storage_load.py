@@ -16,7 +16,7 @@ import random
 import sys
 from pathlib import Path
 
-from redraft.engine import disk_engine, registry, rocksdb
+from redraft.engine import btree, registry, rocksdb
 from redraft.engine.disk_engine import DiskEngine
 from redraft.engine.interface import Engine
 from redraft.node.storage.replica_storage import DiskStorage
@@ -208,5 +208,5 @@ class Load:
 
 if __name__ == "__main__":
     rocksdb.FILL_BYTES = 50_000  # type: ignore[misc]
-    disk_engine.GARBAGE_KEYS_MAX = 50  # type: ignore[misc]
+    btree.DELETED_KEYS_MAX = 50  # type: ignore[misc]
     Load(sys.argv[1], Path(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4])).run(STEPS)

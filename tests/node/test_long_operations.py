@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.engine import btree, disk_engine
+from redraft.engine import btree
 from redraft.node.control import migration_driver
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.storage import follower_holds, snapshot_sources
@@ -277,7 +277,7 @@ def test_distant_learner_becomes_a_voter(filled: Make) -> None:
 
 
 def test_defrag_ends_although_garbage_keeps_coming(filled: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_engine, "GARBAGE_KEYS_MAX", 4)
+    monkeypatch.setattr("redraft.engine.btree.DELETED_KEYS_MAX", 4)
     cluster = filled("btree", Trees)
     defrag, fields = cluster.nodes[1].snapshots.defrag, [b"%d" % number * 70 for number in range(100)]
 
@@ -290,6 +290,7 @@ def test_defrag_ends_although_garbage_keeps_coming(filled: Make, monkeypatch: py
     defrag.begin()
     assert write(cluster, 10_000, replace_hash)
     assert list(defrag.progress.sizes) == [1]
+    cluster.run(50)  # the worker closes the old file
 
 
 @pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])

@@ -28,6 +28,8 @@ RETRY_MS: Final = 2000.0
 """How long after a failure (a full disk) a checkpoint is tried again."""
 GARBAGE_MS: Final = 50.0
 """Between two runs that delete what was dropped: the log's syncs come first."""
+SURVEY_MS: Final = 500.0
+"""How often the engines are asked whether they have garbage."""
 LOG_FACTOR_MAX: Final = 4
 """For a large memtable a log grows by up to so many times `snapshot_log_bytes`, which a start replays."""
 
@@ -48,6 +50,7 @@ class Checkpoints:
         "_garbage",
         "_is_held",
         "_next_collection_ms",
+        "_next_survey_ms",
         "_queue",
         "_replica",
         "_replicas",
@@ -88,7 +91,7 @@ class Checkpoints:
         self._garbage: set[int] = set()
         """Groups whose engine may have something to delete."""
         self._is_held = False
-        self._next_collection_ms = 0.0
+        self._next_collection_ms = self._next_survey_ms = 0.0
 
     @property
     def may_begin(self) -> bool:
@@ -122,6 +125,9 @@ class Checkpoints:
 
     def tick(self, now_ms: float) -> None:
         """Try again what failed, or delete garbage."""
+        if now_ms >= self._next_survey_ms:
+            self._next_survey_ms = now_ms + SURVEY_MS
+            self._find_garbage()
         if self._engine is not None:
             if self._retry_ms and (now_ms >= self._retry_ms or not self._is_current):
                 self._retry_ms = 0.0
@@ -129,6 +135,18 @@ class Checkpoints:
             return
         if self._garbage and self.may_begin and now_ms >= self._next_collection_ms:
             self._collect_garbage(self._garbage.pop())
+
+    def _find_garbage(self) -> None:
+        """Whatever brought an engine here, and even if its group is idle, deleted data leaves the disk."""
+        for group, replica in self._replicas.items():
+            keyspace = replica.applier.keyspace
+            if is_durable(engine := keyspace.engine) and not replica.raft.is_uninitialized:
+                is_stored = engine.durable_index == replica.applier.applied_index
+                engine.shrinkage.note(keyspace.data_bytes, is_stored=is_stored)
+                if engine.shrinkage.is_due:
+                    self._due.add(group)
+                if engine.has_garbage:
+                    self._garbage.add(group)
 
     def begin_due(self) -> None:
         """Begin the checkpoints that free memory, if the worker has time."""
@@ -160,6 +178,7 @@ class Checkpoints:
         )
         self._due.discard(replica.group.group_id)
         self.memtables.checkpoint_begins(replica.group.group_id, engine.dirty_bytes)
+        engine.shrinkage.note(keyspace.data_bytes)
         engine.begin_checkpoint(checkpoint)
         keyspace.open_collections.clear()  # they would keep in memory what is on disk soon
         self._queue.append((replica, engine, then))
@@ -209,7 +228,8 @@ class Checkpoints:
             engine.finish_checkpoint()
             self.memtables.checkpoint_ended(group)
             replica.applier.keyspace.open_collections.clear()
-            self._garbage.add(group)
+            if engine.has_garbage:
+                self._garbage.add(group)
             self._work.has_garbage(replica)
             self._work.stepped(replica)  # apply may have waited
             if then is not None:

@@ -59,6 +59,10 @@ class MemoryStore:
         )
         return len(ranges)
 
+    def reclaim(self, *, anew: bool) -> bool:  # noqa: ARG002
+        """See `DiskStore.reclaim`."""
+        return True
+
     def copy_to(self, path: Path) -> None:
         """See `DiskStore.copy_to`."""
         self.copies[path] = MemoryStore(self._items, self.copies)
