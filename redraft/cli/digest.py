@@ -18,6 +18,8 @@ from redraft.cli.status_report import GroupRow, Report, fetch_report
 from redraft.cli.status_view import format_numbers, stdout_console
 
 POLL_S = 0.2
+RETRY_S_MAX = 3.0
+"""The pause before a busy group is asked again grows to this: each request costs the others a checkpoint."""
 NODE_GROUPS_MAX = 16
 NODE_BYTES_MAX = 1 << 30
 """A node gets no further request while it has so many, or so much to read: each keeps an old state."""
@@ -102,6 +104,8 @@ class _Comparison:
         """Of the finished groups, like `entries`."""
         self.requested: dict[int, int] = {}
         """The entries of those that are under way."""
+        self._attempts = Counter[int]()
+        self._retry_s: dict[int, float] = {}
         self.asks_all = False
         """Whether the node is of 0.2, where each request starts all groups anew."""
         self.unfinished: list[GroupRow] = []
@@ -126,6 +130,10 @@ class _Comparison:
         has_missed = any(row and row.digest_index < index <= row.applied_index for row in rows.values())
         if BUSY in made.values() or has_missed:
             del self.requested[group]
+            self._attempts[group] += 1
+            self._retry_s[group] = trio.current_time() + min(
+                POLL_S * (self._attempts[group] - 1), RETRY_S_MAX
+            )
         elif all(made.values()):
             self.entries[group], self.digests[group] = index, made
 
@@ -136,6 +144,8 @@ class _Comparison:
         counts, sizes, due = Counter[int](), Counter[int](), []
         for group in sorted(self.unfinished, key=lambda group: group.id not in self.requested):
             if group.id not in self.requested:
+                if trio.current_time() < self._retry_s.get(group.id, 0):
+                    continue
                 if any(counts[n] >= NODE_GROUPS_MAX or sizes[n] >= NODE_BYTES_MAX for n in group.voters):
                     continue
                 due.append(group.id)

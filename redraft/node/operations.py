@@ -56,6 +56,8 @@ class Operations:
                 yield Operation("snapshot", f"group {group} to node {peer}", done, total, BYTES, group)
         for each in node.migrations.status():
             yield Operation("migration", f"migration {each['id']}", each["keys"], each["keys_to_do"], "keys")
+        for group, done, total in snapshots.backups.progress():
+            yield Operation("backup", f"group {group}", done, total, BYTES, group)
         for group, done, total in snapshots.digests.progress():
             yield Operation("digest", f"group {group}", done, total, "keys", group)
         yield from self._count_down("rebalance", node.controller.remaining().moves, "replicas")

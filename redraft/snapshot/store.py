@@ -126,10 +126,6 @@ class SnapshotStore:
                 raise StorageFailedError(f"Reading {snapshot.path} failed: {error.strerror}.") from error
             raise CorruptionError(f"{snapshot.path} is damaged: {error}.") from error
 
-    def open(self, snapshot: Snapshot) -> SnapshotReader:
-        """Open a snapshot to send it; it can be read to its end even if its file is removed meanwhile."""
-        return SnapshotReader(self._files, self._files.open(snapshot.path), snapshot)
-
     def _find(self, name: str) -> None:
         """Read the header of a file at the start; the rest is verified when it is loaded.
 
@@ -160,25 +156,6 @@ class SnapshotStore:
 
     def _remove(self, path: Path) -> None:
         self.worker.submit(lambda: self._files.remove(path), lambda _error: None)
-
-
-class SnapshotReader:
-    """An open snapshot file."""
-
-    __slots__ = ("_fd", "_files", "snapshot")
-
-    def __init__(self, files: FileSystem, fd: int, snapshot: Snapshot) -> None:
-        self._files = files
-        self._fd = fd
-        self.snapshot = snapshot
-
-    def read(self, offset: int, length: int) -> bytes:
-        """Return bytes of the file; raises OSError."""
-        return self._files.read(self._fd, length, offset)
-
-    def close(self) -> None:
-        """Close the file."""
-        self._files.close(self._fd)
 
 
 class SnapshotWriter:

@@ -10,7 +10,9 @@ from redraft.backup import download, state
 from redraft.backup.manifest import MANIFEST, BackupError, read_manifest
 from redraft.backup.state import open_backup
 from redraft.base.errors import CorruptionError
+from redraft.engine.interface import Chunk
 from redraft.node.storage import backup_holds
+from redraft.snapshot.format import Decoder
 from tests.backup.site import Site
 from tests.node.test_checkpoints import OnDisk
 
@@ -21,6 +23,7 @@ KEYS = {f"key:{number}": f"value {number}" for number in range(300)}
 def filled(site, monkeypatch):
     monkeypatch.setattr(backup_holds, "READ_BYTES", 1000)
     site.client().call("MSET", *(word for pair in KEYS.items() for word in pair))
+    site.run(100)  # the groups execute it after the reply
     return site
 
 
@@ -89,7 +92,7 @@ def test_groups_are_copied_anew_when_the_node_has_let_go(filled, monkeypatch, ca
     with monkeypatch.context() as patch:
         patch.setattr(backup_holds, "HOLD_MS", 100)
         filled.client().call("SET", "b", 2)
-        filled.run(300)
+        filled.run(700)
     filled.ship()
     filled.client().call("SAVE")
     filled.back_up()
@@ -130,6 +133,43 @@ def test_a_large_backup_is_read_one_group_at_a_time(filled, monkeypatch, tmp_pat
     filled.ship()
     assert filled.restored(None) == KEYS | {"later": "1"}
     assert not list(temp.iterdir())
+
+
+@pytest.mark.parametrize("on_disk", [False, True])
+def test_a_node_streams_without_a_file_and_as_the_command_of_0_2_reads(tmp_path, monkeypatch, on_disk):
+    """That reads up to the size or an empty reply.  The rate is capped, so replies wait; writes go on."""
+    monkeypatch.setattr(backup_holds, "READ_BYTES", 1000)
+    settings = {"kind": partial(OnDisk, path=tmp_path), "engine": "btree"} if on_disk else {}
+    with Site(tmp_path, snapshot_bytes_per_s=70_000, **settings) as site:
+        client, node = site.client(), site.cluster.nodes[1]
+        client.call("MSET", *(word for number in range(300) for word in (f"{{b}}{number}", "first")))
+        while (reply := client.call("REDRAFT", "BACKUP-SNAPSHOT", "name", 1)) is None:
+            site.run(20)
+        (index, size), data, began_ms = reply, b"", site.unix_ms
+        while len(data) < size and (
+            part := client.call("REDRAFT", "BACKUP-READ", "name", 1, index, len(data))
+        ):
+            data += part.encode("latin-1")
+            client.call("SET", "{b}299", "later")
+            assert [each.kind for each in node.operations.current()] == ["backup"]
+        assert site.unix_ms - began_ms >= (len(data) - 4500) / 70
+        chunks = [each for each in Decoder().feed(data) if isinstance(each, Chunk)]
+        assert [record for each in chunks for record in each.records] == [b"$5\r\nfirst\r\n"] * 300
+        assert not node.snapshots.newest_bytes
+        assert node.snapshots.sources.idle
+        assert "GONE" in str(client.call("REDRAFT", "BACKUP-READ", "name", 1, index, 0))
+
+
+def test_a_stream_that_was_given_up_is_begun_anew(filled, caplog):
+    def before_call(node, words):
+        if is_amid_group_2(words) and not caplog.text:
+            source = filled.cluster.nodes[node]
+            source.snapshots.cancel(source.replicas[2])
+
+    filled.before_call = before_call
+    filled.back_up()
+    assert "Group 2 is copied anew" in caplog.text
+    assert filled.restored() == KEYS
 
 
 def test_groups_on_other_nodes(tmp_path):

@@ -193,13 +193,11 @@ def test_store_writes_in_a_thread(tmp_path: Path) -> None:
     assert ended == [None]
     assert writing.unwritten_bytes == 0
     store.add(header, writing.path, writing.size)
-    reading = store.open(store.newest[1])
+    assert writing.path.read_bytes().startswith(b"rdrsnap1")
     store.drop(1)
     while writing.path.exists():
         assert ready.poll(10_000)
         worker.take_done()
-    assert reading.read(0, 8) == b"rdrsnap1"
-    reading.close()
     worker.close()
 
 

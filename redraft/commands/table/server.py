@@ -110,9 +110,9 @@ _CLIENT = (
 
 _REDRAFT = (
     _manage("redraft|backup-snapshot", 4, _ADMIN, usage="backup group-id",
-            summary="Keeps a new snapshot for a backup; returns its index and size once it exists"),
+            summary="Begins a snapshot for a backup; returns nil, later its index and a bound of its size"),
     _manage("redraft|backup-read", 6, _ADMIN, usage="backup group-id index offset",
-            summary="Returns a part of that snapshot", reads_all_keys=True),
+            summary="Returns the next part of that snapshot; an empty one at its end", reads_all_keys=True),
     _manage("redraft|backup-log", 6, _ADMIN, usage="backup group-id after-index last-index",
             summary="Returns committed entries of a group", reads_all_keys=True),
     _manage("redraft|backup-instant", 2, _ADMIN,

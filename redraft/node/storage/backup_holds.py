@@ -1,106 +1,142 @@
-"""What a node keeps for backups under way: a snapshot of a group, and the log after it.
+"""What a node keeps for backups under way: the stream of a group's snapshot, and the log after it.
 
-A hold outlives its connection, so that a backup can resume.  It ends when the backup says so, or has been
-silent for `HOLD_MS`.
+A hold outlives its connection, so that a backup can resume.  It ends when the backup says so, has not asked
+for that group for `HOLD_MS`, or has lost its stream (`snapshot_sources`).  No file is written.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from redraft.base.limits import KIB
+from redraft.base.limits import KIB, TICK_MS
 from redraft.base.resp import CommandError
 from redraft.node.runtime.measurements import LongOperation
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
+    from redraft.node.storage.snapshot_sources import SnapshotSource, SnapshotSources
     from redraft.raft.entry import Entry
     from redraft.replica.replica import Replica
-    from redraft.snapshot.store import Snapshot, SnapshotReader, SnapshotStore
 
 HOLD_MS: Final = 600_000
 BACKUPS_MAX: Final = 8
-READ_BYTES: Final = 256 * KIB
+READ_BYTES: Final = 512 * KIB
 """Of a snapshot or a log, for one request."""
+PACED_BYTES_MIN: Final = KIB
 
 
 @dataclass(slots=True)
 class _Hold:
     index: int
-    """The backup needs the entries after it."""
-    wants_snapshot: bool = False
-    reader: SnapshotReader | None = None
+    """The backup needs the entries after it, unless there is a stream."""
+    used_ms: float = 0.0
+    stream: SnapshotSource | None = None
 
-    def close(self) -> None:
-        if self.reader is not None:
-            self.reader.close()
-        self.reader, self.wants_snapshot = None, False
+    def close_stream(self) -> None:
+        if self.stream is not None:
+            self.index = self.stream.index
+            self.stream.close()
+        self.stream = None
 
 
 class BackupHolds:
     """By the name that a backup has given itself.  Methods raise CommandError; -GONE: copy the group anew."""
 
-    def __init__(self, context: NodeContext, replicas: Mapping[int, Replica], store: SnapshotStore) -> None:
+    def __init__(
+        self, context: NodeContext, replicas: Mapping[int, Replica], sources: SnapshotSources
+    ) -> None:
         self._context = context
         self._replicas = replicas
-        self._store = store
+        self._sources = sources
+        self._budget = context.pacer.budget()
         self._holds: dict[bytes, dict[int, _Hold]] = {}
-        self._used_ms: dict[bytes, float] = {}
+        """The backup that has been silent longest comes first."""
         self.started_over = context.measurements.started_over
         """For those who copy by way of holds, and find that they have to begin again."""
-        self.has_failed = False
-        """Whether the last snapshot could not be written."""
 
-    def snapshot(self, name: bytes, group: int) -> Snapshot | None:
-        """Return a snapshot that is no older than the first call; None while it is being made."""
+    def has_new_stream(self, name: bytes, group: int) -> bool:
+        """Whether there is one that can be read from its start."""
+        stream = self._hold(name, group)[0].stream
+        return stream is not None and not stream.released and not stream.error
+
+    def open_stream(self, name: bytes, group: int, index_min: int) -> None:
+        """Begin a snapshot as of that entry, or a later one."""
         hold, replica = self._hold(name, group)
-        if hold.reader is None:
-            if not hold.wants_snapshot:
-                hold.index, hold.wants_snapshot = replica.applier.applied_index, True
-            if not self._has_snapshot(group, hold.index):
-                if self.has_failed or self._context.checkpoints_fail:
-                    raise CommandError("TRYAGAIN The node can't write a snapshot: see its log")
-                return None
-            hold.reader, hold.wants_snapshot = self._store.open(self._store.newest[group]), False
-        return hold.reader.snapshot
+        hold.close_stream()
+        hold.stream = self._sources.open_stream(replica, index_min)
+        self._sources.advance()
 
-    def read_snapshot(self, name: bytes, group: int, index: int, offset: int) -> bytes:
-        """Return the next bytes of that snapshot; raises OSError too."""
-        reader = self._hold(name, group)[0].reader
-        if reader is None or reader.snapshot.index != index:
+    def stream_index(self, name: bytes, group: int) -> int | None:
+        """Return the last entry in the snapshot; None until it has begun."""
+        hold, _replica = self._hold(name, group)
+        assert hold.stream is not None
+        if hold.stream.header is None and self._context.checkpoints_fail:
+            hold.close_stream()
+            raise CommandError("TRYAGAIN The node can't write a checkpoint: see its log")
+        return None if hold.stream.header is None else hold.stream.index
+
+    def read_snapshot(self, name: bytes, group: int, index: int, offset: int) -> bytes | None:
+        """Return the next bytes of that snapshot, and forget those before; b"" at its end, None: not yet."""
+        hold = self._holds.get(name, {}).get(group)
+        stream = hold.stream if hold is not None else None
+        if stream is not None and stream.error:
+            raise self._gone(group, f"The snapshot of group {group} was given up: {stream.error}")
+        if stream is None or stream.header is None or stream.index != index or not stream.has(offset):
             raise self._gone(group, f"The node does not keep this snapshot of group {group}")
-        return reader.read(min(offset, reader.snapshot.size), READ_BYTES)
+        hold, replica = self._hold(name, group)
+        self._check_log(name, group, replica, index)
+        stream.release(offset)
+        if self._budget.available <= 0:
+            return None
+        paced = max(self._budget.bytes_per_s * TICK_MS / 1000, PACED_BYTES_MIN)
+        data = stream.read(offset, int(min(READ_BYTES, 2 * paced)))
+        if data == b"":
+            hold.close_stream()
+        self._budget.spend(len(data or b""))
+        return data
 
     def read_log(self, name: bytes, group: int, after: int, last: int) -> list[Entry]:
         """Return the next applied entries, through `last` at most; let go of all before them."""
         hold, replica = self._hold(name, group)
-        hold.close()
-        if after + 1 < replica.raft.log.first_index:
-            raise self._gone(group, f"The log of group {group} was compacted beyond entry {after + 1}")
+        hold.close_stream()
+        self._check_log(name, group, replica, after)
         hold.index, last = after, min(last, replica.applier.applied_index)
         return replica.raft.log.slice(after + 1, last + 1, READ_BYTES) if after < last else []
 
+    def _check_log(self, name: bytes, group: int, replica: Replica, after: int) -> None:
+        if after + 1 < replica.raft.log.first_index:
+            self._holds[name].pop(group).close_stream()
+            raise self._gone(group, f"The log of group {group} was compacted beyond entry {after + 1}")
+
     def release(self, name: bytes) -> None:
         """End the holds of a backup."""
-        self._used_ms.pop(name, None)
         for hold in self._holds.pop(name, {}).values():
-            hold.close()
+            hold.close_stream()
 
     def release_silent(self, now_ms: float) -> None:
-        """End the holds of backups that were given up."""
-        for name in [name for name, used_ms in self._used_ms.items() if now_ms - used_ms > HOLD_MS]:
-            self.release(name)
+        """End the holds that their backup has given up."""
+        for name, holds in list(self._holds.items()):
+            for group in [group for group, hold in holds.items() if now_ms - hold.used_ms > HOLD_MS]:
+                holds.pop(group).close_stream()
+            if not holds:
+                del self._holds[name]
 
     def pinned_index(self, group: int) -> int | None:
         """Return the entry after which a group's log is still needed."""
-        return min((holds[group].index for holds in self._holds.values() if group in holds), default=None)
+        holds = [holds[group] for holds in self._holds.values() if group in holds]
+        return min(
+            ((hold.stream or hold).index for hold in holds if not (hold.stream and hold.stream.error)),
+            default=None,
+        )
 
-    def awaits_snapshot(self, group: int) -> bool:
-        """Whether a backup waits for a newer snapshot of a group."""
-        holds = (holds[group] for holds in self._holds.values() if group in holds)
-        return any(hold.wants_snapshot and not self._has_snapshot(group, hold.index) for hold in holds)
+    def progress(self) -> Iterator[tuple[int, int, int]]:
+        """Yield the group, the bytes that were read and an estimate of all bytes, for each stream."""
+        for holds in self._holds.values():
+            for group, hold in holds.items():
+                if hold.stream is not None and hold.stream.header is not None and not hold.stream.error:
+                    yield group, hold.stream.released, hold.stream.size
 
     def __bool__(self) -> bool:
         return bool(self._holds)
@@ -109,16 +145,13 @@ class BackupHolds:
         self.started_over(LongOperation.BACKUP, f"group {group}", why)
         return CommandError(f"GONE {why}")
 
-    def _has_snapshot(self, group: int, index: int) -> bool:
-        newest = self._store.newest.get(group)
-        return newest is not None and newest.index >= index
-
     def _hold(self, name: bytes, group: int) -> tuple[_Hold, Replica]:
         replica = self._replicas.get(group)
         if replica is None or replica.raft.is_uninitialized or not replica.applier.applied_index:
             raise CommandError(f"TRYAGAIN This node has no state of group {group}")
         if name not in self._holds and len(self._holds) >= BACKUPS_MAX:
-            self.release(min(self._used_ms, key=self._used_ms.__getitem__))
-        self._used_ms[name] = self._context.now_ms()
-        holds = self._holds.setdefault(name, {})
-        return holds.setdefault(group, _Hold(replica.applier.applied_index)), replica
+            self.release(next(iter(self._holds)))
+        holds = self._holds[name] = self._holds.pop(name, {})
+        hold = holds.setdefault(group, _Hold(replica.applier.applied_index))
+        hold.used_ms = self._context.now_ms()
+        return hold, replica

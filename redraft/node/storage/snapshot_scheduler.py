@@ -10,8 +10,7 @@ One snapshot is made at a time on a node, a slice in each tick:
 - of every group, when a client asks for it (`saves`).
 
 After a snapshot is durable its group's log is cut (`log_compactor`).  An engine on disk writes checkpoints
-instead (`checkpoints`), and needs a file only for backups (`backup_holds`).  What followers get is made while
-it is sent (`snapshot_sources`).
+instead (`checkpoints`).  What followers and backups get is made while it is sent (`snapshot_sources`).
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from redraft.engine.interface import is_durable
-from redraft.node.runtime.measurements import LongOperation
 from redraft.node.storage.backup_holds import BackupHolds
 from redraft.node.storage.checkpoints import Checkpoints
 from redraft.node.storage.defrag import Defrag
@@ -56,8 +54,6 @@ CHECK_MS: Final = 500.0
 """How often the scheduler looks for a replica that is due."""
 SOONER_FACTOR: Final = 10
 """So much sooner after it has found a checkpoint due."""
-BACKUP_CHECK_MS: Final = 50.0
-"""The same during a backup, which waits for one group after the other."""
 UNWRITTEN_BYTES_MAX: Final = 8 << 20
 """With more bytes waiting for the disk no more are made."""
 RETRY_MS: Final = 5000.0
@@ -76,7 +72,6 @@ class SnapshotScheduler:
         "_context",
         "_failure",
         "_followers",
-        "_index",
         "_last_made_ms",
         "_next_check_ms",
         "_next_release_ms",
@@ -128,7 +123,7 @@ class SnapshotScheduler:
         self.defrag = Defrag(context, hosted.replicas, self.checkpoints, store.worker)
         self.saves = Saves(context)
         self.digests = Digests(self, context.now_ms)
-        self.backups = BackupHolds(context, hosted.replicas, store)
+        self.backups = BackupHolds(context, hosted.replicas, self.sources)
         self._followers = FollowerHolds(context, hosted.replicas, self.sender, links)
         self._compactor = LogCompactor(
             context,
@@ -142,8 +137,6 @@ class SnapshotScheduler:
         self._writer: SnapshotWriter | None = None
         self._replica: Replica | None = None
         """Whose snapshot is being made: `_builder` reads the state, `_writer` may still write after that."""
-        self._index = 0
-        """The last entry in that snapshot."""
         self._last_made_ms: dict[int, float] = {}
         self._next_check_ms = self._next_release_ms = 0.0
         self._budget = context.pacer.budget()
@@ -172,27 +165,24 @@ class SnapshotScheduler:
         self.sender.tick(now_ms)
         self.sources.tick(now_ms)
         self.receiver.tick(now_ms)
-        if self._builder is not None:
-            self._abandon_if_useless()
         self.defrag.tick()
         self.checkpoints.tick(now_ms)
         self.digests.tick()
-        check_ms = BACKUP_CHECK_MS if self.backups else CHECK_MS
         if now_ms >= self._next_release_ms:  # whatever is under way: a checkpoint may wait for this room
-            self._next_release_ms = now_ms + check_ms
+            self._next_release_ms = now_ms + CHECK_MS
             self.backups.release_silent(now_ms)
             self._compactor.compact_delayed()
             self._free_view_of_largest_log()
         if self._builder is not None:
             self._write_slice(self._builder)
         elif self._writer is None and self.checkpoints.may_begin and now_ms >= self._next_check_ms:
-            self._next_check_ms = now_ms + check_ms
+            self._next_check_ms = now_ms + CHECK_MS
             self.saves.begin_if_due(self._replicas)
             due = self._find_due()
             if due is not None:
                 self.make(due)
                 if due.applier.keyspace.engine.on_disk:  # hundreds of groups need more than two a second
-                    self._next_check_ms = now_ms + check_ms / SOONER_FACTOR
+                    self._next_check_ms = now_ms + CHECK_MS / SOONER_FACTOR
         elif self.saves.began_ms is not None and self._writer is None:
             self._continue_save()
 
@@ -228,7 +218,7 @@ class SnapshotScheduler:
     def _find_due(self) -> Replica | None:
         """The replica whose state should be written now, if there is one.
 
-        First one that somebody waits for, then the one that has grown most beyond its limit.
+        First the one that has grown most beyond its limit.
         """
         config, now_ms = self._context.config, self._context.now_ms()
         candidates = [replica for replica in self._replicas.values() if self._has_news(replica)]
@@ -236,8 +226,6 @@ class SnapshotScheduler:
         most = 1.0
         for replica in candidates:
             group = replica.group.group_id
-            if self._is_awaited(group):
-                return replica
             newest = self._store.newest.get(group)
             size = newest.size if newest is not None else 0
             if replica.applier.keyspace.engine.on_disk:
@@ -264,18 +252,12 @@ class SnapshotScheduler:
         raft_log, index = replica.raft.log, self._compactor.durable_index(replica)
         return raft_log.bytes >= bytes_min and raft_log.tail_index(bytes_min) >= index
 
-    def _is_awaited(self, group: int) -> bool:
-        """Whether a backup needs a snapshot, for which a checkpoint does not do."""
-        return self.backups.awaits_snapshot(group)
-
     def _has_news(self, replica: Replica) -> bool:
         """Whether a replica has applied something that is not in its newest snapshot or checkpoint."""
-        group, raft, compactor = replica.group.group_id, replica.raft, self._compactor
-        awaited = self._is_awaited(group)
-        known = compactor.snapshot_index(group) if awaited else compactor.durable_index(replica)
-        has_news = replica.applier.applied_index > known and not raft.is_uninitialized
-        needs_view = awaited or not replica.applier.keyspace.engine.on_disk
-        return has_news and not self.digests.reads(group) and not (needs_view and self.sources.reads(replica))
+        applier, group = replica.applier, replica.group.group_id
+        has_news = applier.applied_index > self._compactor.durable_index(replica)
+        lacks_view = not applier.keyspace.engine.on_disk and self.sources.reads(replica)
+        return has_news and not (replica.raft.is_uninitialized or lacks_view or self.digests.reads(group))
 
     # ---- making one ----
 
@@ -292,20 +274,10 @@ class SnapshotScheduler:
         self._last_made_ms[group] = self._context.now_ms()
         self._compactor.compact(replica)
         self.sources.advance()  # before the next checkpoint begins
-        awaited = self._is_awaited(group) and not self.sources.reads(replica)
-        if awaited and self._writer is None and not self.digests.reads(group):
-            self._begin(replica)
 
     def _checkpoint_failed(self, replica: Replica) -> None:
         """Writes come first: while a B+ tree is read, it can neither grow its map nor reuse its pages."""
         self.sources.take_view(replica, "the engine had no room for new writes meanwhile")
-        if self._builder is not None and self._replica is replica:
-            subject, why = (
-                f"group {replica.group.group_id}",
-                "the engine had no room for new writes meanwhile",
-            )
-            self._context.measurements.started_over(LongOperation.SNAPSHOT, subject, why)
-            self._abandon()
 
     def _begin(self, replica: Replica) -> None:
         assert self._writer is None
@@ -315,8 +287,7 @@ class SnapshotScheduler:
         self._replica = replica
         self._builder = SnapshotBuilder(applier, group, raft.log.term(index), configuration)
         self._slice = SliceSize(self._context.now_ms, STEP_KEYS)
-        self._index = self._builder.header.index
-        self._writer = self._store.create(group, self._index)
+        self._writer = self._store.create(group, index)
 
     def _write_slice(self, builder: SnapshotBuilder) -> None:
         writer = self._writer
@@ -348,7 +319,7 @@ class SnapshotScheduler:
             return
         self._context.measurements.snapshots_written += 1
         self._last_made_ms[group] = now_ms
-        self._failure, self.backups.has_failed = "", False
+        self._failure = ""
         if self._replicas.get(group) is not replica:
             self._store.discard(group, writer.path)  # its replica was dropped meanwhile
             return
@@ -360,7 +331,7 @@ class SnapshotScheduler:
         """Log a failure, once until another one or a success."""
         if why != self._failure:
             log.error("group %d: a snapshot could not be written, and is tried again: %s", group, why)
-        self._failure, self.backups.has_failed = why, True
+        self._failure = why
 
     def is_read(self, replica: Replica) -> bool:
         """Whether a replica's state is being written: nothing else can read it as of another entry."""
@@ -381,19 +352,6 @@ class SnapshotScheduler:
         self.sources.cancel(replica)
         self.digests.cancel(replica.group.group_id)
         if self._replica is replica:
-            self._abandon()
-
-    def _abandon_if_useless(self) -> None:
-        """An engine on disk makes snapshots only for others, who need the log after it too."""
-        replica = self._replica
-        assert replica is not None
-        group = replica.group.group_id
-        if self._index + 1 < replica.raft.log.first_index:
-            if self.backups.awaits_snapshot(group):
-                why = "the logs have outgrown their limit"
-                self._context.measurements.started_over(LongOperation.BACKUP, f"group {group}", why)
-            self._abandon()
-        elif replica.applier.keyspace.engine.on_disk and not self._is_awaited(group):
             self._abandon()
 
     def _abandon(self) -> None:

@@ -33,22 +33,53 @@ _PREVIOUS_INDEX: Final = encode_request([b"WATCH", b"\xffno key: a backup asks f
 _CHANGED: Final = "TRYAGAIN The groups have changed meanwhile"
 
 
+def _arguments(args: list[bytes]) -> tuple[bytes, list[int]]:
+    return args[2][:NAME_BYTES_MAX], list(map(arguments.non_negative, args[3:]))
+
+
 def _with_holds(handle: Callable[..., Value]) -> Handler:
     """Return the handler of a command whose arguments are the name of a backup, and numbers."""
 
     def handler(connection: Session, args: list[bytes]) -> Value:
-        name, numbers = args[2][:NAME_BYTES_MAX], map(arguments.non_negative, args[3:])
-        try:
-            return handle(connection.front.node.backups, name, *numbers)
-        except OSError as failure:
-            raise CommandError(f"ERR The snapshot can't be read: {failure.strerror}") from None
+        name, numbers = _arguments(args)
+        return handle(connection.front.node.backups, name, *numbers)
 
     return handler
 
 
-def _snapshot(holds: BackupHolds, name: bytes, group: int) -> Value:
-    snapshot = holds.snapshot(name, group)
-    return None if snapshot is None else [snapshot.index, snapshot.size]
+def _snapshot(connection: Session, args: list[bytes]) -> Value | Reply:
+    """A snapshot has all acknowledged writes, so a replica that lags or is cut off can't give an old one.
+
+    Its size is not known; the command of 0.2 reads up to the size, or until a reply is empty.
+    """
+    node, (name, (group,)) = connection.front.node, _arguments(args)
+    if node.semantics < semantics.RELEASE_0_2:
+        raise CommandError(not_upgraded(b"redraft backup-snapshot"))
+
+    def reply() -> Value:
+        index = node.backups.stream_index(name, group)
+        return None if index is None else [index, arguments.INT64_MAX]
+
+    def begin(fiber: Fiber) -> Value:
+        node.backups.open_stream(name, group, _read_indexes(fiber, [group])[group])
+        return reply()
+
+    return reply() if node.backups.has_new_stream(name, group) else run_in_fiber(connection, begin)
+
+
+def _read(connection: Session, args: list[bytes]) -> Value | Reply:
+    """The reply waits until the stream has made more, and the pacer allows it."""
+    name, numbers = _arguments(args)
+    read = partial(connection.front.node.backups.read_snapshot, name, *numbers)
+
+    def wait(fiber: Fiber) -> Value:
+        data = None
+        while data is None and not connection.closed:
+            fiber.pause()
+            data = None if connection.closed else read()
+        return data
+
+    return run_in_fiber(connection, wait) if (data := read()) is None else data
 
 
 def _log(holds: BackupHolds, name: bytes, group: int, after: int, last: int) -> Value:
@@ -136,6 +167,6 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"backup-instant": _instant,
     b"backup-log": _with_holds(_log),
     b"backup-news": _news,
-    b"backup-read": _with_holds(BackupHolds.read_snapshot),
-    b"backup-snapshot": _with_holds(_snapshot),
+    b"backup-read": _read,
+    b"backup-snapshot": _snapshot,
 }
