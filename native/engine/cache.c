@@ -91,6 +91,11 @@ void cache_key_written(cache *c, hashed_key key, const item *old, item *it) {
     write_through(c, &c->memtable->keys[key.slot], key.hash, key.name, it);
 }
 
+void cache_insert_uncached(cache *c, hashed_key key, item *it) {
+    ++*slot_size(c, key.slot);
+    write_through(c, &c->memtable->keys[key.slot], key.hash, key.name, it);
+}
+
 void cache_member_written(cache *c, int slot, uint64_t id, slice name, const item *old, item *it) {
     count(&c->members, slot, weight(c, it) - weight(c, old));
     write_through(c, table_open_members(c->memtable, slot, id), member_order(name), name, it);

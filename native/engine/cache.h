@@ -47,6 +47,8 @@ static inline bool load_key(table *t, hashed_key key) { return !t->cache || cach
 /* The table has changed; `old` and `it` may be NULL. */
 void cache_key_written(cache *c, hashed_key key, const item *old, item *it);
 void cache_member_written(cache *c, int slot, uint64_t id, slice name, const item *old, item *it);
+/* A key that does not exist goes to the memtable alone. */
+void cache_insert_uncached(cache *c, hashed_key key, item *it);
 void cache_slot_deleted(cache *c, int slot);
 /* A whole collection enters the table (sign 1) or leaves it (-1). */
 void cache_count_members(cache *c, int slot, const node *members, int sign);

@@ -312,6 +312,25 @@ METHOD(cache_members, 3) {
     Py_RETURN_NONE;
 }
 
+METHOD(insert_uncached, 3) {
+    int slot;
+    PyObject *keys = is_cache(t) && as_slot(args[0], &slot) ? PySequence_Tuple(args[1]) : NULL;
+    PyObject *records = keys ? PySequence_Tuple(args[2]) : NULL;
+    bool ok = records && (Py_SIZE(keys) == Py_SIZE(records) || fail(PyExc_ValueError, "the lengths differ"));
+    for (Py_ssize_t i = 0; ok && i < Py_SIZE(keys); i++) {
+        PyObject *record = PyTuple_GetItem(records, i);
+        slice name, bytes;
+        ok = as_slice(PyTuple_GetItem(keys, i), &name) && as_slice(record, &bytes);
+        if (!ok) break;
+        item *it = item_new(name, bytes, record);
+        cache_insert_uncached(t->cache, (hashed_key){name, slot, crc32_of(name)}, it);
+        item_release(it);
+    }
+    Py_XDECREF(keys);
+    Py_XDECREF(records);
+    return ok ? Py_NewRef(Py_None) : NULL;
+}
+
 METHOD(limit_keys, 1) {
     int64_t bytes_max;
     if (!is_cache(t) || !as_bytes_count(args[0], &bytes_max)) return NULL;
@@ -434,6 +453,7 @@ static PyMethodDef methods[] = {
     ROW(lookup), ROW(lookup_many), ROW(write), ROW(write_many), ROW(rank), ROW(read),
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),
+    ROW(insert_uncached),
     ROW(limit_keys), ROW(survey), ROW(uncached), ROW(fill), ROW(trim), ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
     ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(execute), ROW(expire_due),
     {0},

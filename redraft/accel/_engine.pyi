@@ -83,6 +83,9 @@ class Table:
     def cache_members(self, slot: int, number: int, source: Table, /) -> None:
         """Take all members of a collection from another table, without a write to the memtable."""
 
+    def insert_uncached(self, slot: int, keys: Iterable[bytes], records: Iterable[bytes], /) -> None:
+        """Write keys that do not exist to the memtable of a cache, and not to the cache itself."""
+
     def limit_keys(self, bytes_max: int, /) -> None:
         """Set `key_bytes_max` of a cache, and evict keys down to it."""
 

@@ -161,7 +161,7 @@ class BTreeStore:
 
     def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:  # noqa: ARG002
         """See `DiskStore.read_page`."""
-        low, high, reverse, rows_max = request
+        low, high, reverse, rows_max, _is_bulk = request
         with self._gate, _errors(self._path), self._env.begin() as txn:
             return take_page(_range(txn, self._path, low, high, self._checked, reverse=reverse), rows_max, [])
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import weakref
 from binascii import crc32
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import compress
 from typing import Final
 
@@ -144,6 +144,10 @@ class CachedDiskEngine(DiskEngine):
     def replace(self, slot: int, key: bytes, record: bytes) -> None:
         """See `Engine.replace`."""
         self.table.put(slot, key, record)
+
+    def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """See `Engine.insert`."""
+        self.table.insert_uncached(slot, keys, records)
 
     def delete(self, slot: int, key: bytes) -> bytes | None:
         """See `Engine.delete`."""

@@ -34,7 +34,7 @@ import msgspec
 
 from redraft.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.engine.disk_member_map import DiskMemberMap
-from redraft.engine.disk_store import DiskStore, KeyRange, StoreView, prefix_end
+from redraft.engine.disk_store import DiskStore, KeyRange, PageRequest, StoreView, prefix_end
 from redraft.engine.interface import POSITION_END, Chunk
 from redraft.engine.layered_store import LayeredStore
 from redraft.engine.memtable import (
@@ -248,6 +248,12 @@ class DiskEngine(LayeredStore):
             len(record) - len(old) if old is not None else len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         )
 
+    def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """See `Engine.insert`."""
+        self._writable_table(slot).update(zip(keys, records, strict=True))
+        self.sizes[slot] += len(keys)
+        self.memtable.bytes += sum(map(len, keys)) + sum(map(len, records)) + len(keys) * ENTRY_OVERHEAD_BYTES
+
     def delete(self, slot: int, key: bytes) -> bytes | None:
         """See `Engine.delete`."""
         table = self._writable_table(slot)
@@ -286,6 +292,11 @@ class DiskEngine(LayeredStore):
         """See `DurableEngine.scan_records`."""
         found, following = self.scan_prefix(self._prefix(slot), low, keys_max, bytes_max)
         return [(name[POSITION_BYTES:], record) for name, record in found], following
+
+    def page_of_records(self, slot: int, low: bytes, rows_max: int) -> PageRequest:
+        """See `DurableEngine.page_of_records`."""
+        prefix = self._prefix(slot)
+        return PageRequest(prefix + low, prefix_end(prefix), False, rows_max, is_bulk=True)
 
     def items(self, slot: int) -> Iterator[tuple[bytes, bytes]]:
         """See `Engine.items`."""

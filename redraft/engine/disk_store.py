@@ -33,6 +33,8 @@ class PageRequest(NamedTuple):
     high: bytes
     reverse: bool
     rows_max: int
+    is_bulk: bool = False
+    """They are read once, and must not displace what a store has cached."""
 
 
 Page = tuple[list[tuple[bytes, bytes]], bool]

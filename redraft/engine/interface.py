@@ -22,6 +22,7 @@ from zlib import crc32
 import msgspec
 
 if TYPE_CHECKING:
+    from redraft.engine.disk_store import PageRequest
     from redraft.engine.store_reader import StoreReader
 from redraft.engine.shrinkage import Shrinkage
 
@@ -212,6 +213,9 @@ class Engine(Protocol):
     def replace(self, slot: int, key: bytes, record: bytes) -> None:
         """Store a record for a key that exists: cheaper than `put`."""
 
+    def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """Store the records of keys that do not exist, without a look for old ones; they are not cached."""
+
     def delete(self, slot: int, key: bytes) -> bytes | None:
         """Delete a key and return its record, or None if there was none."""
 
@@ -351,6 +355,9 @@ class DurableEngine(Engine, Protocol):
         self, slot: int, low: bytes, keys_max: int, bytes_max: int
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         """Do what `MemberMap.scan` does for the keys of a slot and their records; `low` is b"" at first."""
+
+    def page_of_records(self, slot: int, low: bytes, rows_max: int) -> PageRequest:
+        """Return what to fetch for `scan_records`."""
 
     def copy_lazily(self, slot: int, number: int, to_slot: int, to_number: int, size: int) -> bool:
         """Copy a collection of `size` bytes to a new id without reading it; False if that does not pay."""

@@ -39,6 +39,10 @@ class NativeHashEngine(Table):
         """See `Engine.replace`."""
         self.put(slot, key, record)
 
+    def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """See `Engine.insert`."""
+        self.write_many(slot, _KEYS, keys, records)
+
     def scan(self, slot: int, start: int, limit: int) -> tuple[list[bytes], int]:
         """See `Engine.scan`."""
         assert limit > 0

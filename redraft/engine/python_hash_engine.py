@@ -126,6 +126,11 @@ class PythonHashEngine:
             self.preserve(slot, key)
         table[key] = record
 
+    def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """See `Engine.insert`."""
+        for key, record in zip(keys, records, strict=True):
+            self.put(slot, key, record)
+
     def delete(self, slot: int, key: bytes) -> bytes | None:
         """See `Engine.delete`."""
         table = self.tables[slot]

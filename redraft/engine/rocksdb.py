@@ -29,6 +29,7 @@ from rocksdict import (
     IngestExternalFileOptions,
     Options,
     Rdict,
+    ReadOptions,
     SstFileWriter,
     WriteBatch,
     WriteOptions,
@@ -229,10 +230,12 @@ class RocksDBStore:
 
     def _fill_page(self, request: PageRequest, rows: list[tuple[bytes, bytes]]) -> Page:
         """Read on after the rows that there are; an iterator that has met an error yields no more."""
-        low, high, reverse, rows_max = request
+        low, high, reverse, rows_max, is_bulk = request
         if rows:
             low, high = (low, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", high)
-        return take_page(_rows(self._db.iter(), low, high, reverse=reverse), rows_max, rows)
+        options = ReadOptions()
+        options.fill_cache(not is_bulk)
+        return take_page(_rows(self._db.iter(options), low, high, reverse=reverse), rows_max, rows)
 
     def write(self, batch: Iterable[Write]) -> None:
         """See `DiskStore.write`."""

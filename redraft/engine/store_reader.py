@@ -87,7 +87,7 @@ class Interval(NamedTuple):
     @classmethod
     def of(cls, request: PageRequest, page: Page) -> Interval:
         """Return what a page says."""
-        (low, high, reverse, _), (rows, is_all) = request, page
+        (low, high, reverse, *_), (rows, is_all) = request, page
         if reverse:
             return cls(low if is_all else rows[-1][0], high, rows[::-1])
         return cls(low, high if is_all else rows[-1][0] + b"\0", rows)
@@ -97,7 +97,7 @@ class StoreReader:
     """One engine's.  Until it has a `fetcher`, all reads wait."""
 
     __slots__ = (
-        "_cold_until_ms", "_intervals", "_values", "epoch", "fetcher", "may_postpone", "postponed",
+        "_cold_until_ms", "_intervals", "_values", "epoch", "fetcher", "in_bulk", "may_postpone", "postponed",
         "refuses_waits", "store", "value_bytes",
     )  # fmt: skip
 
@@ -105,6 +105,8 @@ class StoreReader:
         self.store = store
         self.fetcher: Fetcher | None = None
         self.refuses_waits = False
+        self.in_bulk = False
+        """See `PageRequest.is_bulk`."""
         self.epoch = 0
         self.value_bytes = CHUNK_BYTES // CHUNK_KEYS_MAX
         """The size of recent values: it rises at once, and falls by halves."""
@@ -189,7 +191,7 @@ class StoreReader:
                 yield from self._range_of_store(low, high, reverse=reverse)
                 return
             if interval is None:
-                interval = self._page_at_once(PageRequest(low, high, reverse, rows_max))
+                interval = self._page_at_once(PageRequest(low, high, reverse, rows_max, self.in_bulk))
             rows = interval.rows
             part = rows[bisect_left(rows, low, key=_KEY) : bisect_left(rows, high, key=_KEY)]
             yield from reversed(part) if reverse else part

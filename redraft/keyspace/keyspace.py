@@ -95,7 +95,7 @@ written together (members, list of names, list of old values or None if all are 
 
 
 class WriteObserver(Protocol):
-    """Receives all changes while a slot migration copies keys: `WriteTracker`."""
+    """Receives all changes while a slot migration copies keys: `WriteHistory`."""
 
     @property
     def slots(self) -> Collection[int]:
@@ -550,6 +550,18 @@ class Keyspace:
         """Keep what a command has written, which no other command can see: WATCH does not count it."""
         if self.tracker is not None:
             self.tracker.on_write(self.journal)
+        if (
+            self.ownership is not None
+            and self.ownership.outgoing
+            and self.recent_writes.precision is Precision.KEY
+        ):
+            for (
+                target,
+                _key,
+                _old,
+            ) in self.journal:  # a migration that goes on must know that the slot changed
+                if type(target) is int:
+                    self.open_modified()[target] = self.index
         self.journal.clear()
 
     def undo_command(self) -> None:

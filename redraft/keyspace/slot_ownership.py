@@ -51,6 +51,8 @@ class IncomingMigration(msgspec.Struct):
     """Number of the last import applied in this attempt."""
     counts: dict[int, list[int]] = {}
     """[keys with a deadline, bytes] of the imported keys, for each slot that has or had some."""
+    progress: bytes = b""
+    """How far the copy is with the last import, for the source's next leader."""
 
 
 class ImportDecision(msgspec.Struct, frozen=True, array_like=True):
@@ -62,12 +64,22 @@ class ImportDecision(msgspec.Struct, frozen=True, array_like=True):
     bytes: int = 0
 
 
+class _StoredIncoming(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
+    migration: int
+    slots: Ranges
+    attempt: int
+    index: int
+    number: int
+    counts: list[tuple[int, int, int]]
+    progress: bytes = b""
+
+
 class _Stored(msgspec.Struct, array_like=True, frozen=True):
     """The form in snapshots and digests.  Everything is sorted, so that equal states have equal bytes."""
 
     owned: Ranges
     outgoing: list[tuple[int, Ranges, int, int, int, bool]]
-    incoming: list[tuple[int, Ranges, int, int, int, list[tuple[int, int, int]]]]
+    incoming: list[_StoredIncoming]
     decided: list[tuple[int, ImportDecision]]
     closed: list[int]
     closed_below: int
@@ -134,13 +146,14 @@ class SlotOwnership:
                     for migration, of in sorted(self.outgoing.items())
                 ],
                 [
-                    (
+                    _StoredIncoming(
                         migration,
                         ranges_of(of.slots),
                         of.attempt,
                         of.index,
                         of.number,
                         [(slot, expiring, size) for slot, (expiring, size) in sorted(of.counts.items())],
+                        of.progress,
                     )
                     for migration, of in sorted(self.incoming.items())
                 ],
@@ -160,10 +173,10 @@ class SlotOwnership:
             ownership.outgoing[migration] = OutgoingMigration(
                 sorted(slots_in(slots)), target, attempt, index, frozen
             )
-        for migration, slots, attempt, index, number, counts in stored.incoming:
-            by_slot = {slot: [expiring, size] for slot, expiring, size in counts}
-            ownership.incoming[migration] = IncomingMigration(
-                sorted(slots_in(slots)), attempt, index, number, by_slot
+        for each in stored.incoming:
+            by_slot = {slot: [expiring, size] for slot, expiring, size in each.counts}
+            ownership.incoming[each.migration] = IncomingMigration(
+                sorted(slots_in(each.slots)), each.attempt, each.index, each.number, by_slot, each.progress
             )
         ownership.decided = dict(stored.decided)
         ownership.closed = set(stored.closed)

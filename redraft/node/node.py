@@ -203,7 +203,12 @@ class Node:
         self.publisher = Publisher(context, links)
         self.blocked_keys = BlockedKeys(context, gateways, replicas, links)
         self.migrations = MigrationScheduler(
-            context, replicas, startup.known_members, submit=self.requests.submit, client=client
+            context,
+            replicas,
+            startup.known_members,
+            submit=self.requests.submit,
+            client=client,
+            prefetcher=self.prefetcher,
         )
         self.reconciler = Reconciler(
             context,

@@ -29,6 +29,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.recent_writes import Precision, RecentWrites
 from redraft.state import group_transactions, write_sets
 from redraft.state.execute import execute_served
+from redraft.state.migration.imported_keys import replaced_keys
 from redraft.state.request_slots import has_patterns
 from redraft.state.slot_guard import requests_of
 from redraft.topology.slots import SLOTS
@@ -109,6 +110,8 @@ class _Survey:
             self._add_nested(b"".join([request for branch in branches for request in branch.requests]))
         elif words[1] == b"UPLOADED":
             self._keys += words[5 + 3 * int(words[3]) :][:1]
+        elif words[1:3] == [b"MOVE", b"IMPORT"] and len(words) > 7:
+            self._keys += replaced_keys(words[7])
 
     def _add_nested(self, requests: bytes) -> None:
         try:

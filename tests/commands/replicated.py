@@ -8,6 +8,7 @@ from itertools import count
 from pathlib import Path
 
 from redraft.base.resp import encode_request
+from redraft.commands import semantics
 from redraft.engine import registry
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.disk_engine import DiskEngine
@@ -67,6 +68,7 @@ class ReplicatedGroup:
         self._replies: dict[int, list[bytes]] = {}
         """The replies that every replica must give, by entry."""
         self.clock_ms = 0
+        self.version = semantics.OLDEST
         self._is_busy = False
         """Whether a snapshot is being transferred."""
         self._kinds = kinds_of
@@ -89,12 +91,12 @@ class ReplicatedGroup:
             [mark(len(requests), 2) for requests in connections],
             [encode_request(request) for requests in connections for request in requests],
         )
-        self._append(EntryKind.BATCHES, encode_payload(self.clock_ms, seed, False, [batch]))
+        self._append(EntryKind.BATCHES, encode_payload(self.clock_ms, seed, False, [batch], self.version))
         return self._replies[number]
 
     def expire(self) -> None:
         """Append an entry that removes expired keys."""
-        self._append(EntryKind.EXPIRE, encode_payload(self.clock_ms, 0, False, []))
+        self._append(EntryKind.EXPIRE, encode_payload(self.clock_ms, 0, False, [], self.version))
 
     def read(self, requests: Requests) -> list[bytes]:
         """Execute reads at the leader."""
@@ -105,7 +107,6 @@ class ReplicatedGroup:
         """Make another replica the leader, unless a snapshot is being transferred."""
         if self._is_busy:
             return
-        self.keyspace.tracker = None
         self.replicas.append(self.replicas.pop(0))
         self._catch_up(self.replicas[0])
 
@@ -163,7 +164,7 @@ class ReplicatedGroup:
     def _restart(self, at: int) -> None:
         """Restart a replica: on disk from its checkpoint, in memory from the start of the log."""
         replica = self.replicas[at]
-        if replica.keyspace.tracker is not None:
+        if not at and replica.keyspace.tracker is not None:
             return
         engine = replica.keyspace.engine
         if isinstance(engine, DiskEngine):

@@ -2,8 +2,8 @@
 
 Two groups have two replicas each, on all kinds of engines.  They execute commands of all types, on few keys
 with deadlines and on large collections.  Migrations run in both directions: they copy in small steps, are
-taken over by other leaders, freeze, and are accepted or refused.  Late requests of earlier leaders arrive.
-Replicas restart and load snapshots.
+continued or begun again by other leaders, freeze, and are accepted or refused.  Late requests of earlier
+leaders arrive.  Replicas restart and load snapshots.
 
 A third group owns all slots, takes part in no migration and executes the same commands.  Replies must be the
 same, and in the end keys, records and members too.
@@ -21,13 +21,14 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
+from redraft.commands import semantics
 from redraft.commands.reply import OK, REFUSED
 from redraft.commands.strings import long_string, string_value, uploads
 from redraft.commands.strings.uploads import Upload, encode_uploaded, is_upload, upload_name
 from redraft.state.migration.imported_keys import Operation, encode_operations
 from redraft.state.migration.migration_commands import MigrationStatus
-from redraft.state.migration.slot_copier import SlotCopier
-from redraft.state.migration.write_tracker import WriteTracker
+from redraft.state.migration.slot_copy import SlotCopy, decode_progress
+from redraft.state.migration.write_history import observe
 from redraft.topology.slots import SLOTS
 from tests.campaign import runs, seeds
 from tests.commands.executors import set_native_limits
@@ -140,16 +141,18 @@ class Migrator:
     def step(self) -> None:
         """Do the next step."""
         rng = self._rng
+        for replica in self.source.replicas:
+            observe(replica.keyspace, self.move, self.slots, replica.applier.applied_index)
         if self._keyspace is not self.source.keyspace:
             self._begin()  # the leader has changed
-        elif rng.random() < 0.04:
+        elif rng.random() < 0.12:
             self._again()
         elif not self._frozen:
             self._copy(rng.choice((1, 3, 50, 500)), rng.choice((1, 200, 10_000)))
-            if self._copier.finished and (self._tracker.remaining < 4 or rng.random() < 0.3):
+            if self._copy_of.has_passed and (self._copy_of.changed < 4 or rng.random() < 0.3):
                 self._freeze()
-        elif self._tracker.remaining:
-            self._import(self._tracker.take(rng.choice((1, 50, 500)), 10_000))
+        elif self._copy_of.changed:
+            self._copy(rng.choice((1, 50, 500)), 10_000)
         else:
             self._decide()
 
@@ -167,7 +170,14 @@ class Migrator:
         self._attempt += 1
         self._number = 1
         self._frozen = False
-        if self._attempt > 1:
+        progress = None
+        if self._attempt > 1 and self._rng.random() < 0.8:
+            reply = self._run.ask(self.target, [b"RESUME", b"%d" % self.move, b"%d" % self._attempt])
+            if reply == b"-MOVE gap\r\n":  # it has decided
+                self._end()
+                return
+            progress = decode_progress(reply.partition(b"\r\n")[2][:-2])
+        elif self._attempt > 1:
             reply = self._run.ask(self.target, self._importing([], 1))
             if reply != OK:
                 assert reply == b"-MOVE decided\r\n"
@@ -178,20 +188,24 @@ class Migrator:
         if self._attempt == 1:
             assert self._run.ask(self.target, self._importing([], 1)) == OK
         self._keyspace = keyspace = self.source.keyspace
-        keyspace.tracker = self._tracker = WriteTracker(keyspace)
-        self._copier = SlotCopier(keyspace, self._tracker, self.slots)
+        history = observe(keyspace, self.move, self.slots, self.source.replicas[0].applier.applied_index)
+        if self._rng.random() < 0.3:
+            history.forgotten_index = keyspace.index
+        self._copy_of = SlotCopy(keyspace, history, progress)
 
     def _copy(self, keys_max: int, bytes_max: int) -> None:
-        if self._copier.finished or self._rng.random() < 0.3:
-            operations = self._tracker.take(keys_max, bytes_max)
-        else:
-            operations = self._copier.step(keys_max, bytes_max)
+        operations = self._copy_of.step(keys_max, bytes_max, only_changed=self._rng.random() < 0.2)
         if operations:
             self._import(operations)
 
     def _import(self, operations: list[Operation]) -> None:
         self._number += 1
-        assert self._run.ask(self.target, self._importing(operations, self._number)) == OK
+        assert (
+            self._run.ask(
+                self.target, [*self._importing(operations, self._number), self._copy_of.progress(0)]
+            )
+            == OK
+        )
 
     def _importing(self, operations: list[Operation], number: int) -> list[bytes]:
         numbers = [b"%d" % self._attempt, b"%d" % number]
@@ -232,7 +246,8 @@ class Migrator:
             assert status.phase == "refused"
             assert self._run.ask(self.source, [b"UNFREEZE", move]) == OK
         assert self._run.ask(self.target, [b"FORGET", move]) == OK
-        self.source.keyspace.tracker = None
+        for replica in self.source.replicas:
+            replica.keyspace.tracker = None
         self.done = True
 
 
@@ -248,6 +263,8 @@ class Run:
             ReplicatedGroup(sorted(SLOTS_USED[4:]), kinds_of[1], path / "2", rng),
         ]
         self.single = ReplicatedGroup(range(SLOTS), ["hash"], path / "3", rng)
+        for group in (*self.groups, self.single):
+            group.version = semantics.NEWEST
         self.late: list[tuple[ReplicatedGroup, list[bytes]]] = []
         self.clock_ms = 1_700_000_000_000
         self.moves = self.executed = 0

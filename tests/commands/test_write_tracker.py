@@ -16,10 +16,11 @@ from redraft.engine.interface import Engine
 from redraft.engine.layered_store import SCAN_NAMES_MAX, SORT_NAMES_MAX
 from redraft.engine.ordered_map import UNORDERED_MAX
 from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.state.migration.imported_keys import Operation
-from redraft.state.migration.slot_copier import READ_AHEAD_MAX, SlotCopier
+from redraft.state.migration.imported_keys import Operation, item_count, key_by_key
+from redraft.state.migration.slot_copier import READ_KEYS_MAX, STEP_SLOTS_MAX, Cursor, SlotCopier
+from redraft.state.migration.write_history import observe
 from redraft.state.migration.write_tracker import MEMBER_BATCH_MAX, WriteTracker
-from redraft.topology.slots import SLOTS
+from redraft.topology.slots import SLOTS, ranges_of
 from tests.commands.executors import without_packing
 from tests.commands.migrations import Group
 
@@ -51,15 +52,15 @@ def write_checkpoint(group: Group) -> None:
 def begin(group: Group, *slots: int) -> tuple[WriteTracker, SlotCopier]:
     """Start to copy slots."""
     keyspace = group.keyspace
-    keyspace.tracker = tracker = WriteTracker(keyspace)
-    return tracker, SlotCopier(keyspace, tracker, slots)
+    observe(keyspace, 1, slots, keyspace.index).tracker = tracker = WriteTracker(keyspace)
+    return tracker, SlotCopier(keyspace, tracker, Cursor(ranges_of(slots)))
 
 
 def steps(copier: SlotCopier, keys_max: int, bytes_max: int) -> list[list[Operation]]:
     """Return the operations of all steps."""
     results = []
     while not copier.finished:
-        results.append(copier.step(keys_max, bytes_max))
+        results.append(list(key_by_key(copier.step(keys_max, bytes_max))))
         assert len(results) < 100_000
     return results
 
@@ -70,11 +71,6 @@ def copy_all(group: Group, *slots: int) -> tuple[WriteTracker, SlotCopier]:
     steps(copier, 1000, 1 << 20)
     assert not tracker.remaining
     return tracker, copier
-
-
-def item_count(operation: Operation) -> int:
-    """Return the number of keys or members in an operation."""
-    return len(operation[3]) if operation[0] in {"m", "r"} else 1
 
 
 def size(operation: Operation) -> int:
@@ -126,7 +122,7 @@ def test_copier_passes_empty_slots_in_steps(group: Group) -> None:
     group.ask("SET {a}1 v")
     _, copier = begin(group, *range(SLOTS))
     results = steps(copier, 100, 1000)
-    assert len(results) > SLOTS // 101
+    assert len(results) >= SLOTS // STEP_SLOTS_MAX
     assert copied(results)[2] == 1
 
 
@@ -166,7 +162,7 @@ def test_recently_deleted_keys_are_skipped_in_bounded_steps(group: Group) -> Non
     write_checkpoint(group)
     group.entry([[b"LPOP", b"{a}list", b"%d" % (count - 1)]])
     _, copier = begin(group, A)
-    results = steps(copier, READ_AHEAD_MAX, 100_000)
+    results = steps(copier, READ_KEYS_MAX, 100_000)
     assert copied(results)[2] == 2
     if group.keyspace.engine.on_disk:
         assert len(results) > 4
@@ -180,7 +176,7 @@ def test_recently_written_keys_are_sorted_in_bounded_steps(group: Group) -> None
     _, copier = begin(group, A)
     results = []
     while not copier.finished:
-        results.append(copier.step(10_000, 1 << 20))
+        results.append(list(key_by_key(copier.step(10_000, 1 << 20))))
         group.entry([[b"SET", b"{a}new%d" % len(results), b"v"]])
     assert copied(results)[2] >= 4 * SORT_NAMES_MAX
     if group.keyspace.engine.on_disk:

@@ -9,12 +9,16 @@ from pathlib import Path
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.engine import btree
+from redraft.engine import btree, disk_engine
+from redraft.engine.cached_disk_engine import CachedDiskEngine
+from redraft.engine.store_reader import StoreReader
 from redraft.node.control import migration_driver
+from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.storage import follower_holds, snapshot_sources
 from redraft.node.storage.slice_size import SliceSize
 from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot
+from redraft.state.migration import slot_copier, write_history
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import Place
@@ -325,14 +329,71 @@ def test_migration_ends_although_a_list_grows_faster_than_it_is_copied(
     assert cluster.call(1, [b"LLEN", b"list"], write=False, group=2) == [b":%d\r\n" % (1000 + 30 * pushed)]
 
 
-def test_migration_that_starts_over_says_so(filled: Make, caplog: pytest.LogCaptureFixture) -> None:
+def begin_slow_migration(cluster: Mixed) -> None:
+    """Move all slots to group 2, which node 2 leads; return when half of the keys are there."""
+    cluster.change(1, CreateGroup((2, 3, 1)))
+    cluster.change(1, BeginMigration(((0, 16383),), 1, 2))
+    status = cluster.nodes[1].migrations.status
+    assert cluster.run(20_000, until=lambda: any(each["keys"] >= KEYS // 2 for each in status()))
+
+
+@pytest.mark.parametrize(("engine", "lost"), [("hash", 1), ("rocksdb", 1), ("btree", 2)])
+def test_migration_goes_on_where_it_was_when_a_leader_is_lost(filled: Make, engine: str, lost: int) -> None:
+    """The source's or the target's, although every copied key is written all the time."""
+    cluster = filled(engine, size=3, snapshot_bytes_per_s=64 << 10)
+    cluster.call(1, *[[b"SET", b"{%d}counter" % key, b"0"] for key in range(KEYS)], write=True)
+    begin_slow_migration(cluster)
+    cluster.call(1, *[[b"INCR", b"{%d}counter" % key] for key in range(KEYS)], write=True)
+    nodes = list(cluster.nodes.values())
+    cluster.crash(lost)
+    assert cluster.run(30_000, until=lambda: not cluster.nodes[3].api.migrations)
+    assert sum(node.context.measurements.migrated_bytes for node in nodes) < 1.1 * KEYS * VALUE_BYTES
+    assert not restarts(cluster, LongOperation.MIGRATION)
+    counters = cluster.call(3, *[[b"GET", b"{%d}counter" % key] for key in range(KEYS)], write=False, group=2)
+    assert counters == [b"$1\r\n1\r\n"] * KEYS
+    assert cluster.nodes[cluster.leader(2)].replicas[2].applier.keyspace.key_count == 2 * KEYS
+
+
+def test_migration_that_copies_slots_again_says_so(
+    filled: Make, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The next leader remembers no writes, and one slot has changed."""
+    monkeypatch.setattr(write_history, "HISTORY_BYTES_MAX", 0)
     cluster = filled("hash", size=3, snapshot_bytes_per_s=64 << 10)
-    cluster.change(1, CreateGroup((1, 2, 3)))
-    cluster.change(1, BeginMigration(((0, 8191),), 1, 2))
-    assert cluster.run(5000, until=lambda: any(each["keys"] for each in cluster.nodes[1].migrations.status()))
-    cluster.crash(1)
-    assert cluster.run(10_000, until=lambda: restarts(cluster, LongOperation.MIGRATION) == 1)
-    assert "the migration starts over: the source has a new leader" in caplog.text
+    begin_slow_migration(cluster)
+    first = min((b"%d" % key for key in range(KEYS)), key=key_slot)
+    with monkeypatch.context() as patch:
+        patch.setattr(migration_driver, "IMPORTS_MAX", 0)
+        cluster.call(1, [b"DEL", first], write=True)
+        cluster.crash(1)
+    assert cluster.run(30_000, until=lambda: not cluster.nodes[3].api.migrations)
+    assert restarts(cluster, LongOperation.MIGRATION) == 1
+    assert "the copy of 1 slots of migration" in caplog.text
+    assert cluster.call(3, [b"EXISTS", first], write=False, group=2) == [b":0\r\n"]
+
+
+def test_migration_leaves_cold_reads_to_threads_and_fills_no_cache(
+    filled: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Few trips fetch all slots, and the target looks up no key."""
+    cluster = filled("btree")
+    write(cluster, 100)
+    cluster.run(2000)
+    cluster.change(1, CreateGroup((1,)))
+    fetch, trips, looked_up = Prefetcher.fetch, [], []
+    monkeypatch.setattr(StoreReader, "is_cold", True)
+    monkeypatch.setattr(StoreReader, "_range_of_store", None)
+    monkeypatch.setattr(StoreReader, "get", lambda _reader, key: looked_up.append(key))
+    monkeypatch.setattr(Prefetcher, "fetch", lambda *each: trips.append(fetch(*each)))
+    monkeypatch.setattr(slot_copier, "AHEAD_SLOTS", 16384)
+    cluster.change(1, BeginMigration(((0, 16383),), 1, 2))
+    assert cluster.run(10_000, until=lambda: not cluster.nodes[1].api.migrations)
+    target = cluster.nodes[1].replicas[2].applier.keyspace
+    assert target.key_count == KEYS
+    assert 1 <= len(trips) <= 3
+    assert not looked_up
+    assert isinstance(target.engine, disk_engine.DiskEngine)
+    assert not isinstance(target.engine, CachedDiskEngine) or not target.engine.table.cache_bytes()[1]
 
 
 @pytest.mark.parametrize(("old", "new"), [("btree", "rocksdb"), ("rocksdb", "hash")])

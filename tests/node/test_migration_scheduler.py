@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.node.control import migration_driver, migration_scheduler
+from redraft.node.control import migration_scheduler
 from redraft.node.control.migration_driver import FULL_MS, SlotMigration
 from redraft.node.runtime.health import Health
 from redraft.topology.group_changes import CreateGroup
@@ -65,10 +65,9 @@ def test_migration_to_a_full_target_leaves_no_slots_frozen(
     def put(migration: SlotMigration, group: int, what: str, *arguments: object, **more: object) -> None:
         original_put(migration, group, what, *arguments, **more)  # type: ignore[arg-type]
         if what == "FREEZE":
-            assert migration._tracker is not None
-            migration._tracker.on_key_deleted(
-                key_slot(KEY), KEY
-            )  # as if it was written: there is something to send
+            history = migration.replica.applier.keyspace.tracker
+            assert history is not None
+            history.on_key_deleted(key_slot(KEY), KEY)  # as if it was written: there is something to send
             over[0] = True
             for node in cluster.nodes.values():
                 node.health.measure()
@@ -184,23 +183,3 @@ def test_groups_forget_finished_migrations_below_the_oldest_open_one(
     assert closed(1)[0] <= 4
     owners = {slot for low, high in cluster.nodes[at].api.groups[1].slots for slot in (low, high)}
     assert first in owners
-
-
-@pytest.mark.parametrize(("hurry_ms", "imports"), [(15_000.0, range(3, 7)), (0.0, range(20, 23))])
-def test_copy_has_large_imports_only_while_it_is_in_a_hurry(
-    hurry_ms: float, imports: range, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(migration_driver, "HURRY_MS", hurry_ms)
-    cluster = Cluster(1, 2)
-    cluster.elect()
-    cluster.call(1, *([b"SET", b"{b}%d" % number, b""] for number in range(5000)), write=True)
-    cluster.change(1, BeginMigration(((key_slot(b"b"),) * 2,), 1, 2))
-    api, counted = cluster.nodes[1].api, set()
-
-    def has_ended() -> bool:
-        counted.update(each["keys"] for each in cluster.nodes[1].migrations.status() if each["keys"])
-        return not api.migrations
-
-    assert cluster.run(5000, until=has_ended)
-    assert len(counted) in imports
-    assert cluster.nodes[1].replicas[2].applier.keyspace.key_count == 5000

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from redraft.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.balancer.slot_choice import median_slot
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.keyspace.keyspace import KEY_BYTES
 from redraft.topology.slots import SlotRanges
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -113,14 +114,19 @@ class LoadReporter:
         )
 
     def _median(self, replica: Replica, now_ms: float) -> tuple[int, float]:
-        """Slots are weighed by their keys; that takes about 2 ms for all slots of a cluster."""
+        """Slots are weighed by their bytes if known, else by their keys: 5 ms for all of a cluster."""
         group, keyspace = replica.group, replica.applier.keyspace
         if not keyspace.key_count:
             return 0, 0.0
         known = self._medians.get(group.group_id)
         if known is None or known.slots != group.slots or now_ms - known.measured_ms >= MEDIAN_MS:
             slots = [slot for first, last in group.slots for slot in range(first, last + 1)]
-            slot, share = median_slot(slots, list(map(keyspace.engine.slot_size, slots)))
+            sizes = list(map(keyspace.engine.slot_size, slots))
+            if (weights := keyspace.weights).known:
+                sizes = [
+                    keys * KEY_BYTES + weights.of((slot,))[1] for slot, keys in zip(slots, sizes, strict=True)
+                ]
+            slot, share = median_slot(slots, sizes)
             known = self._medians[group.group_id] = _Median(group.slots, now_ms, slot, round(share, 4))
         return known.slot, known.upper_share
 

@@ -2,19 +2,20 @@
 
     STATUS   what does the target's log know?  Accepted or refused: clean up; otherwise begin a new attempt
     IMPORT   a new attempt number at the target: from here on only this attempt can be accepted
+    RESUME   the same in place of that if the target has keys already; it keeps them, and says how far they go
     BEGIN    the same attempt at the source, which ends the freeze of an older one
-    IMPORT   all keys as they are, then what was written since, until little is left
+    IMPORT   all keys as they are, and what was written since, until little is left
     FREEZE   the source refuses reads and writes of the slots
     IMPORT   what was written before that
     ACCEPT   the target's log decides
     RELEASE  the source deletes the slots, or UNFREEZE: it serves them again; the topology records both
 
-No progress is stored: every step may be repeated, and the next leader begins with STATUS.  What decides is in
-the groups' logs (`redraft.state.migration.migration_commands`).
+The driver stores nothing: every step may be repeated, and the next leader begins with STATUS.  What decides
+is in the groups' logs (`redraft.state.migration.migration_commands`), and so is how far the copy is
+(`redraft.state.migration.slot_copy`).
 
-A copy begins in a hurry, with large imports and no pauses, so that a small one is soon over.  One that takes
-longer than HURRY_MS goes on gently: one small import is under way at a time, followed by a pause of two to
-four times as long, except where writes keep ahead of the copy.  Nothing is held back while slots are frozen.
+Several imports are under way, and each answer lets the next one go, as far as the node's pacer allows.
+Writes that get ahead of the copy are sent beyond that.  Nothing is held back while slots are frozen.
 
 Always true: a migration ends here with the term in which it began.  It ignores later answers, for the log
 that answers may be the next leader's, with writes before the FREEZE that this node has not applied.
@@ -24,55 +25,62 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.reply import OK
+from redraft.commands.semantics import RELEASE_0_3
+from redraft.engine.interface import is_durable
+from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.node.runtime.measurements import LongOperation
 from redraft.replica.request import Request
-from redraft.state.migration.imported_keys import Operation, encode_operations, shift_deadlines
+from redraft.state.migration.imported_keys import (
+    Operation,
+    encode_operations,
+    item_count,
+    key_by_key,
+    shift_deadlines,
+)
 from redraft.state.migration.migration_commands import ACCEPTED, LOCKED, MigrationStatus, SourceState
-from redraft.state.migration.slot_copier import SlotCopier
-from redraft.state.migration.write_tracker import WriteTracker
+from redraft.state.migration.slot_copier import AHEAD_BYTES
+from redraft.state.migration.slot_copy import Progress, SlotCopy, decode_progress
+from redraft.state.migration.write_history import observe
 from redraft.topology.slot_migrations import EndMigration, MigrationAccepted
 from redraft.topology.slots import format_ranges, slots_in
 
 if TYPE_CHECKING:
+    from redraft.engine.store_reader import NotCachedError
     from redraft.node.control.topology_client import TopologyClient
     from redraft.node.runtime.context import NodeContext
+    from redraft.node.runtime.pacer import Budget
     from redraft.replica.replica import Replica
     from redraft.topology.records import MigrationRecord
 
-IMPORT_BYTES: Final = 256 * 1024
+IMPORT_BYTES: Final = 512 * 1024
 """Of one import: it stands in the target's log between the clients' requests."""
-IMPORT_KEYS: Final = 250
-"""Keys or members of one import: read and applied in about half a millisecond."""
-HURRY_MS: Final = 15_000.0
-"""For so long a copy is in a hurry."""
-HURRY_FACTOR_MAX: Final = 5
-"""Then an import is as large as the rate allows for a tick, up to so many times the usual size."""
-HURRY_IMPORTS: Final = 3
-"""And so many are under way, until everything was copied once."""
-KEY_COST_BYTES: Final = 512
-"""What a key or member costs of the rate besides its bytes: with 32 MB/s, some 60,000 of them in a second."""
+IMPORT_KEYS: Final = 2000
+"""Keys or members of one import: read and applied in a millisecond or two."""
+IMPORT_S: Final = 0.02
+"""An import is smaller if the rate allows less for this time."""
+IMPORTS_MAX: Final = 4
+"""Imports under way."""
+KEY_COST_BYTES: Final = 256
+"""What a key or member costs of the rate besides its bytes."""
+BACKLOG_MAX: Final = 10_000
+"""Written keys and members beyond this number are sent whatever the rate: they come at the clients' pace."""
 LAST_OPERATIONS: Final = 500
 """So many writes since the copy may be sent while the slots are frozen: some milliseconds."""
 LAST_BYTES: Final = 512 * 1024
 """Likewise in bytes, estimated from the keys sent so far."""
 CATCH_UP_MS: Final = 1000.0
 """How long writes may keep ahead of the copy before twice as many are sent while the slots are frozen."""
-PAUSE_FACTOR: Final = 2.0
-"""After an import nothing is sent for so many times as long as it took: a busy target is given less to do."""
-BUSY_FACTOR_MAX: Final = 2.0
-"""Up to so many times longer, where imports take longer than the fastest one did: the machines are busy."""
-EXTRA_IMPORTS_MAX: Final = 16.0
-"""So many more imports are under way at most, while writes keep ahead of the copy."""
+URGENCY_MAX: Final = 16.0
+"""While writes keep ahead, the copy gets the rate once more for each CATCH_UP_MS, up to so many times."""
 FULL_MS: Final = 10_000.0
 """How long nothing is copied to a target that had no memory for it; its clients may make room meanwhile."""
 RETRY_MS: Final = 200.0
@@ -90,9 +98,6 @@ class Phase(Enum):
     CATCH_UP = "catching up"
     FROZEN = "handing over"
     DONE = "ending"
-
-
-_SENDING: Final = (Phase.COPY, Phase.CATCH_UP, Phase.FROZEN)
 
 
 class MigrationRequest(Request):
@@ -115,11 +120,12 @@ class SlotMigration:
     """One migration, as long as this node leads its source in one term."""
 
     __slots__ = (
-        "_accepted", "_attempt", "_began_ms", "_client", "_clock_ms", "_clock_offset_ms", "_closed",
-        "_context", "_copied_keys", "_copied_ms", "_copier", "_fastest_ms", "_frozen_ms",
-        "_import_number", "_next_import_ms", "_outrun_ms", "_phase", "_ranges", "_released", "_replicas",
-        "_retry_ms", "_sent_bytes", "_sent_items", "_slots", "_submit", "_target_status", "_term",
-        "_total_keys", "_tracker", "_unanswered_imports", "_waiting", "_why_again", "record", "replica",
+        "_accepted", "_attempt", "_began_ms", "_budget", "_client", "_clock_ms", "_clock_offset_ms",
+        "_closed", "_context", "_copied_keys", "_copied_ms", "_copy", "_frozen_ms", "_import_number",
+        "_next_import_ms", "_outrun_ms", "_phase", "_prefetch", "_prefetcher", "_progress",
+        "_ranges", "_released", "_replicas",
+        "_retry_ms", "_sent_bytes", "_sent_items", "_slots", "_starts_over", "_submit", "_target_status",
+        "_term", "_total_keys", "_unanswered_imports", "_waiting", "_why_again", "record", "replica",
     )  # fmt: skip
 
     def __init__(
@@ -131,7 +137,13 @@ class SlotMigration:
         replicas: Mapping[int, Replica],
         submit: Callable[[Request], None],
         client: TopologyClient,
+        budget: Budget,
+        prefetcher: Prefetcher,
     ) -> None:
+        self._prefetcher = prefetcher
+        self._prefetch: Prefetch | None = None
+        """What threads read, or have read, for the next steps."""
+        self._budget = budget
         self._context = context
         self._replicas = replicas
         self._submit = submit
@@ -143,8 +155,11 @@ class SlotMigration:
         self._ranges = format_ranges(record.slots).encode()
         self._phase = Phase.ASK
         self._closed = self._waiting = False
-        self._tracker: WriteTracker | None = None
-        self._copier: SlotCopier | None = None
+        self._copy: SlotCopy | None = None
+        self._progress: Progress | None = None
+        """From where this attempt goes on."""
+        self._starts_over = False
+        """Whether the next attempt must not keep what the target has."""
         self._attempt = self._import_number = self._unanswered_imports = self._clock_ms = 0
         self._sent_bytes = self._sent_items = self._copied_keys = self._total_keys = 0
         self._retry_ms = self._next_import_ms = 0.0
@@ -155,7 +170,6 @@ class SlotMigration:
         self._outrun_ms = math.inf
         """Since when the writes are ahead: the copy has ended, or has sent less than was written."""
         self._frozen_ms = 0.0
-        self._fastest_ms = math.inf
         self._why_again = "the source has a new leader"
         """Why there is another attempt, if there was an earlier one."""
 
@@ -170,6 +184,11 @@ class SlotMigration:
             and replica.raft.term == self._term
         )
 
+    @property
+    def is_copying(self) -> bool:
+        """Whether it relies on the history of its replica."""
+        return self._copy is not None
+
     def _is_over(self) -> bool:
         """Whether it must not go on: then never again, for it would not know what it has missed."""
         if not self.is_current:
@@ -182,10 +201,9 @@ class SlotMigration:
         self._stop_copying()
 
     def _stop_copying(self) -> None:
-        keyspace = self.replica.applier.keyspace
-        if self._tracker is not None and keyspace.tracker is self._tracker:
-            keyspace.tracker = None
-        self._tracker = self._copier = None
+        if self._copy is not None:
+            self._copy.close()
+        self._copy = None
 
     # ---- the steps ----
 
@@ -202,11 +220,22 @@ class SlotMigration:
         elif phase is Phase.DONE:
             self._clean_up()
         elif phase is Phase.COPY or phase is Phase.CATCH_UP:
-            clock_has_stepped = self.replica.applier.clock_offset_ms != self._clock_offset_ms
-            if record.cancelled or clock_has_stepped:  # the deadlines sent so far are by the old offset
+            if record.cancelled or self._clock_has_stepped:
+                self._starts_over = True
                 self._restart("the clock has stepped", 0.0)
             elif self._may_freeze(now_ms):
                 self._put(record.source, "FREEZE", self._on_frozen, b"%d" % self._attempt)
+            self._send_imports()
+
+    @property
+    def _clock_has_stepped(self) -> bool:
+        """Whether the deadlines sent so far are by another offset of the clock."""
+        return self.replica.applier.clock_offset_ms != self._clock_offset_ms
+
+    @property
+    def _may_resume(self) -> bool:
+        """Whether all nodes know RESUME, and the source's entries record every change of a slot."""
+        return min(self._context.semantics, self.replica.applier.semantics) >= RELEASE_0_3
 
     def _on_status(self, reply: bytes) -> None:
         status = msgspec.msgpack.decode(_bulk(reply), type=MigrationStatus)
@@ -217,50 +246,63 @@ class SlotMigration:
             self._decide(accepted=False)
         else:
             self._attempt, self._import_number = status.attempt + 1, 0
-            self._phase = Phase.CLAIM
-            self._import([], self._on_claimed)
+            self._phase, self._progress = Phase.CLAIM, None
+            if status.phase == "importing" and self._may_resume and not self._starts_over:
+                self._put(self.record.target, "RESUME", self._on_resumed, b"%d" % self._attempt)
+            else:
+                self._import([], self._on_claimed)
+
+    def _on_resumed(self, reply: bytes) -> None:
+        self._import_number, self._progress = 1, decode_progress(_bulk(reply))
+        self._on_claimed()
 
     def _on_claimed(self) -> None:
+        self._starts_over = False
         args = (self._ranges, b"%d" % self.record.target, b"%d" % self._attempt)
         self._put(self.record.source, "BEGIN", self._on_begun, *args)
 
     def _on_begun(self, _reply: bytes) -> None:
-        keyspace, record = self.replica.applier.keyspace, self.record
-        self._tracker = keyspace.tracker = WriteTracker(keyspace)
-        self._copier = SlotCopier(keyspace, self._tracker, self._slots)
-        self._total_keys = keyspace.count(self._slots)
-        self._clock_offset_ms = self.replica.applier.clock_offset_ms
+        applier, record, progress = self.replica.applier, self.record, self._progress
+        self._clock_offset_ms = applier.clock_offset_ms
+        if progress is not None and progress.clock_offset_ms != applier.clock_offset_ms:
+            self._starts_over = True
+            self._restart("the clock has stepped", 0.0)
+            return
+        history = observe(applier.keyspace, record.migration_id, self._slots, applier.applied_index)
+        self._copy = copy = SlotCopy(applier.keyspace, history, progress)
+        self._total_keys, self._copied_keys = applier.keyspace.count(self._slots), copy.keys
         self._phase, self._outrun_ms = Phase.COPY, math.inf
-        self._sent_bytes = self._sent_items = self._copied_keys = 0
+        self._sent_bytes = self._sent_items = 0
         self._began_ms = self._context.now_ms()
-        if self._attempt > 1:
+        if self._attempt > 1 and (progress is None or copy.repeated_slots):
             subject = f"migration {record.migration_id}"
+            if progress is not None:
+                subject = f"the copy of {copy.repeated_slots} slots of {subject}"
             self._context.measurements.started_over(LongOperation.MIGRATION, subject, self._why_again)
         log.info(
-            "migration %d: slots %s go from group %d to group %d, %d keys (attempt %d)",
+            "migration %d: slots %s go from group %d to group %d, %d keys (attempt %d, %d are there)",
             record.migration_id, format_ranges(record.slots), record.source, record.target, self._total_keys,
-            self._attempt,
+            self._attempt, copy.keys,
         )  # fmt: skip
 
     def _may_freeze(self, now_ms: float) -> bool:
-        """Whether so little is left to send that the slots may be frozen for it."""
-        assert self._tracker is not None
-        assert self._copier is not None
+        """Whether everything was copied once, and the slots may be frozen for what is left."""
+        assert self._copy is not None
         if self._phase is Phase.COPY:
             # A list or a stream that grows faster than it is copied would keep the copier from ending.
-            if self._copier.finished or self._tracker.remaining > max(self._sent_items, LAST_OPERATIONS):
+            if self._copy.has_passed or self._copy.changed > max(self._sent_items, LAST_OPERATIONS):
                 self._outrun_ms = min(self._outrun_ms, now_ms)
-            if not self._copier.finished:
+            if not self._copy.has_passed:
                 return False
             self._phase, self._copied_ms = Phase.CATCH_UP, now_ms
-        left = self._tracker.remaining
+        return self._is_little_left(now_ms) and not self._unanswered_imports
+
+    def _is_little_left(self, now_ms: float) -> bool:
+        assert self._copy is not None
+        left = self._copy.changed
         mean_bytes = self._sent_bytes / max(1, self._sent_items)
         tolerance = 1 << min(int((now_ms - self._copied_ms) / CATCH_UP_MS), 20)
-        return (
-            left <= LAST_OPERATIONS * tolerance
-            and left * mean_bytes <= LAST_BYTES * tolerance
-            and not self._unanswered_imports
-        )
+        return left <= LAST_OPERATIONS * tolerance and left * mean_bytes <= LAST_BYTES * tolerance
 
     def _on_frozen(self, reply: bytes) -> None:
         if reply == LOCKED:
@@ -272,7 +314,7 @@ class SlotMigration:
     def _hand_over(self) -> None:
         """Send what is left, and right after it let the target's log decide: it counts the imports."""
         while self._has_more:
-            self.send()
+            self._send(IMPORT_BYTES)
         collections_made = self.replica.applier.keyspace.collections_made
         state = msgspec.msgpack.encode(SourceState(self._clock_ms, collections_made))
         args = (b"%d" % self._attempt, b"%d" % self._import_number, state)
@@ -323,90 +365,88 @@ class SlotMigration:
 
     # ---- imports ----
 
-    @property
-    def can_send(self) -> bool:
-        """Whether there is something to send, and not enough under way."""
-        if self._phase not in _SENDING or not self._has_more:
-            return False
-        assert self._copier is not None
-        usual = HURRY_IMPORTS if self._hurry > 1 and not self._copier.finished else 1
-        has_room = self._unanswered_imports + 1 <= usual + self.urgency
-        return has_room and self._context.now_ms() >= self._next_import_ms
-
-    @property
-    def _hurry(self) -> int:
-        """How many times the usual size an import has; 1: the copy is in no hurry."""
-        if self._context.now_ms() - self._began_ms >= HURRY_MS:
-            return 1
-        tick_bytes = (self._context.config.snapshot_bytes_per_s or 32 << 20) * TICK_MS / 1000
-        return max(1, min(int(tick_bytes / (IMPORT_KEYS * KEY_COST_BYTES)), HURRY_FACTOR_MAX))
-
-    @property
-    def urgency(self) -> float:
-        """How many times CATCH_UP_MS has passed since the writes got ahead: so much more is sent."""
-        if self._phase not in (Phase.COPY, Phase.CATCH_UP):
-            return 0.0
-        return min(max(0.0, self._context.now_ms() - self._outrun_ms) / CATCH_UP_MS, EXTRA_IMPORTS_MAX)
+    def _send_imports(self) -> None:
+        """Send as many imports as may be under way, and as the rate allows."""
+        now_ms = self._context.now_ms()
+        for _ in range(IMPORTS_MAX - self._unanswered_imports):
+            if self._phase not in (Phase.COPY, Phase.CATCH_UP) or not self._has_more:
+                return
+            if now_ms < self._next_import_ms or self._clock_has_stepped:
+                return
+            if self._phase is Phase.CATCH_UP and self._is_little_left(now_ms):
+                return  # the freeze waits for those that are under way
+            assert self._copy is not None
+            speed = 1 + min(max(0.0, now_ms - self._outrun_ms) / CATCH_UP_MS, URGENCY_MAX)
+            is_fetching = self._prefetch is not None and self._prefetch.jobs > 0
+            if self._budget.available > 0 and not is_fetching:
+                size = int(min(IMPORT_BYTES, self._budget.bytes_per_s * speed * IMPORT_S))
+                self._budget.spend(int(self._send(size) / speed))
+            elif self._copy.changed > BACKLOG_MAX:
+                self._send(IMPORT_BYTES, only_changed=True)
+            else:
+                return
 
     @property
     def _has_more(self) -> bool:
-        if self._copier is None or self._tracker is None:
-            return False
-        return not self._copier.finished or self._tracker.remaining > 0
+        return self._copy is not None and (not self._copy.has_passed or self._copy.changed > 0)
 
-    def send(self) -> int:
+    def _send(self, bytes_max: int, *, only_changed: bool = False) -> int:
         """Send the next import; returns what it costs of the rate, in bytes."""
-        assert self._tracker is not None
-        assert self._copier is not None
-        hurry = self._hurry
-        keys_max, bytes_max = hurry * IMPORT_KEYS, hurry * IMPORT_BYTES
-        if self._copier.finished:
-            operations = self._tracker.take(keys_max, bytes_max)
-        else:
-            operations = self._copier.step(keys_max, bytes_max)
-            self._copied_keys += sum(operation[0] == "k" for operation in operations)
-        if not operations:  # it may have taken as long as others
-            return keys_max * KEY_COST_BYTES
-        items = sum(map(_item_count, operations))
+        copy = self._copy
+        assert copy is not None
+        keys_max = max(1, min(IMPORT_KEYS, bytes_max // KEY_COST_BYTES))
+        may_wait = self._prefetch is not None and self._prefetch.has_given_up
+        operations = copy.step(keys_max, max(1, bytes_max), only_changed=only_changed, may_wait=may_wait)
+        has_advanced, self._copied_keys = bool(operations) and not only_changed, copy.keys
+        self._fetch(copy.take_missed(), has_advanced=has_advanced)
+        if not operations:
+            return 0
+        items = sum(map(item_count, operations))
         self._sent_items += items
-        return self._import(operations, _nothing) + items * KEY_COST_BYTES
+        if self._may_resume:
+            size = self._import(operations, self._send_imports, copy.progress(self._clock_offset_ms))
+        else:
+            size = self._import(key_by_key(operations), self._send_imports)
+        self._context.measurements.migrated_bytes += size
+        return size + items * KEY_COST_BYTES
 
-    def _import(self, operations: list[Operation], then: Callable[[], None]) -> int:
+    def _fetch(self, missed: NotCachedError | None, *, has_advanced: bool) -> None:
+        """Let threads read what the copy lacks; after many tries without progress it waits for the disk."""
+        engine, prefetch = self.replica.applier.keyspace.engine, self._prefetch
+        if prefetch is not None and has_advanced:
+            prefetch.tries = 0
+        if missed is not None and is_durable(engine):
+            prefetch = self._prefetch = prefetch or Prefetch(engine.reader)
+            if prefetch.bytes > 2 * AHEAD_BYTES:
+                self._prefetcher.release(prefetch)
+            self._prefetcher.fetch(
+                prefetch, missed, lambda: None if self._is_over() else self._send_imports()
+            )
+
+    def _import(self, operations: Iterable[Operation], then: Callable[[], None], *progress: bytes) -> int:
         self._import_number += 1
         encoded = encode_operations(
             shift_deadlines(operations, -self.replica.applier.clock_offset_ms)  # to Unix time
         )
-        attempt, sent_ms = self._attempt, self._context.now_ms()
+        attempt, size = self._attempt, len(encoded)
 
         def answered(reply: bytes) -> None:
             self._unanswered_imports -= 1
             if self._is_over() or attempt != self._attempt:
                 return
-            now_ms = self._context.now_ms()
             if reply != OK:
                 if reply == error(OVER_MEMORY):
-                    self._next_import_ms = now_ms + FULL_MS
+                    self._next_import_ms, self._starts_over = self._context.now_ms() + FULL_MS, True
                 self._failed("IMPORT", reply)
                 return
-            self._sent_bytes += len(encoded)
-            if operations and self._hurry == 1:
-                self._pause(now_ms, now_ms - sent_ms)
+            self._sent_bytes += size
             then()
 
         self._unanswered_imports += 1
-        record = self.record
-        args = [
-            b"IMPORT", b"%d" % record.migration_id, self._ranges, b"%d" % attempt, b"%d" %
-            self._import_number,
-            encoded,
-        ]  # fmt: skip
-        self._submit(MigrationRequest(record.target, args, answered))
-        return len(encoded)
-
-    def _pause(self, now_ms: float, took_ms: float) -> None:
-        self._fastest_ms = min(max(0.1, took_ms), self._fastest_ms)
-        busy = min(took_ms / self._fastest_ms, BUSY_FACTOR_MAX)
-        self._next_import_ms = now_ms + PAUSE_FACTOR * busy * took_ms / (1 + self.urgency)
+        numbers = (b"%d" % attempt, b"%d" % self._import_number)
+        args = [b"IMPORT", b"%d" % self.record.migration_id, self._ranges, *numbers, encoded, *progress]
+        self._submit(MigrationRequest(self.record.target, args, answered))
+        return size
 
     # ---- other commands ----
 
@@ -443,7 +483,7 @@ class SlotMigration:
 
     def status(self) -> dict[str, Any]:
         """Return how far it is, in JSON's types."""
-        tracker, copied = self._tracker, self._copied_keys
+        copied = self._copied_keys
         seconds = max(0.001, (self._context.now_ms() - self._began_ms) / 1000)
         total = max(self._total_keys, copied)
         return {
@@ -452,21 +492,11 @@ class SlotMigration:
             "attempt": self._attempt,
             "keys": copied,
             "keys_to_do": total,
-            "changed": tracker.remaining if tracker is not None else 0,
+            "changed": self._copy.changed if self._copy is not None else 0,
             "bytes": self._sent_bytes,
             "bytes_per_s": round(self._sent_bytes / seconds),
-            "remaining_s": round(seconds * (total - copied) / copied, 1) if copied else None,
         }
 
 
 def _bulk(reply: bytes) -> bytes:
     return reply.partition(b"\r\n")[2][:-2]
-
-
-def _item_count(operation: Operation) -> int:
-    """Each member in a list of members counts."""
-    return len(operation[3]) if operation[0] in {"m", "r"} else 1
-
-
-def _nothing() -> None:
-    """Nothing waits for this."""

@@ -3,27 +3,30 @@
 The topology says which migrations there are.  For each one whose source this node leads a `SlotMigration`
 copies while both groups go on serving, and hands the slots over.
 
+Every replica of a source group keeps a history of the writes to the migrating slots, so that it can go on
+with the copy if it becomes the leader.
+
 Always true: one migration at a time copies from a group, and a cancelled one waits for no other; all
-migrations of a node together stay within `snapshot_bytes_per_s`, except for what is sent while slots are
-frozen, and for one that can't catch up with the writes: that one is allowed more and more.
+migrations of a node share one budget of the node's pacer.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from redraft.node.control.migration_driver import MigrationRequest, SlotMigration
+from redraft.state.migration.write_history import observe
 
 if TYPE_CHECKING:
     from redraft.node.control.topology_client import TopologyClient
+    from redraft.node.requests.prefetcher import Prefetcher
     from redraft.node.runtime.context import NodeContext
     from redraft.node.startup.known_members import KnownMembers
     from redraft.replica.replica import Replica
     from redraft.replica.request import Request
+    from redraft.topology.records import MigrationRecord
 
-BURST_S: Final = 0.02
-"""For so long what was not used of the rate is kept."""
 CHECK_MS: Final = 20.0
 """How often the scheduler looks which migrations there are."""
 FORGET_MS: Final = 500.0
@@ -37,7 +40,7 @@ class MigrationScheduler:
 
     __slots__ = (
         "_budget", "_checked_ms", "_client", "_context", "_forgetting", "_forgot_ms", "_known_members",
-        "_migrations", "_refilled_ms", "_replicas", "_submit",
+        "_migrations", "_observed", "_prefetcher", "_replicas", "_submit", "_turn",
     )  # fmt: skip
 
     def __init__(
@@ -48,7 +51,9 @@ class MigrationScheduler:
         *,
         submit: Callable[[Request], None],
         client: TopologyClient,
+        prefetcher: Prefetcher,
     ) -> None:
+        self._prefetcher = prefetcher
         self._context = context
         self._replicas = replicas
         self._known_members = known_members
@@ -56,7 +61,11 @@ class MigrationScheduler:
         self._client = client
         self._migrations: dict[int, SlotMigration] = {}
         self._forgetting: set[tuple[int, bytes, int]] = set()
-        self._budget = self._refilled_ms = self._checked_ms = self._forgot_ms = 0.0
+        self._observed: set[int] = set()
+        """The groups whose replicas here keep a history."""
+        self._budget = context.pacer.budget(holds_log=False)
+        self._turn = 0
+        self._checked_ms = self._forgot_ms = 0.0
 
     @property
     def idle(self) -> bool:
@@ -65,10 +74,6 @@ class MigrationScheduler:
 
     def tick(self, now_ms: float) -> None:
         """Begin, advance and end the migrations that are this node's to carry out."""
-        rate = self._context.config.snapshot_bytes_per_s or 32 << 20
-        passed_s, self._refilled_ms = (now_ms - self._refilled_ms) / 1000, now_ms
-        burst = rate * BURST_S
-        self._budget = min(max(self._budget, -burst) + rate * passed_s, burst)
         if now_ms - self._checked_ms >= CHECK_MS:
             self._checked_ms = now_ms
             self._follow_topology()
@@ -77,13 +82,10 @@ class MigrationScheduler:
             for group, replica in self._replicas.items():
                 if replica.can_propose:
                     self._forget_finished(group, replica)
-        for migration in self._migrations.values():
-            migration.tick(now_ms)
-            budget_min = -burst * migration.urgency
-            while self._budget > budget_min and migration.can_send:
-                size = migration.send()
-                self._budget -= size
-                self._context.measurements.migrated_bytes += size
+        migrations = list(self._migrations.values())
+        self._turn += 1
+        for at in range(len(migrations)):  # each in turn is the first to use the budget
+            migrations[(self._turn + at) % len(migrations)].tick(now_ms)
 
     def _follow_topology(self) -> None:
         running = self._migrations
@@ -107,7 +109,23 @@ class MigrationScheduler:
                     replicas=self._replicas,
                     submit=self._submit,
                     client=self._client,
+                    budget=self._budget,
+                    prefetcher=self._prefetcher,
                 )
+        self._keep_histories(
+            [*(each.record for each in running.values() if each.is_copying), *records.values()]
+        )
+
+    def _keep_histories(self, records: Sequence[MigrationRecord]) -> None:
+        """Let each replica observe the slots of the first of these migrations that is out of its group."""
+        first = {record.source: record for record in reversed(records) if not record.accepted}
+        for group in self._observed.difference(first).intersection(self._replicas):
+            self._replicas[group].applier.keyspace.tracker = None
+        self._observed = set(first).intersection(self._replicas)
+        for group in self._observed:
+            applier, record = self._replicas[group].applier, first[group]
+            slots = (slot for low, high in record.slots for slot in range(low, high + 1))
+            observe(applier.keyspace, record.migration_id, slots, applier.applied_index)
 
     def _forget_finished(self, group: int, replica: Replica) -> None:
         """Let a group forget what it has decided, once the topology has forgotten the migration."""

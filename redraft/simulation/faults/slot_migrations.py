@@ -9,15 +9,19 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from redraft.accel.scan import key_slot
+from redraft.node.control import migration_driver
 from redraft.node.control.migration_driver import Phase
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
 from redraft.simulation.faults.machine_faults import MachineFaults
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.patching import replaced
+from redraft.state.migration import write_history
 from redraft.topology.records import GroupRecord, MigrationRecord
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import ranges_of, slots_in
@@ -25,6 +29,18 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 CRASH_EFFECTS_MAX = 6
 """A process crashes before one of this many next effects."""
+
+
+@contextmanager
+def small_imports(rng: random.Random) -> Iterator[None]:
+    """In most runs, let a copy of few keys take many imports, and in some the history of writes be short."""
+    keys_max = rng.choice((1, 2, migration_driver.IMPORT_KEYS))
+    history_bytes = rng.choice((300, write_history.HISTORY_BYTES_MAX))
+    with (
+        replaced(migration_driver, IMPORT_KEYS=keys_max),
+        replaced(write_history, HISTORY_BYTES_MAX=history_bytes),
+    ):
+        yield
 
 
 class SlotMigrations:

@@ -87,6 +87,12 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "slots-unfrozen-before-target-refuses": (migrations.cancel_during_hand_over, Checker.SLOTS),
     "outdated-migration-attempt-accepted": (migrations.second_attempt, Checker.SLOTS),
     "migration-retry-keeps-imported-keys": (migrations.deletion_between_attempts, Checker.REPLIES),
+    "resumed-migration-misses-writes": (migrations.copy_is_continued, Checker.REPLIES),
+    "migration-progress-ahead-of-its-writes": (migrations.copy_is_continued, Checker.REPLIES),
+    "resumed-migration-trusts-a-short-history": (
+        migrations.copy_is_continued_after_a_restart,
+        Checker.REPLIES,
+    ),
     "migration-continues-after-leader-change": (migrations.transfer_before_freeze, Checker.LINEARIZABILITY),
     "target-clock-not-advanced": (migrations.target_clock_is_behind, Checker.REPLIES),
     "keepalive-waits-for-interpreter": (busy_nodes.busy_leader, Checker.AVAILABILITY),

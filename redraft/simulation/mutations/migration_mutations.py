@@ -17,6 +17,9 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.state import execute
 from redraft.state.migration import migration_commands
+from redraft.state.migration.slot_copy import SlotCopy
+from redraft.state.migration.write_history import WriteHistory
+from redraft.state.migration.write_tracker import WriteTracker
 from redraft.state.slot_guard import execute_guarded
 from redraft.topology import state as topology_state
 from redraft.topology.records import GroupRecord, Topology
@@ -86,9 +89,27 @@ def outdated_migration_attempt_accepted() -> Iterator[None]:
         yield
 
 
-@mutation("a new attempt starts without the keys of the last one")
+@mutation("an attempt that starts over does so without the keys of the last one")
 def migration_retry_keeps_imported_keys() -> Iterator[None]:
     with replaced(migration_commands, drop_imported=lambda _keyspace, _incoming: None):
+        yield
+
+
+@mutation("a leader that continues a copy sends again what was written after the target's progress")
+def resumed_migration_misses_writes() -> Iterator[None]:
+    with replaced(WriteHistory, replay=lambda _history, _tracker, _index: None):
+        yield
+
+
+@mutation("a leader without a history of the writes copies changed slots again")
+def resumed_migration_trusts_a_short_history() -> Iterator[None]:
+    with replaced(SlotCopy, _repeat_changed_slots=lambda _copy, cursor, _index: cursor):
+        yield
+
+
+@mutation("the progress of a copy names no entry whose writes are not all sent")
+def migration_progress_ahead_of_its_writes() -> Iterator[None]:
+    with replaced(WriteTracker, sent_index=property(lambda tracker: tracker._keyspace.index)):
         yield
 
 

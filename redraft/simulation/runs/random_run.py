@@ -83,7 +83,9 @@ class RandomRun(Run):
         is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"]
         may_adapt = is_small and self.kind not in {Kind.BUSY, Kind.CACHES}
         adapts = may_adapt and random.Random(f"{seed} layout").random() < ADAPTIVE_SHARE
-        super().__init__(seed, replace(shape, adaptive=adapts), trace)
+        super().__init__(
+            seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
+        )
 
     def _provoke(self) -> None:
         rng, kind, events = self._rng, self.kind, self.cluster.events

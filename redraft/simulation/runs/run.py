@@ -26,6 +26,7 @@ from redraft.simulation.checkers.linearizability import violations
 from redraft.simulation.checkers.lock_invariants import LockInvariants
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.injector import Faults
+from redraft.simulation.faults.slot_migrations import small_imports
 from redraft.simulation.workloads import layouts, long_operations
 from redraft.simulation.workloads.backups import Backups
 from redraft.simulation.workloads.caches import Caches
@@ -69,6 +70,8 @@ class Shape:
     """The part of the machines that have an engine on disk; none may be restarted then."""
     long_operations: bool = False
     """Whether snapshots and migrations take long (`redraft.simulation.workloads.long_operations`)."""
+    small_imports: bool = False
+    """Whether migrations take many imports (`redraft.simulation.faults.slot_migrations`)."""
     adaptive: bool = False
     """Whether the controller gathers and spreads slots (`redraft.simulation.workloads.layouts`)."""
 
@@ -176,6 +179,8 @@ class Run(ABC):
                 stack.enter_context(replaced(recent_writes, RECENT_KEYS=count, SMALL_GROUP_RECENT_KEYS=count))
             if self.shape.long_operations:
                 stack.enter_context(long_operations.small_steps())
+            if self.shape.small_imports:
+                stack.enter_context(small_imports(self.rng_of("imports")))
             if self.shape.adaptive:
                 stack.enter_context(layouts.quick_controller())
             stack.callback(random.setstate, random.getstate())

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from redraft.base.limits import KIB
+from redraft.node.control.migration_driver import SlotMigration
 from redraft.raft.messages import AppendEntries, TimeoutNow
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
+from redraft.state.migration.write_tracker import scan_name
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.transport.node_messages import ForwardBatch
 
 TWO_GROUPS = Shape(groups=2)
 ACCEPT = Match(ForwardBatch, sender=1, word=b"ACCEPT")
+SLOW_COPY = Shape(groups=2, front_ends=True, settings={"snapshot_bytes_per_s": 64 * KIB})
+SLOW_KEYS = 60
 
 
 def begin_migration(stage: Stage, source: int = 1, target: int = 2) -> None:
@@ -35,7 +43,7 @@ def await_migrations(stage: Stage) -> None:
 def migration_under_writes(stage: Stage) -> None:
     """Slots move, with writes until the last moment."""
     for machine in stage.cluster.machines.values():
-        machine.sync_latency_us = (5000, 10_000)  # a slow import is followed by a long pause
+        machine.sync_latency_us = (5000, 10_000)
     stage.clients.start(count=8, think_ms=2, pauses=False)
     begin_migration(stage)
     await_migrations(stage)
@@ -89,7 +97,7 @@ def second_attempt(stage: Stage) -> None:
 
 @scenario(Shape(groups=2, front_ends=True))
 def deletion_between_attempts(stage: Stage) -> None:
-    """A key is deleted after it was copied, and then the source's next leader copies again."""
+    """A key is deleted after it was copied, and then the source's next leader has to start over."""
     key = b"deleted" + tags_of_group(stage.cluster, 1)[0]
     stage.call(1, [b"SET", key, b""])
     begin_migration(stage)
@@ -98,10 +106,54 @@ def deletion_between_attempts(stage: Stage) -> None:
     )
     stage.network.block([(2, 1)])
     stage.call(1, [b"DEL", key])
-    stage.transfer(3)
-    stage.reconnect()
-    await_migrations(stage)
+    with replaced(SlotMigration, _may_resume=False):  # as while a node has release 0.2
+        stage.transfer(3)
+        stage.reconnect()
+        await_migrations(stage)
     Checker.REPLIES.require(stage.call(3, [b"EXISTS", key]) == [b":0\r\n"], "a deleted key has come back")
+
+
+def _interrupt_a_copy(stage: Stage, before_transfer: Callable[[], None]) -> None:
+    """Keys are deleted in the middle of a copy, and the leader changes when it has sent some of that."""
+    keys = [b"key%d%b" % (number, tags_of_group(stage.cluster, 1)[0]) for number in range(SLOW_KEYS)]
+    keys.sort(key=scan_name)
+    stage.call(1, *([b"SET", key, b"v"] for key in keys))
+    begin_migration(stage)
+    deleted, kept = keys[: SLOW_KEYS // 2], keys[SLOW_KEYS // 2 :]
+    stage.await_sent(Match(ForwardBatch, sender=1, where=lambda message: kept[0] in message.batch))
+    stage.call(1, [b"DEL", *deleted])
+    stage.await_sent(Match(ForwardBatch, sender=1, where=lambda message: b"\xa1d" in message.batch))
+    stage.hold(Match(ForwardBatch, sender=1, word=b"IMPORT"))
+    stage.wait(20)
+    before_transfer()
+    stage.transfer(3)
+    await_migrations(stage)
+    stage.release()
+    found = stage.call(3, [b"EXISTS", *deleted], [b"EXISTS", *kept])
+    Checker.REPLIES.require(
+        found == [b":0\r\n", b":%d\r\n" % len(kept)], f"keys after the migration: {found}"
+    )
+
+
+@scenario(SLOW_COPY)
+def copy_is_continued(stage: Stage) -> None:
+    """The source's next leader goes on by its history of the writes, and copies no slot again."""
+    imports = stage.record(Match(ForwardBatch, sender=3, word=b"IMPORT"))
+    _interrupt_a_copy(stage, lambda: None)
+    sent = b"".join(getattr(message, "batch", b"") for _group, message in imports)
+    Checker.LONG_OPERATIONS.require(sent and b"\x92\xa1e" not in sent, "a slot was copied again")
+
+
+@scenario(SLOW_COPY)
+def copy_is_continued_after_a_restart(stage: Stage) -> None:
+    """The source's next leader has no history of the writes: it copies the slot that has changed again."""
+
+    def restart() -> None:
+        stage.snapshot(3)
+        stage.wait(100)
+        stage.restart(3)
+
+    _interrupt_a_copy(stage, restart)
 
 
 @scenario(TWO_GROUPS)

@@ -55,7 +55,7 @@ def small_steps() -> Iterator[None]:
         replaced(snapshot_scheduler, STEP_KEYS=2),
         replaced(snapshot_sources, STEP_KEYS=2, READ_BYTES=4 * KIB),
         replaced(snapshot_sender, CHUNK_BYTES=2 * KIB),
-        replaced(migration_driver, IMPORT_KEYS=1, HURRY_MS=0.0),
+        replaced(migration_driver, IMPORT_KEYS=1),
     ):
         yield
 

@@ -3,6 +3,7 @@
 An import is a list of operations, executed in order:
 
     ["k", slot, key, record]             set a key's record
+    ["n", slot, [key..], [record..]]     store keys that the slot does not have; since release 0.3
     ["d", slot, key]                     delete a key
     ["m", slot, id, [name..], [value..]] set members of a collection
     ["r", slot, id, [name..]]            delete members of a collection
@@ -18,16 +19,21 @@ paused.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
 
+from redraft.base.databases import database_of
 from redraft.commands.arguments import INT64_MAX
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.engine.value_record import (
     BODY_AT,
     EXPIRING,
+    STRINGS,
     body_of,
     deadline_of,
     memory_bytes,
@@ -38,7 +44,7 @@ from redraft.keyspace.slot_ownership import IncomingMigration
 
 Operation = Sequence[Any]
 
-_ARGUMENTS: Final = {"k": 4, "d": 3, "m": 5, "r": 4, "x": 3, "e": 2}
+_ARGUMENTS: Final = {"k": 4, "n": 4, "d": 3, "m": 5, "r": 4, "x": 3, "e": 2}
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(list[list[Any]])
 
@@ -48,7 +54,7 @@ def encode_operations(operations: Iterable[Operation]) -> bytes:
     return _encoder.encode(list(operations))
 
 
-def decode_operations(blob: bytes, slots: Iterable[int]) -> list[list[Any]]:
+def decode_operations(blob: bytes, slots: Iterable[int], version: int) -> list[list[Any]]:
     """Read the operations of an import; raises ValueError if one is invalid or for a slot not in `slots`."""
     operations = _decoder.decode(blob)  # raises a ValueError
     allowed = frozenset(slots)
@@ -57,9 +63,15 @@ def decode_operations(blob: bytes, slots: Iterable[int]) -> list[list[Any]]:
             len(operation) < 2
             or _ARGUMENTS.get(operation[0]) != len(operation)
             or operation[1] not in allowed
+            or (operation[0] == "n" and (version < RELEASE_0_3 or len(operation[2]) != len(operation[3])))
         ):
             raise ValueError(operation)
     return operations
+
+
+def replaced_keys(blob: bytes) -> list[bytes]:
+    """Return the keys whose old records an import looks up."""
+    return [each[2] for each in _decoder.decode(blob) if each[0] in {"k", "d"}]
 
 
 def shift_deadlines(operations: Iterable[Operation], by_ms: int) -> Iterable[Operation]:
@@ -68,41 +80,64 @@ def shift_deadlines(operations: Iterable[Operation], by_ms: int) -> Iterable[Ope
 
 
 def _shift_deadline(by_ms: int, operation: Operation) -> Operation:
-    if operation[0] != "k" or (deadline_ms := deadline_of(operation[3])) is None:
-        return operation
-    kind, slot, key, record = operation
-    shifted_ms = max(0, min(INT64_MAX, deadline_ms + by_ms))
-    return kind, slot, key, with_deadline(body_of(record), shifted_ms)
+    if operation[0] == "k":
+        return (*operation[:3], _shifted(by_ms, operation[3]))
+    if operation[0] == "n":
+        return (*operation[:3], [_shifted(by_ms, record) for record in operation[3]])
+    return operation
+
+
+def _shifted(by_ms: int, record: bytes) -> bytes:
+    deadline_ms = deadline_of(record)
+    if deadline_ms is None:
+        return record
+    return with_deadline(body_of(record), max(0, min(INT64_MAX, deadline_ms + by_ms)))
+
+
+def key_by_key(operations: Iterable[Operation]) -> Iterator[Operation]:
+    """Yield operations that do the same, and that release 0.2 knows."""
+    for operation in operations:
+        if operation[0] == "n":
+            yield from (("k", operation[1], *each) for each in zip(operation[2], operation[3], strict=True))
+        else:
+            yield operation
+
+
+def item_count(operation: Operation) -> int:
+    """Return the number of keys or members in an operation."""
+    return len(operation[-1]) if operation[0] in {"n", "m", "r"} else 1
 
 
 def apply_operations(
     keyspace: Keyspace, incoming: IncomingMigration, operations: Iterable[Operation]
 ) -> None:
     """Execute the operations of an import."""
-    engine = keyspace.engine
-    for operation in operations:
-        kind, slot = operation[0], operation[1]
-        counts = incoming.counts.get(slot)
-        if counts is None:
-            counts = incoming.counts[slot] = [0, 0]
-        if kind == "k":
-            _put(keyspace, counts, slot, operation[2], operation[3])
-        elif kind == "d":
-            old = engine.delete(slot, operation[2])
-            if old is not None:
-                _uncount(keyspace, counts, slot, operation[2], old)
-        elif kind == "m":
-            write = engine.members(slot, operation[2]).write
-            for name, value in zip(operation[3], operation[4], strict=True):
-                write(name, value)
-        elif kind == "r":
-            delete = engine.members(slot, operation[2]).write
-            for name in operation[3]:
-                delete(name, None)
-        elif kind == "x":
-            engine.drop_members(slot, operation[2])
+    for kind, run in groupby(operations, itemgetter(0)):
+        if kind == "e":
+            _empty(keyspace, incoming, sorted({each[1] for each in run}))
         else:
-            _empty(keyspace, incoming, [slot])
+            for operation in run:
+                _apply(keyspace, incoming.counts.setdefault(operation[1], [0, 0]), operation)
+
+
+def _apply(keyspace: Keyspace, counts: list[int], operation: Operation) -> None:
+    engine, kind, slot = keyspace.engine, operation[0], operation[1]
+    if kind == "n":
+        _insert(keyspace, counts, slot, operation[2], operation[3])
+    elif kind == "k":
+        _put(keyspace, counts, slot, operation[2], operation[3])
+    elif kind == "d":
+        old = engine.delete(slot, operation[2])
+        if old is not None:
+            _uncount(keyspace, counts, slot, operation[2], old)
+    elif kind == "m":
+        engine.members(slot, operation[2]).store_many(operation[3], operation[4])
+    elif kind == "r":
+        delete = engine.members(slot, operation[2]).write
+        for name in operation[3]:
+            delete(name, None)
+    else:
+        engine.drop_members(slot, operation[2])
 
 
 def drop_imported(keyspace: Keyspace, incoming: IncomingMigration) -> None:
@@ -126,10 +161,28 @@ def adopt_keys(keyspace: Keyspace, incoming: IncomingMigration) -> tuple[int, in
     return keys, expiring, size
 
 
+def _insert(
+    keyspace: Keyspace, counts: list[int], slot: int, keys: list[bytes], records: list[bytes]
+) -> None:
+    keyspace.engine.insert(slot, keys, records)
+    if STRINGS.issuperset(map(itemgetter(0), records)) and not any(map(database_of, keys)):
+        size = sum(map(len, keys)) + sum(map(len, records))
+        counts[1] += size
+        keyspace.data_bytes += size
+        keyspace.weights.add(slot, 0, size)
+    else:
+        for key, record in zip(keys, records, strict=True):
+            _count(keyspace, counts, slot, key, record)
+
+
 def _put(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, record: bytes) -> None:
     old = keyspace.engine.put(slot, key, record)
     if old is not None:
         _uncount(keyspace, counts, slot, key, old)
+    _count(keyspace, counts, slot, key, record)
+
+
+def _count(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, record: bytes) -> None:
     size = len(key) + memory_bytes(record)
     keyspace.databases.add(slot, key, 1, record[0] == EXPIRING)
     counts[1] += size
@@ -153,8 +206,8 @@ def _uncount(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, old: 
 
 
 def _empty(keyspace: Keyspace, incoming: IncomingMigration, slots: Sequence[int]) -> None:
-    """Delete the imported keys of slots that have counts."""
-    keyspace.data_bytes -= sum([incoming.counts.pop(slot)[1] for slot in slots])
+    """Delete the imported keys of slots."""
+    keyspace.data_bytes -= sum([incoming.counts.pop(slot, (0, 0))[1] for slot in slots])
     keyspace.expiry_queue.drop_slots(slots)
     keyspace.databases.drop_slots(slots)
     keyspace.weights.drop_slots(slots)

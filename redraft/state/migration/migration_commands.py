@@ -9,7 +9,9 @@ In the log of the group that gives the slots away (the source):
 
 In the log of the group that gets the slots (the target):
 
-    REDRAFT MOVE IMPORT id slots attempt number operations -> OK    number 1 of a higher attempt starts over
+    REDRAFT MOVE IMPORT id slots attempt number operations [progress] -> OK
+                                                                    number 1 of a higher attempt starts over
+    REDRAFT MOVE RESUME id attempt -> progress                      number 1 of a higher attempt that goes on
     REDRAFT MOVE ACCEPT id attempt count blob -> ACCEPTED | REFUSED count: imports of this attempt
     REDRAFT MOVE REFUSE id -> ACCEPTED | REFUSED
     REDRAFT MOVE FORGET id -> OK                                    nobody needs the decision any more
@@ -23,13 +25,16 @@ Repeating a command has no effect and returns the same reply.  A command that do
 nothing and returns one of the `-MOVE` errors below.  Numbers are decimal.  The blob of ACCEPT is a msgpack
 array with the source's clock and its `collections_made`, both as of its FREEZE or later.
 
+RESUME and `progress` need the semantics of release 0.3.  The target keeps the `progress` of the last import
+(`redraft.state.migration.slot_copy`).  Without one, RESUME starts over and returns an empty string.
+
 Why two groups never serve the same slot:
 
 - The target's log decides once: the first entry that accepts or refuses counts.
 - The target accepts only a complete copy of the current attempt, and the source is frozen before it is asked
   to.
 - The source unfreezes only after the target's refusal, or for a new attempt.  A new attempt has claimed the
-  target first, by an import, so the old attempt's ACCEPT does not fit any more.
+  target first, by an import or RESUME, so the old attempt's imports and ACCEPT do not fit any more.
 """
 
 from __future__ import annotations
@@ -43,6 +48,7 @@ from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.reply import OK, bulk, integer, simple
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.keyspace.group_votes import CLAIM_MS
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.slot_ownership import (
@@ -175,7 +181,9 @@ def _unfreeze(ctx: Context, number: int, _args: list[bytes]) -> bytes:
 
 def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
     slots, attempt, count = list(decode_slots(args[0])), int(args[1]), int(args[2])
-    operations = decode_operations(args[3], slots)
+    operations, progress = decode_operations(args[3], slots, ctx.semantics), b"".join(args[4:])
+    if len(args) > 4 and ctx.semantics < RELEASE_0_3:
+        raise CommandError(MALFORMED)
     if ctx.deny_oom and operations:  # an empty one frees memory
         raise CommandError(OVER_MEMORY)
     keyspace = ctx.keyspace
@@ -197,10 +205,25 @@ def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
         known.attempt, known.number = attempt, 0
     elif attempt != known.attempt or count > known.number + 1:
         raise CommandError(GAP)
+    elif count == 1 and known.progress:
+        raise CommandError(GAP)  # another leader has taken this attempt, and kept the keys
     if count == known.number + 1:
         apply_operations(keyspace, known, shift_deadlines(operations, ctx.clock_offset_ms))
-        known.number = count
+        known.number, known.progress = count, progress
     return OK
+
+
+def _resume(ctx: Context, number: int, args: list[bytes]) -> bytes:
+    attempt = int(args[0])
+    if ctx.semantics < RELEASE_0_3:
+        raise CommandError(MALFORMED)
+    known = _ownership(ctx.keyspace).incoming.get(number)
+    if known is None or (attempt, 1) < (known.attempt, known.number):
+        raise CommandError(GAP)
+    if not known.progress:
+        drop_imported(ctx.keyspace, known)
+    known.attempt, known.number = attempt, 1
+    return bulk(known.progress)
 
 
 def _accept(ctx: Context, number: int, args: list[bytes]) -> bytes:
@@ -295,7 +318,8 @@ _SUBCOMMANDS: Final[dict[bytes, tuple[int, int, Callable[[Context, int, list[byt
     b"FREEZE": (5, 5, _freeze),
     b"RELEASE": (4, 7, _release),
     b"UNFREEZE": (4, 4, _unfreeze),
-    b"IMPORT": (8, 8, _import),
+    b"IMPORT": (8, 9, _import),
+    b"RESUME": (5, 5, _resume),
     b"ACCEPT": (7, 7, _accept),
     b"REFUSE": (4, 4, _refuse),
     b"FORGET": (4, 4, _forget),

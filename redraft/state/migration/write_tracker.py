@@ -6,23 +6,31 @@ returns them as operations (`redraft.state.migration.imported_keys`) with their 
 the operations of both in order gives the current contents, once the copier has finished and the tracker is
 empty.
 
-The tracker is memory of the copying leader, not replicated state.  Slots that are not tracked cost nothing.
-A tracker serves one migration; a group copies one at a time.  `remaining` is 0 if and only if nothing is left
-to take.
+The tracker is memory of the copying leader, not replicated state.  It hears of writes from the replica's
+history (`redraft.state.migration.write_history`), each with the index of its entry.  `remaining` is 0 if and
+only if nothing is left to take.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
+from collections.abc import Iterable
 from typing import Final
 
-from redraft.engine.interface import MemberMap
-from redraft.keyspace.keyspace import Journal, Keyspace
+from redraft.engine.interface import MemberMap, scan_position
+from redraft.engine.memtable import pack_position
+from redraft.keyspace.keyspace import Keyspace
 from redraft.state.migration.imported_keys import Operation
 
 MEMBER_BATCH_MAX: Final = 64
 """Written members that are read at once, if they are small."""
 COLLECTION_COST: Final = 4
 """Cost of opening a collection, in keys: a disk engine searches for it."""
+
+
+def scan_name(key: bytes) -> bytes:
+    """Return what orders the keys of a slot on every engine."""
+    return pack_position(scan_position(key)) + key
 
 
 class Budget:
@@ -64,9 +72,11 @@ class _FullCopy:
 class _SlotChanges:
     """What was written in one slot."""
 
-    __slots__ = ("dropped", "emptied", "full_copies", "keys", "members")
+    __slots__ = ("dropped", "emptied", "full_copies", "index", "keys", "members")
 
-    def __init__(self, *, emptied: bool = False) -> None:
+    def __init__(self, index: int, *, emptied: bool = False) -> None:
+        self.index = index
+        """The entry that made the first of these changes, or an earlier one."""
         self.emptied = emptied
         self.dropped: list[int] = []
         self.keys: dict[bytes, None] = {}
@@ -83,84 +93,81 @@ class _SlotChanges:
 
 
 class WriteTracker:
-    """Implements `redraft.keyspace.keyspace.WriteObserver`."""
+    """What one copy has to send again."""
 
-    __slots__ = ("_changes", "_keyspace", "_last_copied_id", "remaining", "slots")
+    __slots__ = ("_changes", "_keyspace", "_last_copied_id", "_unread", "remaining", "slots")
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
         self.slots: set[int] = set()
-        self._changes: dict[int, _SlotChanges] = {}
+        """Those in which writes are recorded."""
+        self._changes: OrderedDict[int, _SlotChanges] = OrderedDict()
+        """By slot, in the order of their `index`."""
         self._last_copied_id = keyspace.collections_made
         """The highest collection id of which anything can have been copied."""
+        self._unread = (-1, b"")
         self.remaining = 0
         """The estimated number of keys and members to copy again."""
-
-    def track(self, slot: int) -> None:
-        """Start to record writes in a slot."""
-        self.slots.add(slot)
 
     def note_read(self) -> None:
         """Record that keys are read for copying now."""
         self._last_copied_id = self._keyspace.collections_made
 
+    def skip_from(self, slot: int, low: bytes | None) -> None:
+        """Leave the keys of a slot from a `scan_name` on to the copier; None: no keys."""
+        self._unread = (slot, low) if low is not None else (-1, b"")
+
+    @property
+    def sent_index(self) -> int:
+        """The last entry of which, and of all before it, every change has been taken."""
+        return next(iter(self._changes.values())).index - 1 if self.remaining else self._keyspace.index
+
     # ---- recording ----
 
-    def on_write(self, journal: Journal) -> None:
-        """See `WriteObserver.on_write`."""
-        followed = self.slots
-        for target, name, _old in journal:
-            if type(target) is int:
-                if target not in followed:
-                    continue
-                names = self._changes_of(target).keys
-            else:
-                if target.slot not in followed:
-                    continue
-                names = self._changes_of(target.slot).members.setdefault(target.id, {})
-            before = len(names)
-            if type(name) is list:
-                names.update(dict.fromkeys(name))
-            else:
-                names[name] = None
-            self.remaining += len(names) - before
-
-    def on_key_deleted(self, slot: int, key: bytes) -> None:
-        """See `WriteObserver.on_key_deleted`."""
+    def key_written(self, index: int, slot: int, key: bytes) -> None:
+        """A key was stored or deleted."""
         if slot in self.slots:
-            keys = self._changes_of(slot).keys
+            keys = self._changes_of(index, slot).keys
             self.remaining += key not in keys
             keys[key] = None
 
-    def on_collection_replaced(self, slot: int, number: int, size: int) -> None:
-        """See `WriteObserver.on_collection_replaced`."""
+    def members_written(self, index: int, slot: int, number: int, names: Iterable[bytes]) -> None:
+        """Members were stored or deleted."""
         if slot in self.slots:
-            changes = self._changes_of(slot)
+            written = self._changes_of(index, slot).members.setdefault(number, {})
+            before = len(written)
+            written.update(dict.fromkeys(names))
+            self.remaining += len(written) - before
+
+    def collection_replaced(self, index: int, slot: int, number: int, size: int) -> None:
+        """A collection has new contents, of `size` members."""
+        if slot in self.slots:
+            changes = self._changes_of(index, slot)
             self._drop_full_copy(changes, number)
             changes.full_copies[number] = _FullCopy(max(1, size))
             self.remaining += max(1, size)
 
-    def on_collection_dropped(self, slot: int, number: int) -> None:
-        """See `WriteObserver.on_collection_dropped`."""
+    def collection_dropped(self, index: int, slot: int, number: int) -> None:
+        """A collection was deleted."""
         if slot in self.slots:
-            changes = self._changes_of(slot)
+            changes = self._changes_of(index, slot)
             self.remaining -= len(changes.members.pop(number, ()))
             self._drop_full_copy(changes, number)
             if number <= self._last_copied_id:
                 changes.dropped.append(number)
                 self.remaining += 1
 
-    def on_slot_emptied(self, slot: int) -> None:
-        """See `WriteObserver.on_slot_emptied`."""
+    def slot_emptied(self, index: int, slot: int) -> None:
+        """All keys of a slot were deleted."""
         if slot in self.slots:
-            changes = self._changes.get(slot)
-            self.remaining += 1 - (len(changes) if changes is not None else 0)
-            self._changes[slot] = _SlotChanges(emptied=True)
+            changes = self._changes_of(index, slot)
+            self.remaining += 1 - len(changes)
+            self._changes[slot] = _SlotChanges(changes.index, emptied=True)
 
-    def _changes_of(self, slot: int) -> _SlotChanges:
+    def _changes_of(self, index: int, slot: int) -> _SlotChanges:
         changes = self._changes.get(slot)
         if changes is None:
-            changes = self._changes[slot] = _SlotChanges()
+            changes = self._changes[slot] = _SlotChanges(index)
         return changes
 
     def _drop_full_copy(self, changes: _SlotChanges, number: int) -> None:
@@ -210,10 +217,13 @@ class WriteTracker:
             self._take_full_copy(engine.members(slot, number), changes, full, operations, budget)
         while changes.keys and not budget.spent:
             key, _ = changes.keys.popitem()
+            self.remaining -= 1
+            if slot == self._unread[0] and scan_name(key) >= self._unread[1]:
+                budget.take(0)
+                continue
             record = engine.get(slot, key)
             operations.append(("k", slot, key, record) if record is not None else ("d", slot, key))
             budget.take(len(key) + len(record or b""))
-            self.remaining -= 1
 
     def _take_members(
         self, members: MemberMap, names: dict[bytes, None], operations: list[Operation], budget: Budget
