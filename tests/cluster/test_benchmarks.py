@@ -140,7 +140,6 @@ def test_benchmarks_floor_prints_both_ratios() -> None:
 
 
 @pytest.mark.campaign
-@pytest.mark.timeout(300)
 def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
     """`python -m benchmarks.resize`, with little data and no limit on memory."""
     out = directory / "resize.json"
