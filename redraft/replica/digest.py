@@ -72,27 +72,24 @@ class DigestBuilder:
         """Whether keys can be read."""
         return self._view is not None
 
-    def step(self, keys_max: int) -> None:
-        """Add the next keys, once it is open."""
+    def step(self, keys_max: int) -> int:
+        """Add the next keys, once it is open; return the bytes of their records."""
         assert self._view is not None
-        if self._add_hashes():
+        size = total = 0
+        for length, number in self._hashes:
+            total += number
+            size += length
+            if size >= STEP_BYTES:
+                break
+        self._sum += total
+        if size < STEP_BYTES:
             chunks = self._view.read(keys_max)
             self.keys_read += sum(len(chunk.keys) for chunk in chunks if not chunk.id)
             self._hashes = _hashes_of(chunks)
             if not chunks:
                 self.close()
                 self.finished = True
-
-    def _add_hashes(self) -> bool:
-        """Return whether all that was read has been added."""
-        left, total = STEP_BYTES, 0
-        for size, number in self._hashes:
-            total += number
-            left -= size
-            if left <= 0:
-                break
-        self._sum += total
-        return left > 0
+        return size
 
     def close(self) -> None:
         """Close the read view."""

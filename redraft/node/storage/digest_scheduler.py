@@ -4,18 +4,19 @@ The entry is in the group's log, so every replica makes its digest of the same s
 view, and is shown in REDRAFT STATUS until the next one.  An engine on disk first writes a checkpoint of that
 state.  A replica whose state is being written can't be read as of another entry: its digest is "busy", and
 has to be requested again.  A request replaces the one before it.  The replicas of a node are read one after
-the other, for a part of each tick.
+the other, for a part of each tick, as far as the pacer allows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from redraft.node.storage.slice_size import SLICE_MS
 from redraft.replica.digest import DigestBuilder
 
 if TYPE_CHECKING:
+    from redraft.node.runtime.context import NodeContext
     from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.replica import Replica
 
@@ -28,10 +29,11 @@ BUSY: Final = "busy"
 class Digests:
     """Makes the digests of a node's replicas."""
 
-    __slots__ = ("_builders", "_latest", "_now_ms", "_snapshots")
+    __slots__ = ("_budget", "_builders", "_latest", "_now_ms", "_snapshots")
 
-    def __init__(self, snapshots: SnapshotScheduler, now_ms: Callable[[], float]) -> None:
-        self._now_ms = now_ms
+    def __init__(self, snapshots: SnapshotScheduler, context: NodeContext) -> None:
+        self._now_ms = context.now_ms
+        self._budget = context.pacer.budget(holds_log=False, is_capped=False)
         self._snapshots = snapshots
         self._builders: dict[int, DigestBuilder] = {}
         self._latest: dict[int, tuple[int, str]] = {}
@@ -78,10 +80,10 @@ class Digests:
         until_ms = self._now_ms() + SLICE_MS
         for _ in range(TICK_STEPS_MAX):
             group = next((group for group, each in self._builders.items() if each.is_open), None)
-            if group is None:
+            if group is None or self._budget.available <= 0:
                 return
             builder = self._builders[group]
-            builder.step(STEP_KEYS)
+            self._budget.spend(builder.step(STEP_KEYS))
             if builder.finished:
                 del self._builders[group]
                 self._latest[group] = builder.index, builder.hexdigest

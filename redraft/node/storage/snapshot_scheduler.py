@@ -122,7 +122,7 @@ class SnapshotScheduler:
         self.sender = SnapshotSender(context, hosted.replicas, sources=self.sources, links=links, work=work)
         self.defrag = Defrag(context, hosted.replicas, self.checkpoints, store.worker)
         self.saves = Saves(context)
-        self.digests = Digests(self, context.now_ms)
+        self.digests = Digests(self, context)
         self.backups = BackupHolds(context, hosted.replicas, self.sources)
         self._followers = FollowerHolds(context, hosted.replicas, self.sender, links)
         self._compactor = LogCompactor(
