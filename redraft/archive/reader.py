@@ -84,10 +84,21 @@ class Archive:
         self.damage: dict[Path, str] = {}
         """A sentence for each damaged file."""
         self.logs = defaultdict(ArchivedLog, {group: ArchivedLog(index) for group, index in after.items()})
-        watermarks = [self._scan(path) for path in _files(directories, cluster_id)]
+        self._watermarks = [self._scan(path) for path in _files(directories, cluster_id)]
         for log in self.logs.values():
             log.find_end()
-        for frame in (frame for run in watermarks for frame in run.frames()):
+        self._find_complete()
+
+    def log_after(self, group: int, index: int) -> ArchivedLog:
+        """Return the log of a group that a split has made: it begins after an entry of its parent."""
+        log = self.logs[group]
+        log.after, log.last_index, log.resumes_at = index, index, 0
+        log.find_end()
+        self._find_complete()
+        return log
+
+    def _find_complete(self) -> None:
+        for frame in (frame for run in self._watermarks for frame in run.frames()):
             for group, index, unix_ms in msgspec.msgpack.decode(frame.read(), type=list[Watermark]):
                 if index <= (log := self.logs[group]).last_index:
                     log.complete_ms = max(log.complete_ms, unix_ms)

@@ -73,6 +73,15 @@ class GroupReplay:
             self.keyspace.open_collections.clear()
         return True
 
+    @property
+    def begun_split(self) -> tuple[int, int] | None:
+        """(migration, new group) if the last entry was the BEGIN of a split in place."""
+        ownership = self.keyspace.ownership
+        for migration, each in ownership.outgoing.items() if ownership is not None else ():
+            if each.split is not None and each.index == self.applier.applied_index:
+                return migration, each.target
+        return None
+
     def execute(self, words: list[bytes]) -> bytes:
         """Execute a command as if the last entry had ended with it."""
         context = self._context(self.applier.clock_ms, write=True)

@@ -5,7 +5,7 @@ Always true, whatever the clocks say:
 - Each group's order is kept, but for commands that can't have touched the keys of a transaction.
 - A transaction over several groups is one unit.  Its place is that of its last vote: then all its keys are
   locked, no group has executed it, and no client was answered.
-- A migrated slot's writes in the source come before those in the target.
+- A slot's writes in the source of a migration or split come before those in the target.
 
 Otherwise the entry with the earlier time comes first.  None of these rules waits for something that happened
 later.  So the sequence stops for good only if it needs an entry of a group that is gone; then it raises.
@@ -14,7 +14,7 @@ later.  So the sequence stops for good only if it needs an entry of a group that
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 from typing import Final, NamedTuple
@@ -73,7 +73,9 @@ class _Group:
 class MergedLogs:
     """Applies the entries that the replays were given, as far as needed."""
 
-    def __init__(self) -> None:
+    def __init__(self, split_off: Callable[[GroupReplay, int, int], GroupReplay]) -> None:
+        """`split_off` takes a parent, a migration and the new group, and returns that with its entries."""
+        self._split_off = split_off
         self._groups: dict[int, _Group] = {}
         self._transactions: dict[TransactionId, _Transaction] = {}
         """Those that are not over, and that not all groups have executed."""
@@ -103,13 +105,13 @@ class MergedLogs:
 
     def has_passed(self, indexes: Mapping[int, int]) -> bool:
         """Whether the sequence has all that these entries, and those before them, have done."""
-        heads = ((self._head(group), index) for group, index in indexes.items() if group in self._groups)
+        heads = ((self._head(group), indexes[group]) for group in self._all() if group in indexes)
         return all(head is None or head.entry > index for head, index in heads)
 
     def units(self, due: Mapping[int, int]) -> Iterator[list[Effect]]:
         """Yield atomic units until `has_passed(due)`, or until later entries are needed."""
         while not self.has_passed(due):
-            heads = [(head.unix_ms, group, head) for group in self._groups if (head := self._head(group))]
+            heads = [(head.unix_ms, group, head) for group in self._all() if (head := self._head(group))]
             found = min((each for each in heads if self._may_pass(each[2])), default=None)
             if found is None:
                 return
@@ -121,6 +123,13 @@ class MergedLogs:
             self._groups[group].size -= item.size
             if unit := _combined(parts):
                 yield unit
+
+    def _all(self) -> Iterator[int]:
+        """Yield the groups, also those that a split adds meanwhile."""
+        done: set[int] = set()
+        while left := [group for group in self._groups if group not in done]:
+            yield from left
+            done.update(left)
 
     def _may_pass(self, item: _Item) -> bool:
         match item.event:
@@ -181,6 +190,14 @@ class MergedLogs:
             return False
         replay.step()
         self._note(group, unix_ms)
+        if (split := replay.begun_split) is not None and split[1] not in self._groups:
+            (migration, child), entry = split, replay.applier.applied_index
+            self._sources[migration] = group
+            self.add(child, self._split_off(replay, migration, child))
+            for each in (group, child):
+                self._groups[each].items.append(
+                    _Item(unix_ms, entry, 0, Handover(migration, 0, each == child))
+                )
         return True
 
     def _note(self, number: int, unix_ms: int) -> None:

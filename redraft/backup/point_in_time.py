@@ -1,14 +1,15 @@
 """Advances the state of a backup through the archived logs, to a point in time.
 
 Each group applies its entries up to that time by its own clock.  That may cut through what groups do
-together, so two things follow:
+together, so these things follow:
 
 - A migration may have left a slot with two groups, or with none.  Then all groups go on a little.
+- A group that is split off in place is made when its parent's BEGIN is applied.
 - A transaction is committed once all its groups have voted yes.  If one group has executed it, the others go
   on until they have voted.  Then each transaction with all votes is executed where it was not yet, as a
   leader would see to.  The others have changed nothing.
 
-Both apply only entries that were written before one that is in the state, or within the clocks' difference.
+They apply only entries that were written before one that is in the state, or within the clocks' difference.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from redraft.backup.manifest import BackupError, show_time
 from redraft.backup.state import BackupState
 from redraft.keyspace.group_votes import Phase, TransactionId, Vote
 from redraft.state.group_transactions import encode_step
+from redraft.topology.records import MigrationRecord
 from redraft.topology.state import TOPOLOGY_GROUP
 
 STEP_MS: Final = 1000
@@ -34,6 +36,7 @@ class Replay:
 
     def __init__(self, state: BackupState, archive: Archive) -> None:
         self._state = state
+        self._archive = archive
         self._logs = archive.logs
         self._half_done: dict[TransactionId, dict[int, Vote]] = {}
         """Transactions that some groups have executed and others have not, with the votes of the former."""
@@ -54,10 +57,11 @@ class Replay:
                     return
                 raise self._missing(group)
             next_ms = self._next_ms()
-            # The topology says which groups are needed, so a step ends where it may change.
+            # The topology and splits say which groups are needed, so a step ends where that may change.
             limits = (
                 to_ms,
                 state.groups[TOPOLOGY_GROUP].next_ms,
+                *(state.groups[each.source].next_ms for each in self._splits_to_begin()),
                 None if next_ms is None else next_ms + STEP_MS,
             )
             self._apply_through(min([end_ms, *(limit for limit in limits if limit is not None)]))
@@ -80,7 +84,16 @@ class Replay:
     def _needed_groups(self) -> set[int]:
         topology = self._state.topology
         owners = {group.group_id for group in topology.groups if group.slots}
-        return owners.union([TOPOLOGY_GROUP], *((each.source, each.target) for each in topology.migrations))
+        needed = owners.union([TOPOLOGY_GROUP], *((each.source, each.target) for each in topology.migrations))
+        return needed & self._state.groups.keys()
+
+    def _splits_to_begin(self) -> list[MigrationRecord]:
+        groups, migrations = self._state.groups, self._state.topology.migrations
+        return [
+            each
+            for each in migrations
+            if each.in_place and each.source in groups and each.target not in groups
+        ]
 
     def _is_cut_short(self, group: int) -> bool:
         """Whether the archive lacks entries of a group, and does not simply end there."""
@@ -94,13 +107,15 @@ class Replay:
     def _apply_through(self, unix_ms: int) -> None:
         state = self._state
         state.unix_ms = max(state.unix_ms, unix_ms)
-        for group, replay in state.groups.items():
-            while (next_ms := replay.next_ms) is not None and next_ms <= state.unix_ms:
-                self._step(group)
-        records = {record.group_id: record for record in state.topology.groups}
-        for group in records.keys() - state.groups.keys():
-            state.add_group(records[group]).follow(self._logs[group].entries())
-        for group in state.groups.keys() - records.keys() - {TOPOLOGY_GROUP}:
+        done: set[int] = set()
+        while left := [group for group in state.groups if group not in done]:  # splits add some
+            for group in left:
+                while (next_ms := state.groups[group].next_ms) is not None and next_ms <= state.unix_ms:
+                    self._step(group)
+            done.update(left)
+        for record in state.new_groups():
+            state.add_group(record).follow(self._logs[record.group_id].entries())
+        for group in state.dropped_groups():
             del state.groups[group]
 
     def _step(self, group: int) -> bool:
@@ -108,6 +123,9 @@ class Replay:
         replay, prepared = self._state.groups[group], self._prepared(group)
         if not replay.step():
             return False
+        if (split := replay.begun_split) is not None and split[1] not in self._state.groups:
+            log = self._archive.log_after(split[1], replay.applier.applied_index)
+            self._state.split_off(replay, *split).follow(log.entries())
         for transaction_id in prepared:
             vote = replay.keyspace.transactions.votes.get(transaction_id)
             if vote is not None and vote.phase is Phase.COMMITTED:

@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 from redraft.archive.frames import entries_of
 from redraft.backup.download import held_backup
 from redraft.backup.export import exported_records
+from redraft.backup.group_replay import GroupReplay
 from redraft.backup.manifest import read_manifest
 from redraft.backup.merged_logs import WORD_BYTES, MergedLogs
 from redraft.backup.propagation import Effect
@@ -161,7 +162,7 @@ class ReplicationStream:
     def __init__(self, state: BackupState, cluster: _Cluster) -> None:
         self._state = state
         self._cluster = cluster
-        self._logs = MergedLogs()
+        self._logs = MergedLogs(self._split_off)
         self._encoder = Encoder()
         self._libraries = state.libraries_by_name()
         self._known: dict[int, int] = {}
@@ -194,7 +195,7 @@ class ReplicationStream:
         """
         due, (self._known, messages) = self._known, self._cluster.news()
         yield from map(self._encoder.encode, self._follow_topology())
-        for group, replay in self._state.groups.items():
+        for group, replay in list(self._state.groups.items()):
             if replay.next_ms is None:
                 replay.follow(self._entries(group, replay.applier.applied_index))
         yield from map(self._encoder.encode, self._logs.units(due))
@@ -203,6 +204,11 @@ class ReplicationStream:
             self._messages = messages
         elif sum(len(word) + WORD_BYTES for words in self._messages for word in words) <= PUBLISHED_BYTES_MAX:
             self._messages += messages
+
+    def _split_off(self, parent: GroupReplay, migration: int, group: int) -> GroupReplay:
+        child = self._state.split_off(parent, migration, group)
+        child.follow(self._entries(group, child.applier.applied_index))
+        return child
 
     def _entries(self, group: int, after: int) -> Iterator[Entry]:
         while after < (last := self._known.get(group, 0)):
@@ -218,10 +224,9 @@ class ReplicationStream:
         topology.follow(self._entries(TOPOLOGY_GROUP, before))
         while topology.step():
             self._logs.follow(state.topology)
-        records = {record.group_id: record for record in state.topology.groups}
-        for group in records.keys() - state.groups.keys():
-            self._logs.add(group, state.add_group(records[group]))
-        for group in state.groups.keys() - records.keys() - {TOPOLOGY_GROUP}:
+        for record in state.new_groups():
+            self._logs.add(record.group_id, state.add_group(record))
+        for group in state.dropped_groups():
             if self._logs.remove(group):
                 del state.groups[group]
         if topology.applier.applied_index != before:

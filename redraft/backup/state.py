@@ -30,6 +30,7 @@ from redraft.engine.registry import opener
 from redraft.keyspace.keyspace import Keyspace
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
+from redraft.replica.division import divide
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.topology.records import GroupRecord, Topology, decode_topology
 from redraft.topology.scripts import LibraryRecord
@@ -109,6 +110,25 @@ class BackupState:
         path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
         memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_SHARE // sharers, ENGINE_MEMORY_BYTES_MIN)
         return stack.enter_context(closing(open_disk_engine(opener("rocksdb")(path), memory_bytes)))
+
+    def new_groups(self) -> list[GroupRecord]:
+        """Return the groups of the topology that are missing here, but for those that a split will make."""
+        return [
+            each for each in self.topology.groups if each.group_id not in self.groups and each.birth is None
+        ]
+
+    def dropped_groups(self) -> list[int]:
+        """Return the groups here that the topology has had, and has no more."""
+        topology = self.topology
+        known = {TOPOLOGY_GROUP, *(each.group_id for each in topology.groups)}
+        return [group for group in self.groups if group < topology.next_group_id and group not in known]
+
+    def split_off(self, parent: GroupReplay, migration: int, group: int) -> GroupReplay:
+        """Add the group of a split that a parent has begun, as it is before its first entry."""
+        child = Applier(Keyspace(self._new_engine(), (), (0, 0, 0)), None)
+        divide(parent.applier, migration, child)
+        replay = self.groups[group] = GroupReplay(child)
+        return replay
 
     def add_group(self, record: GroupRecord) -> GroupReplay:
         """Add a group as it is before its first entry."""

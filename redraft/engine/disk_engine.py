@@ -553,6 +553,11 @@ class DiskEngine(LayeredStore):
         return self._store
 
     @property
+    def copies_by_links(self) -> bool:
+        """See `DurableEngine.copies_by_links`."""
+        return self._store.copies_by_links
+
+    @property
     def has_read_view(self) -> bool:
         """Whether a read view is open, so that the store must stay open too."""
         return self._read_view is not None

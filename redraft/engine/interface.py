@@ -351,6 +351,10 @@ class DurableEngine(Engine, Protocol):
     def checkpointing(self) -> bool:
         """Whether a checkpoint has begun and is not finished."""
 
+    @property
+    def copies_by_links(self) -> bool:
+        """Whether a copy of its store shares the files, so that it needs neither time nor space."""
+
     def scan_records(
         self, slot: int, low: bytes, keys_max: int, bytes_max: int
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:

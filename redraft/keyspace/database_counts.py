@@ -38,6 +38,15 @@ class DatabaseCounts:
                 for slot in by_slot.keys() & slots:
                     _add(counts, database, slot, -by_slot[slot])
 
+    def of_slots(self, slots: Sequence[int]) -> DatabaseCounts:
+        """Return a copy of the counts of some slots."""
+        copy = DatabaseCounts()
+        for counts, copied in ((self.keys, copy.keys), (self.expiring, copy.expiring)):
+            for database, by_slot in counts.items():
+                for slot in sorted(by_slot.keys() & slots):
+                    _add(copied, database, slot, by_slot[slot])
+        return copy
+
     def in_slot(self, database: int, slot: int, size: int) -> int:
         """Return how many of a slot's `size` keys are in a database."""
         if database:

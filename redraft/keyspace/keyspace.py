@@ -172,6 +172,7 @@ class Keyspace:
     """The keys of the slots that one group owns, stored in an engine."""
 
     __slots__ = (
+        "_split_off_bytes",
         "changes", "collections_made", "counts_expired", "data_bytes", "databases", "digest_requested",
         "dropped", "engine", "expired_keys", "expiring_count", "expiry_queue", "foreign", "guarded", "hits",
         "importing", "index", "interceptor", "journal", "key_count", "misses", "modified", "now_ms",
@@ -191,6 +192,8 @@ class Keyspace:
         self.slots: Sequence[int] = sorted(slots)
         self.ownership: SlotOwnership | None = None
         """Set by `set_ownership`; None: the group has not taken part in a slot migration."""
+        self._split_off_bytes: int | None = 0
+        """The memory that a new group shares and counts until its split ends; None: not computed yet."""
         self.transactions = GroupVotes()
         """Those over several groups."""
         self.foreign: frozenset[int] = frozenset()
@@ -257,7 +260,14 @@ class Keyspace:
     @property
     def used_bytes(self) -> int:
         """The estimated memory that the keys take; for a disk engine, what is not on disk yet."""
-        return self.engine.dirty_bytes if self.engine.on_disk else self.stored_bytes
+        if self.engine.on_disk:
+            return self.engine.dirty_bytes
+        if self._split_off_bytes is None:
+            outgoing = self.ownership.outgoing.values() if self.ownership is not None else ()
+            slots = [slot for each in outgoing if each.split is not None for slot in each.slots]
+            expiring, size = self.weights.of(slots)
+            self._split_off_bytes = size + self.count(slots) * KEY_BYTES + expiring * DEADLINE_BYTES
+        return self.stored_bytes - self._split_off_bytes
 
     @property
     def stored_bytes(self) -> int:
@@ -277,7 +287,7 @@ class Keyspace:
 
     def set_ownership(self, ownership: SlotOwnership) -> None:
         """Set which slots the group owns and the migrations it takes part in."""
-        self.ownership = ownership
+        self.ownership, self._split_off_bytes = ownership, None
         self.slots = ownership.owned
         self.foreign = ownership.unserved
         self.importing = ownership.importing

@@ -18,15 +18,27 @@ decided and closed.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import msgspec
+from msgspec.structs import astuple
 
 from redraft.topology.slots import SLOTS, ranges_of, slots_in
 
 _ALL: Final = frozenset(range(SLOTS))
 
 Ranges = list[tuple[int, int]]
+
+
+class SplitPoint(msgspec.Struct, frozen=True, array_like=True):
+    """The entry that begins a split in place, and what the new group inherits as of it."""
+
+    index: int
+    term: int
+    clock_ms: int
+    clock_offset_ms: int
+    semantics: int
+    collections_made: int
 
 
 class OutgoingMigration(msgspec.Struct):
@@ -39,6 +51,8 @@ class OutgoingMigration(msgspec.Struct):
     index: int
     """The entry that started it."""
     frozen: bool = False
+    split: SplitPoint | None = None
+    """For a split in place (`redraft.state.splits`): the slots are frozen for good."""
 
 
 class IncomingMigration(msgspec.Struct):
@@ -64,7 +78,7 @@ class ImportDecision(msgspec.Struct, frozen=True, array_like=True):
     bytes: int = 0
 
 
-class _StoredIncoming(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
+class _StoredIncoming(msgspec.Struct, array_like=True, frozen=True):
     migration: int
     slots: Ranges
     attempt: int
@@ -84,6 +98,13 @@ class _Stored(msgspec.Struct, array_like=True, frozen=True):
     closed: list[int]
     closed_below: int
     clock_ms: int
+    splits: list[tuple[int, SplitPoint]] = []
+
+
+def _trimmed(stored: _Stored | _StoredIncoming) -> Any:
+    """Return the fields, without the last one if that is empty: then the bytes are those of release 0.2."""
+    fields = astuple(stored)
+    return fields if fields[-1] else fields[:-1]
 
 
 class SlotOwnership:
@@ -138,31 +159,33 @@ class SlotOwnership:
 
     def encode(self) -> bytes:
         """Return the form for snapshots."""
-        return msgspec.msgpack.encode(
-            _Stored(
-                ranges_of(self.owned),
-                [
-                    (migration, ranges_of(of.slots), of.target, of.attempt, of.index, of.frozen)
-                    for migration, of in sorted(self.outgoing.items())
-                ],
-                [
-                    _StoredIncoming(
-                        migration,
-                        ranges_of(of.slots),
-                        of.attempt,
-                        of.index,
-                        of.number,
-                        [(slot, expiring, size) for slot, (expiring, size) in sorted(of.counts.items())],
-                        of.progress,
-                    )
-                    for migration, of in sorted(self.incoming.items())
-                ],
-                sorted(self.decided.items(), key=lambda item: item[0]),
-                sorted(self.closed),
-                self.closed_below,
-                self.clock_ms,
+        outgoing = sorted(self.outgoing.items())
+        incoming = [
+            _StoredIncoming(
+                migration,
+                ranges_of(of.slots),
+                of.attempt,
+                of.index,
+                of.number,
+                [(slot, expiring, size) for slot, (expiring, size) in sorted(of.counts.items())],
+                of.progress,
             )
+            for migration, of in sorted(self.incoming.items())
+        ]
+        stored = _Stored(
+            ranges_of(self.owned),
+            [
+                (each, ranges_of(of.slots), of.target, of.attempt, of.index, of.frozen)
+                for each, of in outgoing
+            ],
+            list(map(_trimmed, incoming)),
+            sorted(self.decided.items(), key=lambda item: item[0]),
+            sorted(self.closed),
+            self.closed_below,
+            self.clock_ms,
+            [(each, of.split) for each, of in outgoing if of.split is not None],
         )
+        return msgspec.msgpack.encode(_trimmed(stored))
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
@@ -178,6 +201,8 @@ class SlotOwnership:
             ownership.incoming[each.migration] = IncomingMigration(
                 sorted(slots_in(each.slots)), each.attempt, each.index, each.number, by_slot, each.progress
             )
+        for migration, split in stored.splits:
+            ownership.outgoing[migration].split = split
         ownership.decided = dict(stored.decided)
         ownership.closed = set(stored.closed)
         ownership.closed_below = stored.closed_below

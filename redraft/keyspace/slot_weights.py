@@ -51,6 +51,13 @@ class SlotWeights:
             if numbers[2 * slot] or numbers[2 * slot + 1]:
                 numbers[2 * slot] = numbers[2 * slot + 1] = 0
 
+    def copy_slots(self, other: SlotWeights, slots: Iterable[int]) -> None:
+        """Give empty slots the weights that they have elsewhere."""
+        theirs = other.numbers
+        for slot in slots:
+            if theirs[2 * slot + 1]:
+                self.add(slot, theirs[2 * slot], theirs[2 * slot + 1])
+
     def encode(self) -> bytes:
         """Return the form for checkpoints, in the byte order of this machine."""
         return zlib.compress(self.numbers, 1)

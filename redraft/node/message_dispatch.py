@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from redraft.raft.messages import (
@@ -30,6 +31,8 @@ from redraft.transport.keyspace_messages import (
     ProgressReply,
     ProgressRequest,
     Reserved,
+    SplitAnswer,
+    SplitQuestion,
     WaitedSlots,
     Waiting,
 )
@@ -53,6 +56,7 @@ from redraft.transport.node_messages import (
 from redraft.transport.snapshot_messages import SnapshotFloor, SnapshotOffer, SnapshotRefusal
 
 if TYPE_CHECKING:
+    from redraft.node.control.divisions import Divisions
     from redraft.node.control.topology_follower import TopologyFollower
     from redraft.node.node import Node
     from redraft.node.peers.heartbeat import Heartbeat
@@ -70,7 +74,7 @@ Handler: TypeAlias = Callable[[int, int, Any], None]
 def message_handlers(node: Node) -> dict[type, Handler]:
     """Return a handler for each type of message."""
     gateways, blocked_keys = node.gateways, node.blocked_keys
-    raft = RaftMessages(node.context, node.hosted, node.topology, node.snapshots, node.work)
+    raft = RaftMessages(node.context, node.hosted, node.topology, node.snapshots, node.work, node.divisions)
     liveness = LivenessMessages(node.heartbeat, node.read_rounds)
     return {
         **dict.fromkeys((AppendEntries, AppendReply, RequestVote, VoteReply, TimeoutNow), raft.on_message),
@@ -105,6 +109,8 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         EvictRequest: node.eviction.on_request,
         ProgressRequest: node.progress.on_request,
         ProgressReply: node.progress.on_reply,
+        SplitQuestion: node.splits.on_question,
+        SplitAnswer: node.splits.on_answer,
         VitalsRequest: node.vitals.on_request,
         VitalsReply: node.vitals.on_reply,
         AclVersion: node.users.on_version,
@@ -119,10 +125,10 @@ class RaftMessages:
     """Hands Raft's messages to the replica of their group.
 
     One may be the first that this node hears of a replica that it should have: entries or a snapshot of a
-    leader make a blank one.
+    leader make a blank one, unless a split is about to make it.
     """
 
-    __slots__ = ("_context", "_hosted", "_replicas", "_snapshots", "_topology", "_work")
+    __slots__ = ("_context", "_divisions", "_hosted", "_replicas", "_snapshots", "_topology", "_work")
 
     def __init__(
         self,
@@ -131,8 +137,10 @@ class RaftMessages:
         topology: TopologyFollower,
         snapshots: SnapshotScheduler,
         work: PendingWork,
+        divisions: Divisions,
     ) -> None:
         self._context = context
+        self._divisions = divisions
         self._hosted = hosted
         self._replicas = hosted.replicas
         self._topology = topology
@@ -142,8 +150,13 @@ class RaftMessages:
     def on_message(self, peer: int, group: int, message: Any) -> None:
         """Take a message of another replica's core."""
         replica = self._replicas.get(group)
+        if replica is None:
+            if self._divisions.defers(group, peer, partial(self.on_message, peer, group, message)):
+                return
+            is_vote = type(message) is RequestVote and self._divisions.may_vote_blank(group)
+            if is_vote or type(message) is AppendEntries:
+                replica = self._add_missing(group)
         if type(message) is AppendEntries:
-            replica = replica or self._add_missing(group)
             if replica is not None and message.entries:
                 replica.received(message.entries)
         elif type(message) is TimeoutNow and self._context.request_clock.is_late():
@@ -155,10 +168,17 @@ class RaftMessages:
     def _add_missing(self, group: int) -> Replica | None:
         return self._hosted.add_blank(group) if self._topology.may_host(group) else None
 
+    def _snapshot_taker(self, peer: int, group: int) -> Replica | None:
+        """Return the replica for a snapshot; None if it takes none now, and the leader has to ask again."""
+        replica = self._replicas.get(group)
+        if replica is None:
+            return None if self._divisions.defers(group, peer, lambda: None) else self._add_missing(group)
+        return None if self._divisions.lends(group) else replica
+
     def on_install_snapshot(self, peer: int, group: int, message: InstallSnapshot | SnapshotOffer) -> None:
         """Take a chunk of a leader's snapshot, or its description."""
         chunk = message.probe if isinstance(message, SnapshotOffer) else message
-        replica = self._replicas.get(group) or self._add_missing(group)
+        replica = self._snapshot_taker(peer, group)
         if replica is not None:
             if replica.raft.on_install_snapshot(peer, chunk, self._context.now_ms()):
                 self._snapshots.receiver.on_message(peer, replica, message)

@@ -16,11 +16,13 @@ from redraft.base.limits import TICK_MS
 from redraft.node.blocking.blocked_keys import BlockedKeys
 from redraft.node.control.cluster_users import ClusterUsers
 from redraft.node.control.controller import Controller
+from redraft.node.control.divisions import Divisions
 from redraft.node.control.group_lifecycle import GroupLifecycle
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.control.migration_scheduler import MigrationScheduler
 from redraft.node.control.reconciler import Reconciler
 from redraft.node.control.semantics_upgrade import SemanticsUpgrade
+from redraft.node.control.split_driver import SplitDriver
 from redraft.node.control.topology_client import TopologyClient
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.flush_cycle import FlushCycle
@@ -195,6 +197,16 @@ class Node:
         lifecycle.start(
             (topology_group(self.topology.current), *self.topology.cluster.groups), first_start=first_start
         )
+        self.divisions = Divisions(
+            context,
+            self.topology,
+            self.hosted,
+            loader=loader,
+            node_log=node_log,
+            snapshots=self.snapshots,
+            leaders=leaders,
+            work=work,
+        )
         node_log.flush()  # what was repaired when replicas were opened
 
         # What a node does by itself, and for its clients.
@@ -209,6 +221,18 @@ class Node:
             submit=self.requests.submit,
             client=client,
             prefetcher=self.prefetcher,
+        )
+        self.splits = SplitDriver(
+            context,
+            self.topology,
+            replicas,
+            divisions=self.divisions,
+            checkpoints=self.snapshots.checkpoints,
+            links=links,
+            heartbeat=heartbeat,
+            work=work,
+            submit=self.requests.submit,
+            client=client,
         )
         self.reconciler = Reconciler(
             context,
@@ -334,6 +358,7 @@ class Node:
             self.heartbeat.resume(self.replicas.values(), now_ms)
         self.links.tick()
         work.tick()
+        self.divisions.tick()
         self._tick_replicas(now_ms)
         self._log.maintain(now_ms)
         self.requests.tick(request_clock.now_ms())
@@ -365,6 +390,7 @@ class Node:
         self.eviction.tick()
         self.change_feed.tick(now_ms)
         self.migrations.tick(now_ms)
+        self.splits.tick(now_ms)
         self.work.timers.tick()
         self.context.transactions.tick(now_ms)
         self.topology.tick(now_ms)
@@ -414,6 +440,8 @@ class Node:
             and self.snapshots.idle
             and self.memory.idle
             and self.migrations.idle
+            and self.splits.idle
+            and self.divisions.idle
             and self.users.idle
             and not self.work.timers.next_tick
             and self.context.transactions.idle
@@ -426,8 +454,13 @@ class Node:
 
     @property
     def ready(self) -> bool:
-        """Whether every group has a leader that this node can reach."""
-        return all(gateway.find_route() is not None for gateway in self.gateways.values())
+        """Whether every group has a leader that this node can reach, but for those yet to be split off."""
+        unborn = {
+            each.target for each in self.topology.current.migrations if each.in_place and not each.accepted
+        }
+        return all(
+            each.find_route() is not None or each.group_id in unborn for each in self.gateways.values()
+        )
 
     def hand_over(self) -> bool:
         """For a graceful stop: hand every led group to a living voter; True once none is left."""

@@ -47,7 +47,8 @@ class Operations:
         """Return the status of each migration that is carried out here, with `remaining_s`."""
         statuses = self._node.migrations.status()
         left_s = {each.subject: each.left_s for each in self.current()} if statuses else {}
-        return [each | {"remaining_s": left_s[f"migration {each['id']}"]} for each in statuses]
+        timed = [each | {"remaining_s": left_s[f"migration {each['id']}"]} for each in statuses]
+        return timed + self._node.splits.status()
 
     def _find(self) -> Iterator[Operation]:
         node, snapshots = self._node, self._node.snapshots

@@ -214,6 +214,20 @@ class Raft(State):
             self.now_ms = now_ms
             follower.follow(self, peer, term, now_ms)
 
+    def campaign_now(self, now_ms: float) -> None:
+        """Let a follower without a leader campaign with the next tick, as in a new group."""
+        if self.role is FOLLOWER and not self.leader_id:
+            self.deadline_ms = now_ms
+
+    def log_was_written(self) -> None:
+        """The driver has written to the log before it made the core: the next output waits for the sync."""
+        self.wrote = True
+
+    def learn_commit(self, index: int) -> None:
+        """The driver knows that the entry which this log has at an index is committed."""
+        assert index <= self.log.last_index
+        self.commit_index = max(self.commit_index, index)
+
     def leader_lost(self, now_ms: float) -> None:
         """The link to the leader's node broke."""
         self.now_ms = now_ms

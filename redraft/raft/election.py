@@ -117,7 +117,8 @@ def on_request_vote(state: State, sender: int, message: RequestVote, now_ms: flo
     if term > state.term and not pre_vote:
         state.become_follower(term, 0, now_ms)
     free = term > state.term or (state.voted_for in (0, sender) and state.leader_id in (0, sender))
-    if state.is_uninitialized or not free or not is_up_to_date(state.log, last_log_index, last_log_term):
+    abstains = state.is_uninitialized and not state.votes_uninitialized
+    if abstains or not free or not is_up_to_date(state.log, last_log_index, last_log_term):
         _reply(state, sender, VoteReply(state.term, pre_vote, False))
         return
     if pre_vote:

@@ -22,6 +22,7 @@ class EntryKind(IntEnum):
     END_SESSIONS = 4
     CLOCK_OFFSET = 5
     EVICT = 6
+    SPLIT = 7
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

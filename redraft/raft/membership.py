@@ -21,7 +21,8 @@ second
   voter compares the logs (§5.4.1).
 - A replica that lost its log must not vote.  Entries that it acknowledged before may be committed, and an old
   candidate may still count it as a voter.  So an uninitialized replica grants no votes.  It starts with a
-  snapshot that contains its new membership, which is newer than anything it ever acknowledged.
+  snapshot that contains its new membership, which is newer than anything it ever acknowledged.  Only one
+  that has never acknowledged anything may vote before that (`State.votes_uninitialized`).
 - Removed nodes are sent the configuration that removes them, as long as they respond.
 """
 

@@ -108,6 +108,7 @@ class State:
         "unsent_entries",
         "voted_for",
         "votes",
+        "votes_uninitialized",
         "wrote",
     )
 
@@ -130,6 +131,8 @@ class State:
         self.log = log
         self.is_uninitialized = False
         """Whether this replica has no configuration yet and waits for its first snapshot."""
+        self.votes_uninitialized = False
+        """Whether it grants votes meanwhile: the driver knows that it has never acknowledged an entry."""
         self.configurations: list[tuple[int, Configuration]] = []
         """(index of the entry, configuration), ascending.  The first one is the snapshot's, or the group's
         first."""

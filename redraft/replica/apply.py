@@ -22,6 +22,7 @@ from redraft.commands.blocking.wait_conditions import WaitCondition, count_avail
 from redraft.commands.context import Context, Usage
 from redraft.engine.store_reader import NotCachedError
 from redraft.keyspace.keyspace import ChangeObserver, ExpiredKeyError, Keyspace
+from redraft.keyspace.slot_ownership import SplitPoint
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.log_view import LogView
 from redraft.replica.request import postpone_rest
@@ -33,11 +34,13 @@ from redraft.replica.request_batch import (
     decode_ended_sessions,
     decode_evicted,
     decode_header,
+    decode_split,
 )
 from redraft.replica.sessions import ENDED, Sessions
 from redraft.state.change_recorder import ChangeRecorder
 from redraft.state.eviction import evict
 from redraft.state.execute import execute_batch
+from redraft.state.splits import Action, apply_step
 
 log = logging.getLogger("redraft.replica")
 
@@ -65,7 +68,9 @@ class Applier:
         "clock_ms",
         "clock_offset_ms",
         "evicted_keys",
+        "is_waiting",
         "keyspace",
+        "may_end_split",
         "reads",
         "semantics",
         "sessions",
@@ -84,6 +89,10 @@ class Applier:
         """The group's clock minus Unix time (`redraft.replica.group_clock`)."""
         self.semantics = semantics.OLDEST
         """The newest semantics version of the entries applied so far (`redraft.commands.semantics`)."""
+        self.may_end_split: Callable[[int], bool] = lambda _child: True
+        """Whether the slots of a new group may be deleted: this state is not needed to make that group's."""
+        self.is_waiting = False
+        """Whether the next entry waits for that; who has refused it resets this."""
         self.evicted_keys = 0
         self.usage: Usage | None = None
         """What this node knows of the use of keys, for reads."""
@@ -110,6 +119,8 @@ class Applier:
         results: list[BatchResult] = []
         for entry in entries:
             assert entry.index == self.applied_index + 1, "entries are applied in order, once each"
+            if entry.kind != _BATCHES and self._has_to_wait(entry):
+                break
             self.keyspace.index = entry.index
             if entry.kind == _BATCHES:
                 self._apply_batches(entry.data, results)
@@ -123,6 +134,8 @@ class Applier:
             elif entry.kind == EntryKind.CLOCK_OFFSET:
                 self._advance(decode_header(entry.data))
                 self.clock_offset_ms = decode_clock_offset(entry.data)
+            elif entry.kind == EntryKind.SPLIT:
+                self._apply_split(entry)
             if self.keyspace.changes is not None:
                 self.keyspace.changes.end_change(entry.index)
             self.keyspace.recent_writes.end_entry(entry.index, len(self.keyspace.slots))
@@ -260,6 +273,18 @@ class Applier:
     def _apply_expire(self, payload: bytes) -> None:
         self._advance(decode_header(payload))
         self.keyspace.expire_due(self.clock_ms, EXPIRE_KEYS_MAX)
+
+    def _has_to_wait(self, entry: Entry) -> bool:
+        if entry.kind == EntryKind.SPLIT and (step := decode_split(entry.data)).action is Action.END:
+            self.is_waiting = not self.may_end_split(step.child)
+            return self.is_waiting
+        return False
+
+    def _apply_split(self, entry: Entry) -> None:
+        self._advance(decode_header(entry.data))
+        made = self.keyspace.collections_made
+        point = SplitPoint(entry.index, entry.term, self.clock_ms, self.clock_offset_ms, self.semantics, made)
+        apply_step(self.keyspace, decode_split(entry.data), point)
 
     def _advance(self, header: PayloadHeader) -> None:
         """Take over an entry's clock and semantics version; neither ever goes back."""

@@ -24,8 +24,10 @@ from redraft.replica.request_batch import (
     encode_ended_sessions,
     encode_evicted,
     encode_payload,
+    encode_split,
 )
 from redraft.replica.wait_queue import WaitQueue
+from redraft.state.splits import SplitStep
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -64,6 +66,7 @@ class Replica:
         "await_unlock",
         "batches",
         "batches_bytes",
+        "borrows",
         "clock",
         "group",
         "holds_writes",
@@ -97,6 +100,8 @@ class Replica:
         """Until then the core has nothing to do by itself, unless it takes an input."""
         self.synced = raft.last_index, raft.log.term(raft.last_index)
         """The index and term of the last entry on this node's disk."""
+        self.borrows = False
+        """Whether a split has made it, and its first state is not on disk yet (`node.control.divisions`)."""
         self.holds_writes = False
         """Whether request batches wait for eviction to make room (`redraft.node.keys.eviction`)."""
         self.await_unlock: set[int] = set()
@@ -221,6 +226,10 @@ class Replica:
         """Propose the entry that evicts keys, which were chosen from the applied state."""
         payload = encode_evicted(clock_ms, self.applier.applied_index, keys, self._semantics())
         self.raft.propose(EntryKind.EVICT, payload)
+
+    def propose_split(self, clock_ms: int, step: SplitStep) -> int:
+        """Propose a step of a split in place; returns the entry's index."""
+        return self.raft.propose(EntryKind.SPLIT, encode_split(clock_ms, step, self._semantics()))
 
     def follow_wall_clocks(self, median_wall_ms: float, now_ms: float) -> bool:
         """Propose a new offset of the group's clock if wall clocks have stepped.  Returns whether it did."""

@@ -4,6 +4,7 @@
                with FLAG_RESERVED then: msgpack of [`WaitCondition`, ...], its length u32
                with FLAG_SETTINGS then: msgpack of `EntrySettings`, its length u32
     evicted  = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of [index, [key, ...]]
+    split    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of `SplitStep`
     ended    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, { origin u32 }
     offset   = version u8, flags u8, 0 u16, clock_ms u64, seed u64, clock_offset_ms i64
     batch    = origin u32, incarnation u64, sequence u64, acknowledged_below u64, flags u8, marks u32,
@@ -37,6 +38,7 @@ from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.errors import OutdatedError
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
+from redraft.state.splits import SplitStep
 
 FLAG_DENY_OOM: Final = 1
 """Payload: the leader was over `maxmemory`; commands that may grow memory answer -OOM, on every replica."""
@@ -225,3 +227,14 @@ def encode_evicted(clock_ms: int, index: int, keys: Sequence[bytes], version: in
 def decode_evicted(payload: bytes) -> tuple[int, list[bytes]]:
     """Return the index and the keys of such a payload."""
     return msgspec.msgpack.decode(payload[PAYLOAD_HEADER.size :], type=tuple[int, list[bytes]])
+
+
+def encode_split(clock_ms: int, step: SplitStep, version: int) -> bytes:
+    """Return the payload of a step of a split in place."""
+    assert version >= semantics.RELEASE_0_3
+    return encode_payload(clock_ms, 0, False, [], version) + msgspec.msgpack.encode(step)
+
+
+def decode_split(payload: bytes) -> SplitStep:
+    """Return the step in such a payload."""
+    return msgspec.msgpack.decode(payload[PAYLOAD_HEADER.size :], type=SplitStep)

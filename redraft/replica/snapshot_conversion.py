@@ -241,7 +241,7 @@ def encode_checkpoint(applier: Applier, group: int, term: int, configuration: by
     return b"".join(parts)
 
 
-def open_checkpoint(engine: DurableEngine, slots: list[int], view: LogView) -> tuple[Applier, Header]:
+def open_checkpoint(engine: DurableEngine, slots: list[int], view: LogView | None) -> tuple[Applier, Header]:
     """Return the state that an engine on disk has, as of its newest checkpoint."""
     checkpoint = engine.checkpoint
     assert checkpoint is not None

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.engine.hash_engine import HashEngine
 from redraft.engine.value_record import payload, string_body
 from redraft.keyspace.keyspace import Keyspace
@@ -106,7 +107,8 @@ class TopologyApplier(Applier):
         if isinstance(command, ScriptCommand):
             return stored_scripts.carry_out(self._context, command)
         before = self.topology
-        after, answer = apply(before, command, self.applied_index + 1)
+        in_place = self.semantics >= RELEASE_0_3
+        after, answer = apply(before, command, self.applied_index + 1, splits_in_place=in_place)
         if after is not before:
             self._store(after)
         if isinstance(answer, Refused):

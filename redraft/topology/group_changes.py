@@ -1,7 +1,8 @@
 """Creating, splitting, merging and dropping groups: their part of the topology's state machine.
 
     CreateGroup  adds a group without slots
-    SplitGroup   adds a group and begins a migration of slots to it
+    SplitGroup   adds a group and begins a migration of slots to it; in place, if all nodes know how
+    SplitDecided the parent's log has begun a split in place, or has declined it: then the slots are copied
     MergeGroups  begins a migration of all slots to another group, and marks the source as dropping
     DropGroup    marks a group without slots as dropping
     ForgetGroup  removes a dropping group that has no slots and no migration
@@ -9,7 +10,8 @@
 The log of a new group begins with its initial voters as the configuration.  Each of them creates its
 replica when it learns of the group (`redraft.node.storage.hosted_replicas`); nothing is sent for that.  The
 state of the group begins without slots, and slots come by migrations only, so a replica that was created too
-late or in vain serves nothing.
+late or in vain serves nothing.  A group that is split off in place has a `birth` instead: its initial voters
+are the parent's, and each makes the first state from its replica of the parent (docs/splits.md).
 
 Invariants: group ids are never reused; a dropping group is given no slots; a group that is forgotten has no
 slots and no migration.
@@ -24,8 +26,8 @@ import msgspec
 from msgspec.structs import replace
 
 from redraft.base.limits import GROUP_ID_MAX, GROUPS_MAX
-from redraft.topology.records import GroupRecord, MigrationRecord
-from redraft.topology.slot_migrations import BeginMigration, apply_migration, no_such_group
+from redraft.topology.records import Birth, GroupRecord, MigrationRecord
+from redraft.topology.slot_migrations import BeginMigration, MigrationAccepted, apply_migration, no_such_group
 from redraft.topology.slots import SlotRanges, ranges_of, slots_in
 
 
@@ -41,6 +43,13 @@ class SplitGroup(msgspec.Struct, frozen=True, tag="split_group"):
     group_id: int
     slots: SlotRanges = ()
     voters: tuple[int, ...] = ()
+
+
+class SplitDecided(msgspec.Struct, frozen=True, tag="split_decided"):
+    """The parent's log has decided how a split is made.  From the semantics of release 0.3 on."""
+
+    migration_id: int
+    in_place: bool
 
 
 class MergeGroups(msgspec.Struct, frozen=True, tag="merge_groups"):
@@ -62,7 +71,7 @@ class ForgetGroup(msgspec.Struct, frozen=True, tag="forget_group"):
     group_id: int
 
 
-GroupCommand = CreateGroup | SplitGroup | MergeGroups | DropGroup | ForgetGroup
+GroupCommand = CreateGroup | SplitGroup | SplitDecided | MergeGroups | DropGroup | ForgetGroup
 
 
 class Groups(NamedTuple):
@@ -75,17 +84,21 @@ class Groups(NamedTuple):
 
 
 def apply_groups(
-    known: Groups, command: GroupCommand, voters: tuple[int, ...], index: int
+    known: Groups, command: GroupCommand, voters: tuple[int, ...], index: int, *, in_place: bool = False
 ) -> tuple[Groups, int] | str:
     """Return the groups after a command and the answer to it, or the reason why it is refused.
 
-    `index` is that of the command's entry, `voters` the placement of a group that it creates.
+    `index` is that of the command's entry, `voters` the placement of a group that it creates;
+    `in_place` is how it splits one.
     """
     match command:
         case CreateGroup():
             return _create(known, voters, index)
         case SplitGroup():
-            return _split(known, command, voters, index)
+            split = _split(known, command, voters, index)
+            return split if isinstance(split, str) or not in_place else (_in_place(split[0], index), split[1])
+        case SplitDecided():
+            return _decide(known, command), index
         case MergeGroups():
             return _merge(known, command, index)
         case DropGroup():
@@ -118,6 +131,7 @@ def replace_lost_groups(known: Groups, lost: Sequence[int]) -> Groups:
             source=replacements.get(each.source, each.source),
             target=replacements.get(each.target, each.target),
             cancelled=each.cancelled or not replacements.keys().isdisjoint((each.source, each.target)),
+            stored_in_place=msgspec.UNSET if {each.source, each.target} & {*lost} else each.stored_in_place,
         )
         for each in known.migrations
     )
@@ -152,6 +166,37 @@ def _split(
     grown, number = created
     begun = _begin_migration(grown, BeginMigration(slots, source.group_id, number), index)
     return begun if isinstance(begun, str) else (begun[0], number)
+
+
+def _in_place(known: Groups, index: int) -> Groups:
+    """Let the split that was just begun be one in place: the group starts on its parent's nodes."""
+    child, migration = known.groups[-1], known.migrations[-1]
+    parent = _group(known, migration.source)
+    assert parent is not None
+    born = replace(
+        child,
+        initial_voters=parent.voters,
+        settled=index if set(child.voters) == set(parent.voters) else index - 1,
+        stored_birth=Birth(parent.group_id, migration.migration_id),
+    )
+    migrations = (*known.migrations[:-1], replace(migration, stored_in_place=True))
+    return _with_group(known, born)._replace(migrations=migrations)
+
+
+def _decide(known: Groups, command: SplitDecided) -> Groups:
+    migration = next((each for each in known.migrations if each.migration_id == command.migration_id), None)
+    if migration is None or not migration.in_place or migration.accepted:
+        return known  # late, or repeated
+    if command.in_place:
+        accepted = MigrationAccepted(migration.migration_id)
+        groups, migrations, _ = apply_migration(known.groups, known.migrations, accepted, 0)
+        return known._replace(groups=groups, migrations=migrations)
+    child = _group(known, migration.target)
+    assert child is not None
+    empty = replace(child, initial_voters=child.voters, settled=child.placed, stored_birth=msgspec.UNSET)
+    copied = replace(migration, stored_in_place=msgspec.UNSET)
+    migrations = tuple(copied if each is migration else each for each in known.migrations)
+    return _with_group(known, empty)._replace(migrations=migrations)
 
 
 def _upper_half(ranges: SlotRanges) -> SlotRanges:

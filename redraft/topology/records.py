@@ -56,6 +56,13 @@ class NodeRecord(msgspec.Struct, frozen=True):
         return join_host_port(self.host, self.client_port)
 
 
+class Birth(msgspec.Struct, frozen=True):
+    """The split in place that makes a group: its first state comes from the parent's, not from its log."""
+
+    parent: int
+    migration: int
+
+
 class GroupRecord(msgspec.Struct, frozen=True):
     """A Raft group: the slots it owns and its placement.
 
@@ -79,6 +86,13 @@ class GroupRecord(msgspec.Struct, frozen=True):
     initial_voters: tuple[int, ...] = field(name="founders", default=())
     """The configuration that the group's log began with; () for groups of the initial configuration."""
     dropping: bool = False
+    stored_birth: Birth | msgspec.UnsetType = field(name="birth", default=msgspec.UNSET)
+    """Not encoded for other groups, so that releases without such splits get the same bytes."""
+
+    @property
+    def birth(self) -> Birth | None:
+        """The split in place that makes or has made the group, if any."""
+        return None if self.stored_birth is msgspec.UNSET else self.stored_birth
 
     @property
     def initial_slots(self) -> SlotRanges:
@@ -101,6 +115,13 @@ class MigrationRecord(msgspec.Struct, frozen=True):
     cancelled: bool = False
     accepted: bool = False
     """The target group owns the slots."""
+    stored_in_place: bool | msgspec.UnsetType = field(name="in_place", default=msgspec.UNSET)
+    """Not encoded unless it is true."""
+
+    @property
+    def in_place(self) -> bool:
+        """Whether it is a split that copies nothing (docs/splits.md)."""
+        return self.stored_in_place is True
 
 
 class Gathering(msgspec.Struct, frozen=True):

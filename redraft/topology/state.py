@@ -33,6 +33,7 @@ from redraft.topology.group_changes import (
     GroupCommand,
     Groups,
     MergeGroups,
+    SplitDecided,
     SplitGroup,
     apply_groups,
     replace_lost_groups,
@@ -189,6 +190,7 @@ Command = (
     | EndMigration
     | CreateGroup
     | SplitGroup
+    | SplitDecided
     | MergeGroups
     | DropGroup
     | ForgetGroup
@@ -261,8 +263,13 @@ def topology_group_placement(topology: Topology) -> tuple[tuple[int, ...], tuple
     return voters, tuple(node.node_id for node in topology.nodes if node.node_id not in voters)
 
 
-def apply(topology: Topology, command: Command, index: int) -> tuple[Topology, Answer]:
-    """Return the topology after a command whose entry has this index, and the answer to the command."""
+def apply(
+    topology: Topology, command: Command, index: int, *, splits_in_place: bool = False
+) -> tuple[Topology, Answer]:
+    """Return the topology after a command whose entry has this index, and the answer to the command.
+
+    `splits_in_place`: the entry has the semantics of release 0.3.
+    """
     match command:
         case Join():
             return _join(topology, command, index)
@@ -282,8 +289,8 @@ def apply(topology: Topology, command: Command, index: int) -> tuple[Topology, A
             return _recover(topology, command, index)
         case BeginMigration() | CancelMigration() | MigrationAccepted() | EndMigration():
             return _change_migrations(topology, command, index)
-        case CreateGroup() | SplitGroup() | MergeGroups() | DropGroup() | ForgetGroup():
-            return _change_groups(topology, command, index)
+        case CreateGroup() | SplitGroup() | SplitDecided() | MergeGroups() | DropGroup() | ForgetGroup():
+            return _change_groups(topology, command, index, splits_in_place)
         case ChangeUsers():
             return _change_users(topology, command, index)
         case ChangeSettings():
@@ -515,15 +522,21 @@ def _change_migrations(topology: Topology, command: MigrationCommand, index: int
     return after, index
 
 
-def _change_groups(topology: Topology, command: GroupCommand, index: int) -> tuple[Topology, Answer]:
+def _change_groups(
+    topology: Topology, command: GroupCommand, index: int, in_place: bool
+) -> tuple[Topology, Answer]:
     voters: tuple[int, ...] = ()
     if isinstance(command, CreateGroup | SplitGroup):
-        voters = command.voters or _new_placement(topology)
-        refusal = _check_voters(topology, voters) or _check_undrained(topology, {*command.voters})
+        parent = topology.group(command.group_id) if in_place and isinstance(command, SplitGroup) else None
+        present = parent.voters if parent is not None else ()
+        voters = command.voters or present or _new_placement(topology)
+        refusal = _check_voters(topology, voters) or _check_undrained(
+            topology, {*command.voters} - {*present}
+        )
         if refusal is not None:
             return topology, refusal
     known = Groups(topology.groups, topology.migrations, topology.next_group_id, topology.next_migration_id)
-    result = apply_groups(known, command, voters, index)
+    result = apply_groups(known, command, voters, index, in_place=in_place)
     if isinstance(result, str):
         return topology, Refused(result)
     after, answer = result

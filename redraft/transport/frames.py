@@ -74,6 +74,8 @@ from redraft.transport.keyspace_messages import (
     ProgressReply,
     ProgressRequest,
     Reserved,
+    SplitAnswer,
+    SplitQuestion,
     WaitedSlots,
     Waiting,
 )
@@ -174,6 +176,8 @@ _PACKED: Final[dict[type[Any], int]] = {
     SnapshotOffer: 0x60,
     SnapshotRefusal: 0x61,
     SnapshotFloor: 0x62,
+    SplitQuestion: 0x64,
+    SplitAnswer: 0x65,
 }
 
 URGENT: Final = frozenset(

@@ -83,6 +83,19 @@ class ProgressReply(msgspec.Struct, array_like=True):
     """As clients reach it; older releases ignore it."""
 
 
+class SplitQuestion(msgspec.Struct, array_like=True):
+    """The group's leader is about to split it, and wants a `SplitAnswer`; needs release 0.3's version."""
+
+    migration: int
+
+
+class SplitAnswer(msgspec.Struct, array_like=True):
+    """Whether the sender's replica can divide its state without reading the keys."""
+
+    migration: int
+    in_place: bool
+
+
 KeyspaceMessage: TypeAlias = (
     Listen
     | KeysChanged
@@ -94,4 +107,6 @@ KeyspaceMessage: TypeAlias = (
     | Waiting
     | ProgressRequest
     | ProgressReply
+    | SplitQuestion
+    | SplitAnswer
 )

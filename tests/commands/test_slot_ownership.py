@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from redraft.accel.scan import key_slot
@@ -16,7 +17,7 @@ from redraft.engine.hash_engine import HashEngine
 from redraft.engine.interface import Engine
 from redraft.engine.value_record import string_body, with_deadline
 from redraft.keyspace.group_votes import TransactionId
-from redraft.keyspace.slot_ownership import SlotOwnership
+from redraft.keyspace.slot_ownership import IncomingMigration, OutgoingMigration, SlotOwnership, SplitPoint
 from redraft.state.group_transactions import ALL, YES, encode_branches, encode_step
 from redraft.state.migration.imported_keys import Operation, encode_operations
 from redraft.state.migration.migration_commands import LOCKED, MigrationStatus
@@ -427,3 +428,20 @@ def test_over_forgets_finished_migrations(target: Group) -> None:
     assert target.move("OVER", 1000) == OK, "an older topology's word"
     assert ownership.closed_below == 2000
     assert target.imports(4, [A], 1, 1) == DECIDED
+
+
+def test_ownership_without_the_news_of_release_0_3_has_the_bytes_of_release_0_2() -> None:
+    """Digests of replicas with either release are compared."""
+    ownership = SlotOwnership([1])
+    ownership.incoming[7] = IncomingMigration([2], 1, 5)
+    assert msgspec.msgpack.decode(ownership.encode()) == [
+        [[1, 1]],
+        [],
+        [[7, [[2, 2]], 1, 5, 0, []]],
+        [],
+        [],
+        0,
+        0,
+    ]
+    ownership.outgoing[8] = OutgoingMigration([1], 3, 0, 6, True, SplitPoint(6, 2, 1000, -5, 6, 9))
+    assert SlotOwnership.decode(ownership.encode()).outgoing == ownership.outgoing

@@ -17,6 +17,7 @@ from redraft.snapshot.format import Header
 from redraft.snapshot.worker import Worker
 from redraft.topology.cluster_map import Group
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, MergeGroups, SplitGroup
+from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import Command, Place
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
@@ -158,7 +159,7 @@ def test_split_continues_when_a_leader_crashes(seed: int, who: str) -> None:
 
 @SEEDS
 def test_node_that_was_down_is_an_initial_voter_when_it_comes_back(seed: int) -> None:
-    """It begins with the group's first entry, and catches up."""
+    """It divides when it has caught up with the parent, and then catches up with the new group."""
     print(f"seed {seed}")
     cluster = begun(seed)
     write_all(cluster)
@@ -170,7 +171,7 @@ def test_node_that_was_down_is_an_initial_voter_when_it_comes_back(seed: int) ->
     write_all(cluster, b"w")
     cluster.start(3)
     comes_to(cluster, 1, 2)
-    assert stands(cluster, 2) == {1, 2, 3}
+    assert cluster.run(WITHIN_MS, until=lambda: stands(cluster, 2) == {1, 2, 3})
     cluster.crash(1)
     assert cluster.run(WITHIN_MS, until=lambda: cluster.nodes[3].ready and cluster.nodes[2].ready)
     assert read_all(cluster, 3) == {b"$1\r\nw\r\n"}
@@ -371,7 +372,7 @@ def test_replica_that_could_not_be_opened_is_tried_again(caplog: pytest.LogCaptu
     cluster.elect()
     write_all(cluster)
     clumsy.fails = 20
-    put(cluster, SplitGroup(1))
+    put(cluster, BeginMigration(((0, 8191),), 1, put(cluster, CreateGroup())))
     comes_to(cluster, 1, 2)
     assert cluster.run(WITHIN_MS, until=lambda: stands(cluster, 2) == {1, 2, 3})
     assert caplog.text.count("too many open files") == 1

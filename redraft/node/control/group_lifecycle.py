@@ -11,7 +11,7 @@ a group that is gone is marked on disk before the topology without it is.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
 from redraft.node.requests.group_gateway import GatewayServices, GroupGateway
@@ -61,6 +61,7 @@ class GroupLifecycle:
             replica = self._loader.open(group, first_start=first_start)
             if replica is not None:
                 self._hosted.replicas[group.group_id] = replica
+                self._hosted.watch(replica)
             self._gateways[group.group_id] = GroupGateway(group, replica, self._services)
         self._loader.finish_drops()
 
@@ -71,8 +72,11 @@ class GroupLifecycle:
             log.info("group %d was dropped", group)
             self._hosted.group_removed(group)
 
-    def follow(self, cluster: ClusterMap) -> None:
-        """Have a gateway for each group of a map, and none for others."""
+    def follow(self, cluster: ClusterMap, declined: Collection[int] = ()) -> None:
+        """Have a gateway for each group of a map, and none for others.
+
+        The `declined` groups were to be split off in place, and start empty after all.
+        """
         groups = {group.group_id: group for group in cluster.groups}
         for number in [number for number in self._gateways if number not in groups]:
             if number != TOPOLOGY_GROUP:
@@ -83,6 +87,8 @@ class GroupLifecycle:
                 log.info("group %d was created on nodes %s", number, ", ".join(map(str, group.voters)))
                 gateway = self._gateways[number] = GroupGateway(group, None, self._services)
                 self._services.work.touch(gateway)
+                self._open(group)
+            elif number in declined:
                 self._open(group)
 
     def _remove(self, group: int) -> None:

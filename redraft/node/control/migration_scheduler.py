@@ -89,7 +89,11 @@ class MigrationScheduler:
 
     def _follow_topology(self) -> None:
         running = self._migrations
-        records = {record.migration_id: record for record in self._known_members.topology.migrations}
+        records = {
+            record.migration_id: record
+            for record in self._known_members.topology.migrations
+            if not record.in_place
+        }
         for migration_id, migration in list(running.items()):
             if migration_id not in records or not migration.is_current:
                 migration.close()

@@ -196,11 +196,21 @@ class Reconciler:
                 log.info("group %d has settled elsewhere: its replica here is dropped", record.group_id)
         elif replica.leads:
             self._end_sessions(replica)
-            if self._may_fill(record, replica):
+            if not self._is_being_split(replica) and self._may_fill(record, replica):
                 self._take_step(replica, record.voters, ())
             if record.reconfiguring and raft.is_settled and is_settled(raft.configuration, record.voters):
                 index = max(raft.configuration_index, raft.log.first_index - 1)
                 self._client.put(Settled(record.group_id, record.placed, index, raft.log.term(index)))
+
+    def _is_being_split(self, replica: Replica) -> bool:
+        """Whether a new group is to get its first state from this group's present voters."""
+        group, voters = replica.group.group_id, set(replica.raft.configuration.voters)
+        return any(
+            each.in_place
+            and each.source == group
+            and {*self._topology.records[each.target].initial_voters} == voters
+            for each in self._topology.current.migrations
+        )
 
     def _reconcile_topology_group(self, topology: Topology, replica: Replica) -> None:
         if not replica.leads:

@@ -109,12 +109,13 @@ class TopologyFollower:
             has_other_users = topology.acl != self.current.acl
             has_other_settings = topology.settings != self.current.settings
             has_other_layout = topology.migrations or topology.gathering != self.current.gathering
+            unborn = [each.target for each in self.current.migrations if each.in_place]
             self.known_members.update(topology)
             if has_other_layout or has_other_users or has_other_settings:
                 self._hurry_followers()
             log.info("topology of epoch %d: %d nodes", topology.epoch, len(topology.nodes))
             self._index(topology)
-            self._update_map(topology)
+            self._update_map(topology, unborn)
             self.changed()
             if has_other_settings:
                 self.settings_changed()
@@ -158,11 +159,12 @@ class TopologyFollower:
                 log.info('%s is "%s", as CONFIG SET has stored it for the cluster', name, text)
                 self._context.config = config.changed(**{name: text})
 
-    def _update_map(self, topology: Topology) -> None:
+    def _update_map(self, topology: Topology, unborn: list[int]) -> None:
         cluster = self.known_members.map()
         changed = changed_groups(self.cluster, cluster)
         self.cluster, self.group_of_slot = cluster, cluster.group_of_slot
-        self._lifecycle.follow(cluster)
+        declined = [each for each in unborn if each in self.records and self.records[each].birth is None]
+        self._lifecycle.follow(cluster, declined)
         if any(self._gateways[each.group_id].group.voters[0] != each.voters[0] for each in changed):
             self._work.timers.in_next_tick(self.leaders_reordered)
         for group in (topology_group(topology), *changed):
@@ -192,7 +194,11 @@ class TopologyFollower:
     def may_host(self, group: int) -> bool:
         """Whether this node should have a replica of a group whose leader sends something to it."""
         record = self.records.get(group)
-        return record is not None and self._context.node_id in record.voters
+        if record is None:
+            return False
+        own = self._context.node_id
+        begins_here = record.birth is not None and own in record.initial_voters and not record.settled_index
+        return own in record.voters or (begins_here and record.reconfiguring)
 
     def objection(self, command: Command) -> Refused | None:
         """Why a command should not be put to the topology group now; None when nothing speaks against it."""

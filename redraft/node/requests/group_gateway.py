@@ -191,7 +191,7 @@ class GroupGateway:
             if reads.queue.ready:
                 reads.execute(replica)
         self._work.to_free[self] = None
-        return applier.applied_index < replica.raft.commit_index
+        return applier.applied_index < replica.raft.commit_index and not applier.is_waiting
 
     def _apply_slice(self, replica: Replica) -> None:
         feed, keyspace, leads = (

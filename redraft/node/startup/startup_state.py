@@ -100,7 +100,9 @@ class StartupState:
         else:
             initial, current = self.initial_topology.group(group), self.known_members.topology.group(group)
             voters, learners = (initial.voters if initial is not None else ()), ()
-            if current is not None and current.initial_voters:
+            if current is not None and current.birth is not None:
+                voters = ()  # its log does not begin with an empty state
+            elif current is not None and current.initial_voters:
                 voters = current.initial_voters
         configuration = Configuration(voters, (), learners)
         return configuration if self.node_id in configuration.nodes else Configuration()

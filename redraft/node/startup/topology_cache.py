@@ -89,5 +89,5 @@ def _fields_except_slots(group: GroupRecord) -> tuple[object, ...]:
     """All fields of a group's record except its current slots."""
     return (
         group.group_id, group.voters, group.placed, group.settled, group.settled_index, group.settled_term,
-        group.initial_slots, group.initial_voters, group.dropping,
+        group.initial_slots, group.initial_voters, group.dropping, group.birth,
     )  # fmt: skip

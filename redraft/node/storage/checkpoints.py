@@ -49,6 +49,7 @@ class Checkpoints:
         "_failure",
         "_garbage",
         "_is_held",
+        "_jobs",
         "_next_collection_ms",
         "_next_survey_ms",
         "_queue",
@@ -85,6 +86,8 @@ class Checkpoints:
         self._then: Then | None = None
         self._queue: deque[tuple[Replica, DurableEngine, Then | None]] = deque()
         """Checkpoints that have begun and wait for the worker."""
+        self._jobs: deque[tuple[Job, Done]] = deque()
+        """Those of `run_next`."""
         self._retry_ms = 0.0
         self._failure = ""
         self._due: set[int] = set()
@@ -185,7 +188,11 @@ class Checkpoints:
         self._write_next()
 
     def _write_next(self) -> None:
-        if self._queue and self._engine is None and not self._is_held:
+        if self._engine is not None or self._is_held:
+            return
+        if self._jobs:
+            self._run(*self._jobs.popleft())
+        elif self._queue:
             self._replica, self._engine, self._then = self._queue.popleft()
             self._submit(self._engine)
 
@@ -258,12 +265,19 @@ class Checkpoints:
 
     def run_between(self, job: Job, done: Done) -> None:
         """Give the worker a job; nothing else is written to an engine until `done` has returned."""
+        assert self.may_begin
+        self._run(job, done)
 
+    def run_next(self, job: Job, done: Done) -> None:
+        """Do what `run_between` does, as soon as the write under way has ended."""
+        self._jobs.append((job, done))
+        self._write_next()
+
+    def _run(self, job: Job, done: Done) -> None:
         def ended(error: OSError | None) -> None:
             self._is_held = False
             done(error)
             self._write_next()
 
-        assert self.may_begin
         self._is_held = True
         self._worker.submit(job, ended)

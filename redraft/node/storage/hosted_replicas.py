@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
-from redraft.base.errors import DirectoryError
+from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ class HostedReplicas:
 
     __slots__ = (
         "_failure", "_gateways", "_leaders", "_loader", "_log", "_metadata", "_work", "before_release",
-        "installed_count", "replicas", "topology_installed",
+        "installed_count", "lends", "may_end_split", "replicas", "topology_installed",
     )  # fmt: skip
 
     def __init__(
@@ -61,6 +62,20 @@ class HostedReplicas:
         """Called with a replica whose state is about to be replaced or dropped: let go of it."""
         self.topology_installed: Callable[[], None] = _nothing
         """Called when a snapshot took the place of the topology group's state."""
+        self.lends: Callable[[int], bool] = lambda _group: False
+        """Whether a group's snapshot and log have to stay as they are (`divisions`)."""
+        self.may_end_split: Callable[[int, int], bool] = lambda _parent, _child: True
+
+    def group(self, number: int) -> Group:
+        """Return a group as the node's map has it."""
+        return self._gateways[number].group
+
+    def watch(self, replica: Replica) -> None:
+        """Let a replica's state ask before it deletes slots that were split off."""
+        replica.applier.may_end_split = partial(self._may_end_split, replica.group.group_id)
+
+    def _may_end_split(self, parent: int, child: int) -> bool:
+        return self.may_end_split(parent, child)
 
     # ---- begin ----
 
@@ -70,6 +85,7 @@ class HostedReplicas:
         assert group not in self.replicas
         gateway = self._gateways[group]
         gateway.replica = self.replicas[group] = replica
+        self.watch(replica)
         self._leaders.liveness.update_support(group)
         self._work.touch(gateway)
 
@@ -102,6 +118,22 @@ class HostedReplicas:
         self.add(replica)
         return replica
 
+    def forget_blank(self, group: int) -> None:
+        """Remove a group's blank replica, if there is one; its term and vote stay in the log."""
+        replica = self.replicas.get(group)
+        if replica is not None:
+            assert replica.raft.is_uninitialized
+            self._remove(replica)
+
+    def give_up_state(self, group: int) -> None:
+        """The state before a group's log can't be made again; raises CorruptionError if it has no peers."""
+        self._loader.stateless.discard(group)
+        error = CorruptionError(f"The first state of group {group} is missing, and so is that of its parent.")
+        try:
+            self.add(self._loader.replace_damaged(self.group(group), error))
+        except DirectoryError as failure:  # its leader will ask for another blank replica
+            self._log_failure(str(failure))
+
     def _log_failure(self, why: str) -> None:
         """Log why a replica can't be made or dropped now, once until another reason or a success."""
         if why != self._failure:
@@ -122,6 +154,7 @@ class HostedReplicas:
         replica.raft.restore(index, term, configuration)
         self.before_release(replica)
         replica.applier = applier
+        self.watch(replica)
         self.installed_count += 1
         self._gateways[group].state_replaced()
         if group == TOPOLOGY_GROUP:
@@ -134,6 +167,7 @@ class HostedReplicas:
         """Replace a replica's state by the same from disk; raises what `ReplicaLoader.reload` does."""
         self.before_release(replica)
         replica.applier = self._loader.reload(replica)
+        self.watch(replica)
         self._gateways[replica.group.group_id].state_replaced()
         self._work.stepped(replica)
 
@@ -145,9 +179,9 @@ class HostedReplicas:
         The group had settled elsewhere as of the committed entry (index, term); False if a later
         configuration has this replica in it, for this node's topology may be old, or if the disk is full.
         """
-        if not replica.raft.may_retire(index, term):
-            return False
         group = replica.group.group_id
+        if not replica.raft.may_retire(index, term) or self.lends(group):
+            return False
         try:
             self._metadata.mark_dropped(group)
         except OSError as error:
@@ -166,6 +200,8 @@ class HostedReplicas:
 
         Raises OSError, or DirectoryError, while that is impossible; the replica may still be here then.
         """
+        if self.lends(group):
+            raise DirectoryError(f"Group {group} is kept until what was split off it is on disk.")
         replica = self.replicas.get(group)
         known = replica is not None or not self._loader.is_untouched(group)
         if known and group not in self._metadata.dropped:

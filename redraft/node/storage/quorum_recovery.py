@@ -8,6 +8,7 @@ nodes of the old cluster, and those of another cluster that was recovered from t
 
 A group without a replica on this node is lost.  A new group with another id replaces it, because the log of
 the old one would start with the slots that it had initially, which may have been migrated since.
+A group that is being split off is not lost if its parent is here: the split goes on.
 
 Invariant: all logs are written before the new cluster id is saved.  Repeating it after a crash in between is
 harmless.
@@ -36,7 +37,7 @@ from redraft.topology.state import TOPOLOGY_GROUP, Recover
 from redraft.wal.group_log import GroupLog
 from redraft.wal.write_ahead_log import WriteAheadLog
 
-TIMED = (EntryKind.BATCHES, EntryKind.EXPIRE, EntryKind.CLOCK_OFFSET)
+TIMED = (EntryKind.BATCHES, EntryKind.EXPIRE, EntryKind.CLOCK_OFFSET, EntryKind.SPLIT)
 """Entries that advance the group's clock."""
 LOG_BYTES_MAX = 1 << 30
 """Larger than the log of a topology group."""
@@ -70,25 +71,39 @@ def examine(
     for group in (TOPOLOGY_GROUP, *(each.group_id for each in topology.groups)):
         if group in store.damaged:
             raise CorruptionError(f"{store.damaged[group]}. Recover another node of the cluster.")
-        if group not in directory.dropped:
+        if group not in directory.dropped and not _rests_on_parent(group, topology, store, checkpoints):
             _align_log(log.group(group), group, store, checkpoints.get(group), directory)
     if log.group(TOPOLOGY_GROUP).last_index < topology.epoch and topology.epoch > 1:
         raise DirectoryError(
             f"The node in {directory.path} does not have the cluster's whole topology: recover another one."
         )
     initial_groups = {each.group_id for each in initial.topology.groups if initial.node_id in each.voters}
-    initial_groups |= {each.group_id for each in topology.groups if initial.node_id in each.initial_voters}
+    initial_groups |= {
+        each.group_id
+        for each in topology.groups
+        if initial.node_id in each.initial_voters and each.birth is None
+    }
     present = {
         each.group_id: log.group(each.group_id).last_index
         for each in topology.groups
         if each.group_id not in directory.dropped
         and (log.group(each.group_id).last_index or each.group_id in initial_groups)
     }
-    missing = tuple(each.group_id for each in topology.groups if each.group_id not in present)
+    unborn = {each.target for each in topology.migrations if each.in_place and each.source in present}
+    kept = present.keys() | unborn.difference(directory.dropped)
+    missing = tuple(each.group_id for each in topology.groups if each.group_id not in kept)
     snapshot = store.newest.get(TOPOLOGY_GROUP)
     snapshot_ms = snapshot.header.clock_ms if snapshot is not None else 0
     clock_ms = max(snapshot_ms, _clock_ms(log.group(TOPOLOGY_GROUP)))
     return RecoveryPlan(initial.node_id, initial.cluster_id, present, missing, clock_ms)
+
+
+def _rests_on_parent(
+    group: int, topology: Topology, store: SnapshotStore, checkpoints: Mapping[int, Header]
+) -> bool:
+    """Whether a split has made a group whose first state is not on disk: the start makes that again."""
+    record = topology.group(group)
+    return record is not None and record.birth is not None and group not in {*store.newest, *checkpoints}
 
 
 def _align_log(

@@ -36,7 +36,7 @@ class Reloads:
         replica = self._hosted.replicas.get(self.left[-1])
         if replica is not None and not replica.raft.is_uninitialized:
             keyspace = replica.applier.keyspace
-            if keyspace.readers or keyspace.tracker is not None:
+            if keyspace.readers or keyspace.tracker is not None or replica.borrows:
                 return
             try:
                 self._hosted.reload(replica)

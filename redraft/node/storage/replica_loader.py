@@ -10,11 +10,15 @@ A group's initial voters all begin with the same configuration and an empty log.
 also when it starts late or hears of the group after years: it has acknowledged nothing.  That is certain
 where neither the log nor `NodeMetadata.dropped` knows the group, for the log loses nothing, a group's id is
 never used again, and the mark of a group that is gone stays for ever.
+
+A group that a split has made begins with a state instead (`divisions`).  A voter that has missed that state
+starts blank, but it may vote for the same reason.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
@@ -32,6 +36,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from redraft.engine.disk_engine import DiskEngine
+    from redraft.keyspace.slot_ownership import SplitPoint
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.node_log import NodeLog
     from redraft.node.startup.startup_state import StartupState
@@ -41,9 +47,14 @@ if TYPE_CHECKING:
     from redraft.replica.apply import Applier
     from redraft.snapshot.format import Header
     from redraft.snapshot.store import SnapshotStore
+    from redraft.snapshot.worker import Job
     from redraft.topology.cluster_map import Group
 
 log = logging.getLogger("redraft.node")
+
+
+class _NoStateError(CorruptionError):
+    """A log begins after its first entry, and there is neither a snapshot nor a checkpoint."""
 
 
 class ReplicaLoader:
@@ -59,6 +70,7 @@ class ReplicaLoader:
         "_storage",
         "incoming",
         "outgoing",
+        "stateless",
     )
 
     def __init__(
@@ -80,6 +92,8 @@ class ReplicaLoader:
         self.incoming, self.outgoing = storage.incoming, storage.outgoing
         self._liveness = liveness
         self._rng = rng
+        self.stateless: set[int] = set()
+        """Groups that a split has made, with a log here and no state: `divisions` makes it again."""
 
     # ---- opening ----
 
@@ -97,28 +111,34 @@ class ReplicaLoader:
         initial = self._startup.initial_configuration(number)
         if initial.nodes or snapshot is not None or view.last_index or number in self._snapshots.damaged:
             return self._open(group, initial, first_start=first_start)
+        if self._context.node_id in self._founders(number):
+            self._storage.drop(number)  # a division may have ended just before a crash
         return self.make_blank(group) if number == TOPOLOGY_GROUP else None
 
-    def _open(self, group: Group, configuration: Configuration, *, first_start: bool) -> Replica:
+    def _open(self, group: Group, configuration: Configuration, *, first_start: bool) -> Replica | None:
         view = self._log.group(group.group_id)
         try:
             applier, header = self._load(group, view)
         except CorruptionError as error:
-            if view.first_index == 1:
+            if view.first_index == 1 and not self._founders(group.group_id):
                 log.error("%s Its log still has everything.", error)
                 self._snapshots.set_aside(group.group_id)
                 self._storage.drop(group.group_id)
                 return self._open(group, configuration, first_start=first_start)
-            if all(voter == self._context.node_id for voter in group.voters):
-                raise
-            log.error("%s It gets a snapshot from its peers.", error)
-            return self._replace_damaged(group, view)
+            if isinstance(error, _NoStateError) and self._founders(group.group_id):
+                self.stateless.add(group.group_id)
+                return None
+            return self.replace_damaged(group, error)
+        term = view.hard_state.term
         if header is not None:
             configuration = Configuration.decode(header.configuration)
             align_log(view, header)
         # A restarted node forgot whom it promised a lease: it votes for nobody while one may last.
         alone = configuration.nodes == (self._context.node_id,) and not view.configurations()
-        return self._replica(group, applier, configuration, waits=not (first_start or alone))
+        replica = self._replica(group, applier, configuration, waits=not (first_start or alone))
+        if view.hard_state.term != term:
+            replica.raft.log_was_written()
+        return replica
 
     def _load(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """Return a state that fits the log: the engine's, or the snapshot's where that holds more."""
@@ -138,7 +158,7 @@ class ReplicaLoader:
                 self._storage.commit_staged(number)
         applied_index = header.index if header is not None else 0
         if view.first_index > applied_index + 1:
-            raise CorruptionError(
+            raise (_NoStateError if header is None else CorruptionError)(
                 f"the log of group {number} begins with entry {view.first_index}, its state in "
                 f"{snapshots.directory.parent} ends with entry {applied_index}: what is between is missing."
             )
@@ -166,12 +186,16 @@ class ReplicaLoader:
             return TopologyApplier(self._startup.initial_topology, view), None
         return self._storage.open(group, view)
 
-    def _replace_damaged(self, group: Group, view: LogView) -> Replica:
+    def replace_damaged(self, group: Group, error: CorruptionError) -> Replica:
         """Make a blank replica in the place of one whose state is damaged.
 
         Until it has a snapshot of at least all that it acknowledged it votes for nobody (`raft.membership`),
-        so the quorum's others keep what it promised.
+        so the quorum's others keep what it promised.  Raises the error if it has no peers.
         """
+        if all(voter == self._context.node_id for voter in group.voters):
+            raise error
+        log.error("%s It gets a snapshot from its peers.", error)
+        view = self._log.group(group.group_id)
         self._snapshots.set_aside(group.group_id)
         if view.last_index >= view.first_index:
             view.restore(view.last_index, view.term(view.last_index))  # it may have acknowledged all of it
@@ -183,7 +207,11 @@ class ReplicaLoader:
         self.delete_state(group.group_id)
         applier, _header = self._stored_state(group, view)
         applier.applied_index = view.first_index - 1
-        return self._replica(group, applier, Configuration(), waits=True)
+        is_founder = self.has_never_followed(group.group_id)
+        waits = not (is_founder and self.is_untouched(group.group_id))
+        replica = self._replica(group, applier, Configuration(), waits=waits)
+        replica.raft.votes_uninitialized = is_founder
+        return replica
 
     def is_untouched(self, group: int) -> bool:
         """Whether the log has never held anything of a group: no entry, no vote."""
@@ -218,6 +246,44 @@ class ReplicaLoader:
             random_seed=partial(self._rng.getrandbits, 64),
             semantics=lambda: self._context.semantics,
         )
+
+    # ---- groups that splits make ----
+
+    def _founders(self, group: int) -> tuple[int, ...]:
+        """The initial voters of a group that a split makes; () for other groups."""
+        record = self._startup.known_members.topology.group(group)
+        return record.initial_voters if record is not None and record.birth is not None else ()
+
+    def has_never_followed(self, group: int) -> bool:
+        """Whether this is an initial voter of a group that a split makes, and has never had its state."""
+        return (
+            self._context.node_id in self._founders(group)
+            and group not in self._startup.metadata.dropped
+            and not self._log.group(group).last_index
+        )
+
+    def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job | None:
+        """Delete what there is of a group's state, and do what `ReplicaStorage.copy_job` does."""
+        self.delete_state(child)
+        return self._storage.copy_job(parent, child, edit)
+
+    def empty_state(self, group: Group) -> Applier:
+        """Return the state of a group that has none on disk."""
+        return self._storage.open(group, self._log.group(group.group_id))[0]
+
+    def open_divided(self, group: Group, applier: Applier | None, point: SplitPoint) -> Replica:
+        """Return a new group's replica, with this first state or the one on disk; raises DirectoryError."""
+        number, view = group.group_id, self._log.group(group.group_id)
+        if applier is None:
+            applier, _header = self._storage.open(group, view)
+        assert applier.applied_index == point.index
+        configuration = Configuration(self._founders(number))
+        waits = not self.is_untouched(number) and configuration.nodes != (self._context.node_id,)
+        align_log(view, point)
+        self.stateless.discard(number)
+        replica = self._replica(group, applier, configuration, waits=waits or bool(view.configurations()))
+        replica.raft.log_was_written()
+        return replica
 
     # ---- a state beside the one that a replica has ----
 
@@ -255,6 +321,7 @@ class ReplicaLoader:
 
     def remove_leftovers(self, group: int) -> None:
         """Delete what is left of a dropped replica, but for its term, its vote and where its log ended."""
+        self.stateless.discard(group)
         self.delete_state(group)
         view = self._log.group(group)
         if view.last_index >= view.first_index:
@@ -268,12 +335,14 @@ class ReplicaLoader:
                 self.remove_leftovers(group)
 
 
-def align_log(view: LogView, header: Header) -> None:
+def align_log(view: LogView, header: Header | SplitPoint) -> None:
     """Let a log begin after a state's last entry where it does not hold that entry.
 
     The state was installed, and the log not yet cut to it; or others committed the entry, and it was applied
-    here and in a checkpoint before it was durable here.
+    here and in a checkpoint before it was durable here.  The current term is never before that entry's.
     """
+    if view.hard_state.term < header.term:
+        view.save(HardState(header.term))
     if view.last_index < header.index or _term(view, header.index) not in {0, header.term}:
         view.restore(header.index, header.term)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -27,13 +27,16 @@ from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoint
 from redraft.snapshot.file_tree import FileTree, OsFileTree
 from redraft.snapshot.format import Header
-from redraft.snapshot.worker import Lane, Worker
+from redraft.snapshot.worker import Job, Lane, Worker
 from redraft.topology.cluster_map import Group
 
 log = logging.getLogger("redraft.node")
 
 REMOVED_SUFFIX: Final = ".renamed"
 """Suffix of a directory that is being removed."""
+
+DIVIDED: Final = "divided"
+"""In a new group's directory: a copy of its parent's store, until that has become the group's own."""
 
 OpenStore = Callable[[Path], DiskStore]
 """Opens a store in a directory, creating it if needed."""
@@ -68,6 +71,12 @@ class ReplicaStorage(Protocol):
 
     def discard_staged(self, group: int) -> None:
         """Remove the staged state, if any.  It must no longer be in use."""
+
+    def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job | None:
+        """Return a job that stores an edited copy of a group's newest checkpoint as another group's state.
+
+        That group must have none.  The job runs between checkpoints.  None if states are not on disk.
+        """
 
     def release(self, group: int) -> None:
         """Close a group's state, so that it can be opened again.  It must no longer be in use."""
@@ -110,6 +119,9 @@ class MemoryStorage:
 
     def discard_staged(self, group: int) -> None:
         """See `ReplicaStorage.discard_staged`."""
+
+    def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job | None:
+        """See `ReplicaStorage.copy_job`."""
 
     def release(self, group: int) -> None:
         """See `ReplicaStorage.release`."""
@@ -280,6 +292,26 @@ class DiskStorage:
         """See `ReplicaStorage.discard_staged`."""
         self._close(self._staged.pop(group, None))
 
+    def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job:
+        """See `ReplicaStorage.copy_job`."""
+        store, path, files = self._current[parent][1].store, self._next_path(child), self._files
+        copy = path.with_name(DIVIDED)
+
+        def job() -> None:
+            files.make_tree(path.parent)
+            files.remove_tree(copy)
+            try:
+                store.copy_to(copy)
+                with closing(DiskEngine(self._open_store(copy))) as engine:
+                    edit(engine)
+                files.move_tree(copy, path)
+                self._sync_parents(path.parent)
+            finally:
+                with suppress(OSError):
+                    files.remove_tree(copy)
+
+        return job
+
     def release(self, group: int) -> None:
         """See `ReplicaStorage.release`."""
         if group in self._current:
@@ -393,10 +425,10 @@ def remove_directory(path: Path, files: FileTree = _OS_FILES) -> None:
 
 
 def remove_leftovers(below: Path, files: FileTree = _OS_FILES) -> None:
-    """Remove directories whose removal a crash interrupted."""
+    """Remove directories whose removal or division a crash interrupted."""
     with suppress(OSError):
         for name in files.children(below):
-            if name.endswith(REMOVED_SUFFIX):
+            if name.endswith(REMOVED_SUFFIX) or name.startswith(DIVIDED):
                 files.remove_tree(below / name)
 
 

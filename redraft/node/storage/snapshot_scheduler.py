@@ -72,6 +72,7 @@ class SnapshotScheduler:
         "_context",
         "_failure",
         "_followers",
+        "_hosted",
         "_last_made_ms",
         "_next_check_ms",
         "_next_release_ms",
@@ -103,6 +104,7 @@ class SnapshotScheduler:
     ) -> None:
         self._context = context
         self._replicas: Mapping[int, Replica] = hosted.replicas
+        self._hosted = hosted
         self._store = store
         self.receiver = SnapshotReceiver(context, hosted, store=store, loader=loader, links=links)
         self.checkpoints = Checkpoints(
@@ -226,6 +228,8 @@ class SnapshotScheduler:
         most = 1.0
         for replica in candidates:
             group = replica.group.group_id
+            if replica.borrows:
+                return replica
             newest = self._store.newest.get(group)
             size = newest.size if newest is not None else 0
             if replica.applier.keyspace.engine.on_disk:
@@ -257,7 +261,13 @@ class SnapshotScheduler:
         applier, group = replica.applier, replica.group.group_id
         has_news = applier.applied_index > self._compactor.durable_index(replica)
         lacks_view = not applier.keyspace.engine.on_disk and self.sources.reads(replica)
+        if self._hosted.lends(group):
+            return False
         return has_news and not (replica.raft.is_uninitialized or lacks_view or self.digests.reads(group))
+
+    def durable_index(self, replica: Replica) -> int:
+        """Return the last entry that a replica would not need its log for after a restart."""
+        return self._compactor.durable_index(replica)
 
     # ---- making one ----
 

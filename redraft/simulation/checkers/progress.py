@@ -92,6 +92,8 @@ def _under_way(cluster: Cluster, topology: Topology) -> Iterator[str]:
     processes = cluster.processes
     if {process.number for process in processes} != {node.node_id for node in topology.nodes}:
         yield "other nodes run than the topology has"
+    if any(node.leaving for node in topology.nodes):
+        yield "a node has not left yet"
     if topology.migrations:
         yield "a migration has not ended"
     for process in processes:

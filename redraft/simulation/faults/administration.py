@@ -54,6 +54,11 @@ class Administration:
         topology = self._cluster.topology()
         return not self._pending and topology is not None and all(map(topology.was_removed, self._lost))
 
+    @property
+    def has_all_machines(self) -> bool:
+        """Whether no machine is lost, or about to be: a new group might lose its majority with it."""
+        return not (self._lost or self._reserved)
+
     # ---- commands ----
 
     def join(self) -> None:

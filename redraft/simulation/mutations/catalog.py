@@ -11,6 +11,7 @@ from redraft.simulation.mutations import (
     migration_mutations,
     node_mutations,
     raft_mutations,
+    split_mutations,
     transaction_mutations,
 )
 from redraft.simulation.mutations.registry import MUTATIONS, Mutation
@@ -22,6 +23,7 @@ from redraft.simulation.scenarios import (
     migrations,
     raft,
     requests,
+    splits,
     transactions,
 )
 from redraft.simulation.scenarios.stage import Scenario
@@ -35,6 +37,7 @@ MODULES = (
     busy_mutations,
     disk_mutations,
     migration_mutations,
+    split_mutations,
     transaction_mutations,
 )
 """Their import registers the mutations."""
@@ -95,6 +98,15 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     ),
     "migration-continues-after-leader-change": (migrations.transfer_before_freeze, Checker.LINEARIZABILITY),
     "target-clock-not-advanced": (migrations.target_clock_is_behind, Checker.REPLIES),
+    "split-slots-not-frozen": (splits.split_under_writes, Checker.SLOTS),
+    "split-despite-a-transaction": (splits.split_before_commit, Checker.SERIALIZABILITY),
+    "split-ends-before-new-group-commits": (splits.new_group_is_cut_off, Checker.SLOTS),
+    "end-applied-before-division": (splits.node_returns_after_split, Checker.REPLICAS),
+    "parent-saved-before-new-group": (splits.parent_is_saved_after_split, Checker.CONVERGENCE),
+    "first-state-not-made-again": (splits.power_cut_after_split, Checker.CONVERGENCE),
+    "replayed-split-divides-again": (splits.split_is_replayed, Checker.ASSERTIONS),
+    "voter-without-first-state-abstains": (splits.voter_has_missed_split, Checker.AVAILABILITY),
+    "split-forgets-the-clock": (splits.clocks_are_behind_at_split, Checker.REPLIES),
     "keepalive-waits-for-interpreter": (busy_nodes.busy_leader, Checker.AVAILABILITY),
     "others-judged-right-after-pause": (busy_nodes.busy_leader, Checker.AVAILABILITY),
     "keepalive-with-outdated-claims": (busy_nodes.busy_new_leader, Checker.AVAILABILITY),

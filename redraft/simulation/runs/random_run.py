@@ -10,6 +10,7 @@ from typing import Any
 
 from redraft.accel.pykeepalive import BUSY_MAX_S
 from redraft.simulation.faults.slot_migrations import SlotMigrations
+from redraft.simulation.faults.splits import Splits
 from redraft.simulation.faults.transaction_faults import TransactionFaults
 from redraft.simulation.runs.run import Run, Shape
 from redraft.simulation.workloads.caches import cache_settings
@@ -32,6 +33,8 @@ CALM_SHARE = 0.3
 """Of the steps of such a run, before its faults begin: clients that faults stall seldom meet."""
 SCRIPTS_SHARE = 0.7
 """Of the transactions, in a run with scripts."""
+SPLITS_SHARE = 0.3
+"""Of the runs with faults: groups are split in place again and again."""
 ADAPTIVE_SHARE = 0.4
 """Of the runs in which several groups are on all nodes: the controller gathers and spreads their slots."""
 
@@ -191,6 +194,19 @@ class RandomRun(Run):
             cluster.on_tick.append(migrations.ticked)
             cluster.on_turn.append(migrations.turned)
             self._counts.append(migrations.counts)
+        self._start_splits()
+
+    def _start_splits(self) -> None:
+        rng, faults = self.rng_of("splits"), self.faults
+        if self.shape.only_busy or self.shape.adaptive or rng.random() >= SPLITS_SHARE:
+            return
+        keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
+        keys += self.queues.names if self.shape.front_ends else self.caches.names
+        rarer = 2 if self.shape.front_ends else 1
+        splits = Splits(faults.context, self.administration, faults.machines, rng, keys, rarer)
+        splits.start()
+        self.cluster.on_turn.append(splits.turned)
+        self._counts.append(splits.counts)
 
     def _write_everywhere(self, leader: int, deposed: int) -> None:
         for group in self.clients.keys:

@@ -29,13 +29,13 @@ def step(name: bytes) -> Match:
     return Match(ForwardBatch, sender=3, group=2, word=name)
 
 
-def _lists(stage: Stage) -> list[bytes]:
+def lists_of(stage: Stage) -> list[bytes]:
     """Return a list of each group."""
     return stage.transactions.names[::LISTS_PER_GROUP]
 
 
 def _write_until(stage: Stage, name: bytes) -> None:
-    stage.transactions.write_some(stage.process(3), _lists(stage), _lists(stage))
+    stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
     stage.stall_at(step(name))
     stage.wait(20)
 
@@ -73,7 +73,7 @@ def late_prepare(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def late_commit(stage: Stage) -> None:
     """One group has executed a transaction; the other one is read and written before it has."""
-    of, (first, second) = stage.transactions, _lists(stage)
+    of, (first, second) = stage.transactions, lists_of(stage)
     _write_until(stage, b"COMMIT")
     of.read_one(stage.process(1), [first])
     stage.wait(20)
@@ -86,7 +86,7 @@ def late_commit(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def late_commit_of_mset(stage: Stage) -> None:
     """All keys are listed after MSET was answered, and before a group has executed it."""
-    stage.transactions.set_strings(stage.process(3), _lists(stage))
+    stage.transactions.set_strings(stage.process(3), lists_of(stage))
     stage.stall_at(step(b"COMMIT"))
     stage.wait(20)
     stage.transactions.list_strings(stage.process(1), ())
@@ -111,7 +111,7 @@ def node_dies_in_transaction(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def node_dies_on_workspace(stage: Stage) -> None:
     """A node dies when one group has voted on commands that it has run, and whose replies it knows."""
-    names = _lists(stage)
+    names = lists_of(stage)
     stage.transactions.write_some(
         stage.process(3), names, names, [[b"SUNION", *(b"set" + each for each in names)]]
     )
@@ -123,7 +123,7 @@ def node_dies_on_workspace(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def lost_vote(stage: Stage) -> None:
     """A node does not hear a vote until its request has timed out; leaders commit meanwhile."""
-    stage.transactions.write_some(stage.process(3), _lists(stage), _lists(stage))
+    stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
     stage.await_sent(step(b"PREPARE"))
     stage.network.block([(2, 3)])
     stage.wait(2000, lambda: not stage.transactions.unanswered)
@@ -146,7 +146,7 @@ def recovery_with_old_topology(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def keys_expire_before_commit(stage: Stage) -> None:
     """Watched keys reach their expiry time between the vote and COMMIT."""
-    stage.transactions.watch_expiring(stage.process(3), _lists(stage), life_ms=150)
+    stage.transactions.watch_expiring(stage.process(3), lists_of(stage), life_ms=150)
     stage.await_sent(step(b"PERSIST"))
     stage.stall_at(step(b"COMMIT"))
     stage.wait(200)
@@ -170,7 +170,7 @@ def memory_fills_before_commit(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def migration_before_commit(stage: Stage) -> None:
     """Slots are to move away between the vote and COMMIT."""
-    stage.transactions.write_some(stage.process(3), _lists(stage), _lists(stage))
+    stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
     stage.stall_at(step(b"PREPARE"))
     begin_migration(stage)
     stage.wait(200)
@@ -196,14 +196,14 @@ def snapshot_in_transaction(stage: Stage) -> None:
 def write_between_reads(stage: Stage) -> None:
     """Transactions are executed when one group has answered some reads, and the other one has not."""
     of, reader, writer = stage.transactions, stage.process(3), stage.process(1)
-    keys = [b"string:between:" + name for name in _lists(stage)]
+    keys = [b"string:between:" + name for name in lists_of(stage)]
     stage.network.block([(3, 2)])
-    of.read(reader, _lists(stage))
+    of.read(reader, lists_of(stage))
     of.get_strings(reader, keys)
     of.list_strings(reader, ())
     stage.wait(20)
-    of.write_some(writer, _lists(stage), _lists(stage))
-    of.set_strings(writer, _lists(stage), keys)
+    of.write_some(writer, lists_of(stage), lists_of(stage))
+    of.set_strings(writer, lists_of(stage), keys)
     stage.wait(60)
     stage.reconnect()
 
@@ -211,7 +211,7 @@ def write_between_reads(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def script_on_stale_replica(stage: Stage) -> None:
     """A script reads a replica that lacks an acknowledged write."""
-    of, names = stage.transactions, _lists(stage)[:1]
+    of, names = stage.transactions, lists_of(stage)[:1]
     of.scripts_share = 1.0
     of.write(stage.process(3), names)
     _await_answers(stage)
@@ -227,7 +227,7 @@ def script_on_stale_replica(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def script_at_deposed_leader(stage: Stage) -> None:
     """A script reads at a node that has not learned yet of the next leader, and of its writes."""
-    of, names = stage.transactions, _lists(stage)[:1]
+    of, names = stage.transactions, lists_of(stage)[:1]
     of.scripts_share = 1.0
     of.write(stage.process(1), names)
     _await_answers(stage)
@@ -248,7 +248,7 @@ def script_at_deposed_leader(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def write_skew(stage: Stage) -> None:
     """Two clients watch the same lists and write different ones, each first in the group that it writes."""
-    of, names = stage.transactions, _lists(stage)
+    of, names = stage.transactions, lists_of(stage)
     of.think_ms = (40,)
     for number, name in enumerate(names, 1):
         of.write_if_unchanged(stage.process(number), names, [name])
@@ -260,7 +260,7 @@ def write_skew(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def write_before_exec(stage: Stage) -> None:
     """A watched list changes."""
-    of, names = stage.transactions, _lists(stage)
+    of, names = stage.transactions, lists_of(stage)
     of.think_ms = (50,)
     of.write_if_unchanged(stage.process(3), names, names)
     stage.wait(20)
@@ -271,7 +271,7 @@ def write_before_exec(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def writes_beside_watched_keys(stage: Stage) -> None:
     """Other keys with the tag of watched ones change."""
-    of, names = stage.transactions, _lists(stage)
+    of, names = stage.transactions, lists_of(stage)
     of.think_ms = (50,)
     of.watch_untouched(stage.process(3), names)
     stage.wait(20)
@@ -282,7 +282,7 @@ def writes_beside_watched_keys(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def write_behind_prepare(stage: Stage) -> None:
     """A write to a watched list is in the request batch of PREPARE, behind it."""
-    of, names = stage.transactions, _lists(stage)
+    of, names = stage.transactions, lists_of(stage)
     of.think_ms = (40,)
     of.write_if_unchanged(stage.process(3), names, names)
     stage.wait(30)
@@ -299,7 +299,7 @@ def batch_meets_lock(stage: Stage) -> None:
     """Several clients share a transaction, and one group finds the key of one of them locked."""
     of, others = stage.transactions, stage.transactions.names[1::LISTS_PER_GROUP]
     _write_until(stage, b"COMMIT")
-    for names in (others, others, _lists(stage)):
+    for names in (others, others, lists_of(stage)):
         of.write_some(stage.process(1), names, names)
     stage.wait(50)
 
@@ -328,7 +328,7 @@ def different_members(stage: Stage) -> None:
 @scenario(replace(TWO_GROUPS, all_slots=True))
 def write_during_flushall(stage: Stage) -> None:
     """A client that has seen one group flushed writes to the other one, which has not executed that yet."""
-    first, second = _lists(stage)
+    first, second = lists_of(stage)
     stage.call(1, [b"SET", b"old" + first, b""])
     stage.process(3).server.call([[b"FLUSHALL"]], lambda _replies: None)
     stage.stall_at(step(b"COMMIT"))
@@ -351,7 +351,7 @@ def competing_writers(stage: Stage) -> None:
 
 def _lock_both_groups(stage: Stage, written: Sequence[bytes]) -> None:
     """Let a transaction on a workspace use both lists; its first try fails, so it takes locks."""
-    of, names = stage.transactions, _lists(stage)
+    of, names = stage.transactions, lists_of(stage)
     of.write_some(stage.process(3), names, written, [[b"SUNION", *(b"set" + each for each in names)]])
     stage.stall_at(step(b"PREPARE"))
     of.append(stage.process(2), names[1:])
@@ -363,9 +363,9 @@ def _lock_both_groups(stage: Stage, written: Sequence[bytes]) -> None:
 @scenario(TWO_GROUPS)
 def write_between_locks(stage: Stage) -> None:
     """A list is written when a transaction has read it under its lock, and the group has not voted."""
-    _lock_both_groups(stage, _lists(stage)[1:])
+    _lock_both_groups(stage, lists_of(stage)[1:])
     stage.stall_at(step(b"PREPARE"))
-    stage.transactions.append(stage.process(2), _lists(stage)[1:])
+    stage.transactions.append(stage.process(2), lists_of(stage)[1:])
     stage.wait(60)
     stage.reconnect()
 
@@ -373,9 +373,9 @@ def write_between_locks(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def read_before_late_commit(stage: Stage) -> None:
     """One group has executed a transaction that took locks first; the other one is read before it has."""
-    _lock_both_groups(stage, _lists(stage))
+    _lock_both_groups(stage, lists_of(stage))
     stage.stall_at(step(b"COMMIT"))
-    for number, name in enumerate(_lists(stage), 1):
+    for number, name in enumerate(lists_of(stage), 1):
         stage.wait(20)
         stage.transactions.read_one(stage.process(number), [name])
     stage.wait(20)
@@ -389,7 +389,7 @@ def lock_is_ended_early(stage: Stage) -> None:
     stage.stall_at(step(b"LOCK"))
     stage.network.block([(3, 1)])
     await_unlocked(stage, 1)
-    stage.transactions.write_some(stage.process(1), _lists(stage), _lists(stage))
+    stage.transactions.write_some(stage.process(1), lists_of(stage), lists_of(stage))
     stage.wait(60)
     stage.reconnect()
 

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, Role
 from redraft.raft.entry import Entry, HardState
@@ -91,6 +92,10 @@ class Invariants:
         """By group: the terms of its committed entries, from index 1 on."""
         self._committed_in: dict[int, list[int]] = {}
         """By group: the terms in which they were committed; the entries may be older."""
+        self.first_indexes: dict[int, int] = {}
+        """By group that a split has made: the entry after which its log begins."""
+        self._splits: dict[int, dict[int, int]] = {}
+        """By parent and child: the index of the BEGIN of a split that has not ended."""
         self.leader_of: dict[tuple[int, int], int] = {}
         self.on_elected: list[Callable[[int, int], None]] = []
         self._entries: dict[int, dict[tuple[int, int], tuple[int, Entry]]] = {}
@@ -108,7 +113,9 @@ class Invariants:
     def committed_entries(self, group: int) -> list[Entry]:
         """Return all entries that a group has committed."""
         places = enumerate(self.committed.get(group, ()), 1)
-        return [self._entries[group][place][1] for place in places]
+        return [
+            self._entries[group][place][1] for place in places if place[0] > self.first_indexes.get(group, 0)
+        ]
 
     # ---- the log ----
 
@@ -271,8 +278,20 @@ class Invariants:
                 )
                 _check_reconfiguration(who, raft, before.configuration_index)
             known = before.commit_index if before is not None else 0
+            if group not in self.committed and raft.log.first_index > 1:
+                self._begin_split_off(group, raft)
             if now.commit_index > known:
                 self._check_commit(number, group, replica, known, node.logs.get(group, EMPTY))
+
+    def _begin_split_off(self, group: int, raft: Raft) -> None:
+        """A split has made a group: its log begins after an entry that its parent has committed."""
+        index = self.first_indexes[group] = raft.log.first_index - 1
+        term = raft.log.term(index)
+        Checker.COMMITS.require(
+            any(terms[index - 1 : index] == [term] for terms in self.committed.values()),
+            f"group {group} begins after entry {index} of term {term}, which no group has committed",
+        )
+        self.committed[group], self._committed_in[group] = [term] * index, [term] * index
 
     def _check_served_slots(self, group: int, replica: Replica) -> None:
         """Check that no two groups serve a slot, by the newest state that a replica of each has applied."""
@@ -283,6 +302,7 @@ class Invariants:
             return
         slots = frozenset(keyspace.slots) - foreign
         self._served[group] = index, foreign, slots
+        self._check_splits(group, keyspace)
         for other, (at, _foreign, theirs) in self._served.items():
             both = slots & theirs
             Checker.SLOTS.require(
@@ -290,6 +310,17 @@ class Invariants:
                 f"slots {sorted(both)} are served by group {group} as of its entry {index},"
                 f" and by group {other} as of its entry {at}",
             )
+
+    def _check_splits(self, group: int, keyspace: Keyspace) -> None:
+        """Check that a group deletes the slots of a split only when a majority of the new group has them."""
+        outgoing = keyspace.ownership.outgoing.values() if keyspace.ownership is not None else ()
+        splits = {each.target: each.index for each in outgoing if each.split is not None}
+        for child, index in self._splits.get(group, {}).items():
+            Checker.SLOTS.require(
+                child in splits or len(self.committed.get(child, ())) > index,
+                f"group {group} has deleted the slots of group {child}, which has committed nothing",
+            )
+        self._splits[group] = splits
 
     def _check_leader(self, number: int, group: int, term: int, log: LogState) -> None:
         if (group, term) not in self.leader_of:

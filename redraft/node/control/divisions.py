@@ -1,0 +1,316 @@
+"""Makes this node's replica of a new group from its replica of the group that was split (docs/splits.md).
+
+A replica *divides* while its state is between the split's BEGIN and END.  It applies END only afterwards.  An
+engine on disk writes a checkpoint, and the worker turns a copy of its store into the child's.  The engine in
+memory shares its slots with the child at once.
+
+Always true:
+
+- A child's log holds nothing unless its first state is on disk, or can be made again from the parent's
+  snapshot and log.  Until the child has a snapshot, the parent `lends` these: it writes no snapshot, takes
+  none, and is not dropped.
+- A division never replaces a state: only a node whose log never had an entry of the child divides, or one
+  that has lost the child's first state with its process.  Terms and votes stay.
+- A node that cannot divide gets the child's snapshot, like any new replica.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from redraft.base.errors import DirectoryError
+from redraft.engine.interface import is_durable
+from redraft.raft.configuration import Configuration
+from redraft.raft.entry import EntryKind
+from redraft.raft.log_view import matches_term
+from redraft.replica.division import divide, divide_copy, split_point
+from redraft.replica.request_batch import decode_split
+from redraft.state.splits import is_over
+
+if TYPE_CHECKING:
+    from redraft.node.control.topology_follower import TopologyFollower
+    from redraft.node.peers.group_leaders import GroupLeaders
+    from redraft.node.requests.pending_work import PendingWork
+    from redraft.node.runtime.context import NodeContext
+    from redraft.node.runtime.node_log import NodeLog
+    from redraft.node.storage.hosted_replicas import HostedReplicas
+    from redraft.node.storage.replica_loader import ReplicaLoader
+    from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
+    from redraft.replica.apply import Applier
+    from redraft.replica.replica import Replica
+    from redraft.topology.records import Birth, GroupRecord, Topology
+
+RETRY_MS: Final = 2000.0
+"""How long after a failure (a full disk) a division is tried again."""
+PATIENCE_TIMEOUTS: Final = 5
+"""For so many election timeouts the child's messages wait for a parent that has not come to BEGIN."""
+
+log = logging.getLogger("redraft.node")
+
+
+@dataclass(slots=True)
+class _Division:
+    """One that this node may have to make."""
+
+    child: int
+    birth: Birth
+    is_running: bool = False
+    retry_ms: float = 0.0
+    """Not 0 after a failure."""
+    heard_ms: float | None = None
+    """When the child's first message came."""
+    messages: dict[int, Callable[[], None]] = field(default_factory=dict)
+    """By peer: delivers its last message."""
+
+
+class Divisions:
+    """One node's."""
+
+    __slots__ = (
+        "_borrowers", "_context", "_expected", "_followed", "_hosted", "_leaders", "_loader", "_log",
+        "_snapshots", "_topology", "_waiting", "_work",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        context: NodeContext,
+        topology: TopologyFollower,
+        hosted: HostedReplicas,
+        *,
+        loader: ReplicaLoader,
+        node_log: NodeLog,
+        snapshots: SnapshotScheduler,
+        leaders: GroupLeaders,
+        work: PendingWork,
+    ) -> None:
+        self._context = context
+        self._topology = topology
+        self._hosted = hosted
+        self._loader = loader
+        self._log = node_log
+        self._snapshots = snapshots
+        self._leaders = leaders
+        self._work = work
+        self._followed: Topology | None = None
+        self._expected: dict[int, _Division] = {}
+        """By child."""
+        self._borrowers: dict[int, tuple[Replica, int]] = {}
+        """By child without a snapshot: its replica, and its parent."""
+        self._waiting: set[int] = set()
+        """Parents that wait before END."""
+        hosted.lends, hosted.may_end_split = self.lends, self.may_end
+
+    @property
+    def idle(self) -> bool:
+        """Whether nothing needs ticks."""
+        return not (self._borrowers or self._waiting or any(map(self._is_coming, self._expected.values())))
+
+    def is_expected(self, child: int) -> bool:
+        """Whether this node has yet to divide for a group, can do so, and has not failed at it."""
+        self._follow()
+        division = self._expected.get(child)
+        return division is not None and self._is_coming(division)
+
+    def _is_coming(self, division: _Division) -> bool:
+        return division.is_running or (not division.retry_ms and self._is_possible(division))
+
+    def may_end(self, parent: int, child: int) -> bool:
+        """Whether a replica may apply a split's END now; if not, it is asked to try again."""
+        self._follow()
+        is_known = child < self._topology.current.next_group_id
+        if is_known and not (self.is_expected(child) or child in self._loader.stateless):
+            return True
+        self._waiting.add(parent)
+        return False
+
+    def lends(self, parent: int) -> bool:
+        """Whether a group's snapshot and log must stay here, as another group's state is made from them."""
+        if any(parent == lender for _child, lender in self._borrowers.values()):
+            return True
+        self._follow()
+        return any(
+            each.birth.parent == parent and (each.is_running or child in self._loader.stateless)
+            for child, each in self._expected.items()
+        )
+
+    def may_vote_blank(self, child: int) -> bool:
+        """Whether a group without a replica here gets a blank one for a vote: it has promised nothing."""
+        return self._loader.has_never_followed(child)
+
+    def defers(self, child: int, peer: int, deliver: Callable[[], None]) -> bool:
+        """Whether a message for a group without a replica waits for the division; then `deliver` follows."""
+        self._follow()
+        division, now_ms = self._expected.get(child), self._context.now_ms()
+        if division is None:
+            return False
+        if division.heard_ms is None:
+            division.heard_ms = now_ms
+        patience_ms = PATIENCE_TIMEOUTS * self._context.config.election_timeout_ms
+        is_near = self._is_coming(division) and now_ms - division.heard_ms < patience_ms
+        if not (division.is_running or is_near or child in self._loader.stateless):
+            return False
+        division.messages[peer] = deliver
+        return True
+
+    def tick(self) -> None:
+        """Begin the divisions that are possible now, and give up those that never will be."""
+        self._follow()
+        for division in list(self._expected.values()):
+            if not division.is_running:
+                self._advance(division)
+        for child, (replica, _parent) in list(self._borrowers.items()):
+            if self._hosted.replicas.get(child) is not replica or self._snapshots.durable_index(replica):
+                replica.borrows = False
+                del self._borrowers[child]
+        waiting, self._waiting = self._waiting, set()
+        for parent in sorted(waiting & self._hosted.replicas.keys()):
+            replica = self._hosted.replicas[parent]
+            replica.applier.is_waiting = False
+            self._work.stepped(replica)
+
+    def _follow(self) -> None:
+        """Expect the groups of a new topology that this node may have to make."""
+        topology = self._topology.current
+        if topology is not self._followed or not self._loader.stateless <= self._expected.keys():
+            self._followed = topology
+            for record in topology.groups:
+                birth = record.birth
+                if birth is not None and record.group_id not in self._expected and self._is_due(record):
+                    self._expected[record.group_id] = _Division(record.group_id, birth)
+
+    def _is_due(self, record: GroupRecord) -> bool:
+        """Whether this node should have the first state of a group that a split makes."""
+        group = record.group_id
+        if group in self._loader.stateless:
+            return True
+        return self._loader.has_never_followed(group) and self._topology.may_host(group)
+
+    def _advance(self, division: _Division) -> None:
+        record = self._topology.records.get(division.child)
+        parent = self._hosted.replicas.get(division.birth.parent)
+        if record is None or not self._is_due(record):
+            self._end(division)
+        elif not self._is_possible(division):
+            if division.child in self._loader.stateless:
+                self._hosted.give_up_state(division.child)
+            self._deliver(division)
+        elif parent is None:
+            return  # it has yet to be split off itself
+        elif split_point(parent.applier, division.birth.migration) is None:
+            if division.child in self._loader.stateless:  # the child's log shows that BEGIN is committed
+                parent.raft.learn_commit(self._log.group(division.child).first_index - 1)
+                self._work.stepped(parent)
+        elif self._context.now_ms() >= division.retry_ms and self._is_ready(parent, record):
+            self._begin(division, parent, record)
+
+    def _is_possible(self, division: _Division) -> bool:
+        """Whether the parent's replica here can give the state, now or later, and better than a snapshot."""
+        child, birth = division.child, division.birth
+        parent = self._hosted.replicas.get(birth.parent)
+        if parent is None:
+            return self.is_expected(birth.parent)
+        keyspace = parent.applier.keyspace
+        if parent.raft.is_uninitialized or is_over(keyspace, birth.migration) or not keyspace.weights.known:
+            return False
+        if child not in self._loader.stateless:
+            return divides_in_place(parent) or not self._leaders.leader_of(child)
+        view, own = self._log.group(child), parent.raft.log
+        index = view.first_index - 1
+        if (point := split_point(parent.applier, birth.migration)) is not None:
+            return point.index == index
+        if index <= parent.applier.applied_index or not matches_term(own, index, view.term(index)):
+            return False
+        (entry,) = own.slice(index, index + 1, 0)
+        return entry.kind == EntryKind.SPLIT and decode_split(entry.data).child == child
+
+    def _is_ready(self, parent: Replica, record: GroupRecord) -> bool:
+        """Whether nothing is about to replace either state, and an engine on disk has written BEGIN."""
+        assert record.birth is not None
+        own = self._context.node_id
+        if parent.raft.configuration.sole_voter == own and record.initial_voters != (own,):
+            return False  # after `redraft recover`: the topology is about to say the same
+        blank = self._hosted.replicas.get(record.group_id)
+        if blank is not None:
+            self._hosted.before_release(blank)
+        if any(self._snapshots.receiver.progress(each) for each in (record.birth.parent, record.group_id)):
+            return False
+        engine, point = parent.applier.keyspace.engine, split_point(parent.applier, record.birth.migration)
+        assert point is not None
+        if is_durable(engine) and engine.durable_index < point.index:
+            if not engine.checkpointing:
+                self._snapshots.checkpoints.begin(parent)
+            return False
+        return True
+
+    def _begin(self, division: _Division, parent: Replica, record: GroupRecord) -> None:
+        child, migration = division.child, division.birth.migration
+        configuration = Configuration(record.initial_voters)
+        edit = partial(divide_copy, migration=migration, group=child, configuration=configuration.encode())
+        try:
+            self._hosted.forget_blank(child)
+            job = self._loader.copy_job(division.birth.parent, child, edit)
+            if job is None:
+                applier = self._loader.empty_state(self._hosted.group(child))
+                divide(parent.applier, migration, applier)
+                self._start(division, parent, applier)
+            else:
+                division.is_running = True
+                self._snapshots.checkpoints.run_next(job, partial(self._copied, division, parent))
+        except (OSError, DirectoryError) as error:
+            self._failed(division, error)
+
+    def _copied(self, division: _Division, parent: Replica, error: OSError | None) -> None:
+        division.is_running = False
+        record = self._topology.records.get(division.child)
+        try:
+            if error is not None:
+                self._failed(division, error)
+            elif record is not None and self._is_due(record):
+                self._start(division, parent, None)
+            else:
+                self._loader.delete_state(division.child)
+        except DirectoryError as failure:
+            self._failed(division, failure)
+
+    def _start(self, division: _Division, parent: Replica, applier: Applier | None) -> None:
+        """Run the child, with a state in memory or the one on disk."""
+        child, point = division.child, split_point(parent.applier, division.birth.migration)
+        assert point is not None
+        is_new = child not in self._loader.stateless
+        replica = self._loader.open_divided(self._hosted.group(child), applier, point)
+        self._hosted.add(replica)
+        if applier is not None:
+            replica.borrows = True
+            self._borrowers[child] = replica, division.birth.parent
+        log.info("group %d was split off group %d at entry %d", child, division.birth.parent, point.index)
+        if is_new and parent.leads:
+            replica.raft.campaign_now(self._context.now_ms())
+        self._work.stepped(replica)
+        self._end(division)
+
+    def _failed(self, division: _Division, error: Exception) -> None:
+        if not division.retry_ms:
+            log.error("group %d could not be split off here, and is tried again: %s", division.child, error)
+        division.retry_ms = self._context.now_ms() + RETRY_MS
+
+    def _end(self, division: _Division) -> None:
+        """The division is done, or not needed any more."""
+        del self._expected[division.child]
+        self._deliver(division)
+
+    def _deliver(self, division: _Division) -> None:
+        messages, division.messages = division.messages, {}
+        if division.child in self._topology.records:
+            for deliver in messages.values():
+                deliver()
+
+
+def divides_in_place(replica: Replica) -> bool:
+    """Whether a replica can divide its state without reading the keys."""
+    keyspace = replica.applier.keyspace
+    engine = keyspace.engine
+    return keyspace.weights.known and (not is_durable(engine) or engine.copies_by_links)

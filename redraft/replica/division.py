@@ -1,0 +1,102 @@
+"""The first state of a group that a split makes, from the state of its parent (docs/splits.md).
+
+It is a pure function of the parent's state anywhere between the split's BEGIN and END.  The child has the
+keys of its slots with their counts, and the parent's index, clock, semantics version and last collection id
+as of BEGIN.  It has no sessions, no votes in transactions and no changes for WATCH: those name the parent.
+
+The parent is not changed.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from redraft.engine.hash_engine import HashEngine
+from redraft.engine.interface import DurableEngine
+from redraft.engine.value_record import collection_id
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.slot_ownership import ImportDecision, SlotOwnership, SplitPoint
+from redraft.replica.apply import Applier
+from redraft.replica.snapshot_conversion import encode_checkpoint, open_checkpoint
+from redraft.state.splits import outgoing_of
+
+COPY_NAMES: Final = 1000
+COPY_BYTES: Final = 4 << 20
+"""Keys or members, and their bytes, that `divide` holds at once where it has to copy them."""
+
+
+def split_point(parent: Applier, migration: int) -> SplitPoint | None:
+    """Return where a split has begun, if the parent's state is between its BEGIN and its END."""
+    outgoing = outgoing_of(parent.keyspace, migration)
+    return outgoing.split if outgoing is not None else None
+
+
+def divide(parent: Applier, migration: int, child: Applier) -> None:
+    """Fill an empty state.  Two engines in memory share their slots; between others the keys are copied."""
+    source, target = parent.keyspace.engine, child.keyspace.engine
+    slots = _inherit(parent, migration, child)
+    if isinstance(source, HashEngine) and isinstance(target, HashEngine):
+        target.share_slots(source, slots)
+        _inherit_counts(parent.keyspace, child.keyspace)
+    else:
+        for slot in filter(source.slot_size, slots):
+            _copy_slot(parent.keyspace, slot, child.keyspace)
+        target.finish_load()
+
+
+def divide_copy(engine: DurableEngine, migration: int, group: int, configuration: bytes) -> None:
+    """Turn a copy of the parent's store into the child's, durably.  Runs in a worker; raises OSError."""
+    parent, _header = open_checkpoint(engine, [], None)
+    child = Applier(Keyspace(engine, (), (0, 0, 0)), None)
+    slots = frozenset(_inherit(parent, migration, child))
+    _inherit_counts(parent.keyspace, child.keyspace)
+    others = [slot for slot in parent.keyspace.slots if slot not in slots]
+    importing = sorted(parent.keyspace.importing)
+    child.keyspace.expiry_queue.drop_slots([*others, *importing])
+    engine.delete_slots(others)
+    engine.delete_slots(importing, even_if_empty=True)
+    point = split_point(parent, migration)
+    assert point is not None
+    engine.begin_checkpoint(encode_checkpoint(child, group, point.term, configuration))
+    engine.recover()
+    engine.write_checkpoint()
+    engine.finish_checkpoint()
+
+
+def _inherit(parent: Applier, migration: int, child: Applier) -> list[int]:
+    """Give the child all but keys and their counts; return its slots."""
+    outgoing, keyspace = outgoing_of(parent.keyspace, migration), child.keyspace
+    assert outgoing is not None
+    point = outgoing.split
+    assert point is not None
+    ownership = SlotOwnership(outgoing.slots)
+    ownership.decided[migration] = ImportDecision(True)
+    keyspace.set_ownership(ownership)
+    keyspace.databases = parent.keyspace.databases.of_slots(outgoing.slots)
+    keyspace.collections_made = point.collections_made
+    child.applied_index = keyspace.index = point.index
+    child.clock_ms, child.clock_offset_ms = point.clock_ms, point.clock_offset_ms
+    child.semantics = point.semantics
+    keyspace.engine.commit(point.index)
+    return outgoing.slots
+
+
+def _inherit_counts(parent: Keyspace, child: Keyspace) -> None:
+    assert parent.weights.known
+    child.weights.copy_slots(parent.weights, child.slots)
+    child.key_count = parent.count(child.slots)
+    child.expiring_count, child.data_bytes = child.weights.of(child.slots)
+
+
+def _copy_slot(parent: Keyspace, slot: int, child: Keyspace) -> None:
+    items = parent.engine.items(slot)
+    while batch := list(islice(items, COPY_NAMES)):
+        keys, records = zip(*batch, strict=True)
+        child.load(slot, keys, records)
+        for number in filter(None, map(collection_id, records)):
+            low: bytes | None = b""
+            while low is not None:
+                found, low = parent.engine.members(slot, number).scan(low, COPY_NAMES, COPY_BYTES)
+                if found:
+                    child.load_members(slot, number, *zip(*found, strict=True))

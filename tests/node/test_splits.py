@@ -1,0 +1,248 @@
+"""Splits in place on real node logic and real stores: what the new group gets, crashes, and full disks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from redraft.accel.scan import key_slot
+from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.control.split_driver import SplitDriver
+from redraft.raft.entry import EntryKind
+from redraft.replica.digest import DigestBuilder
+from redraft.state.splits import is_over, outgoing_of
+from redraft.topology.group_changes import MergeGroups, SplitGroup
+from redraft.topology.slot_migrations import CancelMigration
+from redraft.topology.state import Place
+from tests.campaign import first_then_slow, seeds
+from tests.node import test_engines
+from tests.node.cluster_in_memory import Cluster
+from tests.node.test_engines import Make
+from tests.node.test_groups import KEYS, WITHIN_MS, comes_to, owner, put, read_all, stands, write_all
+
+made = test_engines.made
+VALUE = {b"$1\r\nv\r\n"}
+MEMBERS = [b"m%d" % number for number in range(300)]
+LOW, HIGH = b"{b}", b"{a}"
+"""Tags in the lower and in the upper half of the slots."""
+IN_PLACE = [("hash", "rocksdb", "rocksdb"), ("hash",), ("rocksdb",)]
+
+
+def filled(make: Make, *engines: str, seed: int = 1, **others: object) -> Cluster:
+    cluster = make(seed, *engines, **others)
+    nodes = cluster.nodes.values()
+    assert cluster.run(WITHIN_MS, until=lambda: all(each.context.semantics >= RELEASE_0_3 for each in nodes))
+    write_all(cluster)
+    for tag in (LOW, HIGH):
+        commands = [b"SADD", b"set" + tag, *MEMBERS], [b"SET", b"ttl" + tag, b"", b"EX", b"100000"]
+        assert cluster.call(1, *commands, write=True) == [b":300\r\n", b"+OK\r\n"]
+    return cluster
+
+
+def check(cluster: Cluster, *groups: int) -> None:
+    """All keys are there once, on every node; replicas are equal, and have counts that fit their keys."""
+    comes_to(cluster, *groups)
+
+    def have_caught_up() -> bool:
+        return all(
+            stands(cluster, group) == set(cluster.nodes[1].topology.records[group].voters)
+            and len(
+                {cluster.nodes[each].replicas[group].applier.applied_index for each in stands(cluster, group)}
+            )
+            == 1
+            for group in groups
+        )
+
+    assert cluster.run(WITHIN_MS, until=have_caught_up)
+    totals = [0, 0]
+    for group in groups:
+        appliers = [cluster.nodes[each].replicas[group].applier for each in stands(cluster, group)]
+        assert len({DigestBuilder(each).hexdigest for each in appliers}) == 1
+        for keyspace in (each.keyspace for each in appliers):
+            assert keyspace.counts == (keyspace.count(range(16384)), *keyspace._weigh(keyspace.slots))
+            assert keyspace.weights.of(range(16384)) == keyspace.counts[1:]
+            assert (keyspace.next_deadline_ms() is not None) == bool(keyspace.expiring_count)
+        totals = [total + count for total, count in zip(totals, appliers[0].keyspace.counts, strict=False)]
+    assert totals == [len(KEYS) + 4, 2]
+    for number in cluster.nodes:
+        assert read_all(cluster, number) == VALUE
+        for tag in (LOW, HIGH):
+            asked = [b"SMISMEMBER", b"set" + tag, *MEMBERS]
+            (reply,) = cluster.call(number, asked, write=False, group=owner(cluster, tag, number))
+            assert reply.count(b":1") == len(MEMBERS)
+
+
+def copied(cluster: Cluster) -> int:
+    """Return how many bytes were migrated, and snapshots installed."""
+    nodes = cluster.nodes.values()
+    return sum(each.context.measurements.migrated_bytes + each.hosted.installed_count for each in nodes)
+
+
+def step_reached(cluster: Cluster, number: int, step: str) -> Callable[[], bool]:
+    """Return whether a node has reached a step of the split of group 1."""
+
+    def has_reached() -> bool:
+        node = cluster.nodes[number]
+        record, keyspace = node.topology.records.get(2), node.replicas[1].applier.keyspace
+        if record is None or record.birth is None:
+            return False
+        has_ended = is_over(keyspace, record.birth.migration)
+        return (
+            has_ended
+            or {
+                "known": True,
+                "begun": outgoing_of(keyspace, record.birth.migration) is not None,
+                "divided": 2 in node.replicas,
+                "elected": bool(node.leaders.leader_of(2)),
+                "ended": False,
+            }[step]
+        )
+
+    return has_reached
+
+
+@pytest.mark.parametrize("engines", first_then_slow(IN_PLACE), ids="-".join)
+def test_split_copies_nothing(made: Make, engines: tuple[str, ...]) -> None:
+    """Both halves serve before any election timer ends, and the new log begins after the parent's BEGIN."""
+    cluster = filled(made, *engines)
+    assert key_slot(LOW) < 8192 <= key_slot(HIGH)
+    began_ms = cluster.now
+    put(cluster, SplitGroup(1))
+    comes_to(cluster, 1, 2)
+    assert cluster.now - began_ms < cluster.config.election_timeout_ms
+    first = cluster.disks[1].group(2).first_index
+    assert cluster.disks[1].group(1).slice(first - 1, first, 0)[0].kind == EntryKind.SPLIT
+    check(cluster, 1, 2)
+    assert not copied(cluster)
+    new = b"new" + HIGH
+    replies = cluster.call(1, [b"SADD", new, *MEMBERS[1:]], [b"SCARD", b"set" + HIGH], write=True, group=2)
+    assert replies == [b":299\r\n", b":300\r\n"], "a new collection gets a new id"
+    assert cluster.call(1, [b"DEL", new], write=True, group=2) == [b":1\r\n"]
+    put(cluster, MergeGroups(2, 1))
+    check(cluster, 1)
+
+
+@pytest.mark.parametrize("engines", first_then_slow(IN_PLACE), ids="-".join)
+@pytest.mark.parametrize("step", first_then_slow(["ended", "known", "begun", "divided", "elected"]))
+@pytest.mark.parametrize("seed", seeds(1, 5))
+def test_split_survives_a_power_cut_of_all_nodes(
+    made: Make, engines: tuple[str, ...], step: str, seed: int
+) -> None:
+    cluster = filled(made, *engines, seed=seed)
+    put(cluster, SplitGroup(1))
+    assert cluster.catch(WITHIN_MS, step_reached(cluster, 1 + seed % 3, step))
+    for number in (1, 2, 3):
+        cluster.crash(number)
+    for number in (1, 2, 3):
+        cluster.start(number)
+    check(cluster, 1, 2)
+
+
+def test_groups_without_snapshots_are_made_again_one_from_the_other(made: Make) -> None:
+    """A node alone, which needs no leader for that; the third group was split off the second."""
+    cluster = filled(made, "hash")
+    for files in cluster.snapshot_files.values():
+        files.capacity = 0
+    for parent in (1, 2):
+        put(cluster, SplitGroup(parent))
+        check(cluster, *range(1, parent + 2))
+    for number in (1, 2, 3):
+        assert cluster.nodes[number].replicas[2].borrows
+        cluster.crash(number)
+    node = cluster.start(1)
+    assert cluster.run(1000, until=lambda: {2, 3} <= node.replicas.keys())
+    cluster.start(2)
+    cluster.start(3)
+    check(cluster, 1, 2, 3)
+    assert not copied(cluster)
+
+
+@pytest.mark.slow
+def test_parent_stays_until_the_new_group_is_on_disk(made: Make) -> None:
+    """Although it has settled on other nodes."""
+    cluster = filled(made, "hash", size=4)
+    capacity, cluster.snapshot_files[3].capacity = cluster.snapshot_files[3].capacity, 0
+    put(cluster, SplitGroup(1))
+    check(cluster, 1, 2)
+    put(cluster, Place(1, (1, 2, 4)))
+    assert cluster.run(WITHIN_MS, until=lambda: not cluster.nodes[3].topology.reconfiguring)
+    cluster.run(1000)
+    assert 3 in stands(cluster, 1)
+    cluster.snapshot_files[3].capacity = capacity
+    check(cluster, 1, 2)
+
+
+def test_split_with_other_nodes_moves_the_replicas_afterwards(made: Make) -> None:
+    cluster = filled(made, "hash", size=4)
+    put(cluster, SplitGroup(1, (), (4, 2, 3)))
+    assert cluster.run(WITHIN_MS, until=lambda: stands(cluster, 2) >= {1, 2, 3})
+    check(cluster, 1, 2)
+    assert stands(cluster, 2) == {2, 3, 4}
+    assert copied(cluster) == 1, "one snapshot"
+
+
+def test_group_with_a_btree_is_split_by_a_migration(made: Make) -> None:
+    """Straight to the nodes that were asked for."""
+    cluster = filled(made, "hash", "btree", "hash", size=4)
+    put(cluster, SplitGroup(1, (), (4, 1, 3)))
+    check(cluster, 1, 2)
+    record = cluster.nodes[1].topology.records[2]
+    assert (record.birth, record.initial_voters) == (None, (4, 1, 3))
+    assert copied(cluster) > len(KEYS)
+
+
+@pytest.mark.slow
+def test_btree_that_was_down_gets_a_snapshot(made: Make) -> None:
+    cluster = filled(made, "hash", "hash", "btree")
+    cluster.crash(3)
+    put(cluster, SplitGroup(1))
+    comes_to(cluster, 1, 2)
+    cluster.start(3)
+    check(cluster, 1, 2)
+    assert copied(cluster) == 1
+
+
+@pytest.mark.slow
+def test_btrees_divide_by_a_copy_when_nobody_else_can(made: Make) -> None:
+    """The nodes have got that engine after BEGIN."""
+    cluster = filled(made, "hash")
+    put(cluster, SplitGroup(1))
+    assert cluster.catch(WITHIN_MS, step_reached(cluster, cluster.leader(1), "begun"))
+    for number in (1, 2, 3):
+        cluster.crash(number)
+    cluster.engines = ("btree",)
+    for number in (1, 2, 3):
+        cluster.start(number)
+    check(cluster, 1, 2)
+    assert cluster.nodes[1].topology.records[2].birth is not None
+
+
+@pytest.mark.slow
+def test_split_waits_for_room_on_a_majority_of_the_disks(made: Make) -> None:
+    """The parent keeps the keys, and serves its own half."""
+    cluster = filled(made, "rocksdb")
+    cluster.failing |= {2, 3}
+    for number in (2, 3):  # or they would get the new group's snapshot
+        cluster.nodes[number].snapshots.receiver._retry_ms[2] = cluster.now + 5000
+    put(cluster, SplitGroup(1))
+    cluster.run(5000)
+    assert cluster.call(1, [b"SCARD", b"set" + LOW], write=False) == [b":300\r\n"]
+    assert cluster.nodes[1].replicas[1].applier.keyspace.key_count == len(KEYS) + 4
+    cluster.failing.remove(2)
+    assert cluster.run(WITHIN_MS, until=lambda: not cluster.nodes[1].api.migrations)
+    cluster.failing.clear()
+    check(cluster, 1, 2)
+
+
+def test_cancelled_split_leaves_an_empty_group(made: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As a cancelled migration does."""
+    cluster = filled(made, "hash")
+    monkeypatch.setattr(SplitDriver, "_answer", lambda *_: None)  # nobody is ready
+    put(cluster, SplitGroup(1))
+    cluster.run(500)
+    assert all(node.ready for node in cluster.nodes.values())
+    (record,) = cluster.nodes[1].api.migrations
+    put(cluster, CancelMigration(record.migration_id))
+    check(cluster, 1, 2)
+    assert not cluster.nodes[1].topology.records[2].slots
