@@ -1,6 +1,6 @@
 /* The loop over a batch: calls a command in C or its handler for each request. */
 #include "collection.h"
-#include "requests.h"
+#include "record_heads.h"
 
 /* A batch frees as many deleted items as it could add, so that clients can't make garbage faster than it goes. */
 enum { WORD_BYTES_MIN = 6 };
@@ -59,16 +59,23 @@ static PyObject *end_command(batch *b, PyObject *reply) {
     return reply;
 }
 
-PyObject *execute_command(batch *b, const request *r) {
+static PyObject *run_command(batch *b, const request *r) {
     const command *c = r->command;
-    if ((c->writes && !b->may_write) || (b->observed && has_key_in(b, r, is_observed))) return DECLINED;
-    begin_command(b);
     value v;
     if (!(*c->types ? find_typed(b, r->keys[0], c->types, &v) : find_value(b, r->keys[0], &v))) return DECLINED;
     int64_t visits_left = b->changes.visits_left;
     PyObject *reply = end_command(b, call_function(b, r, &v));
     if (reply == DECLINED) b->changes.visits_left = visits_left;
     else if (!c->writes) count_lookups(b, r, &v);
+    return reply;
+}
+
+PyObject *execute_command(batch *b, const request *r) {
+    if ((r->command->writes && !b->may_write) || (b->observed && has_key_in(b, r, is_observed))) return DECLINED;
+    begin_command(b);
+    bool has_stand_ins = b->table->cache && add_stand_ins(b->table, r);
+    PyObject *reply = run_command(b, r);
+    if (has_stand_ins) remove_stand_ins(b->table, r);
     return reply;
 }
 

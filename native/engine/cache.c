@@ -1,5 +1,7 @@
 #include "cache.h"
 
+#include "record_heads.h"
+
 static PyObject *read_key;
 
 void init_caches(void) { read_key = allocated(PyUnicode_InternFromString("read_key")); }
@@ -9,6 +11,8 @@ void cache_free(cache *c) {
     Py_XDECREF(c->engine);
     Py_XDECREF(c->memtables);
     PyBuffer_Release(&c->sizes);
+    PyBuffer_Release(&c->kinds);
+    forget_heads(c);
     PyMem_Free(c);
 }
 
@@ -31,6 +35,7 @@ void cache_count_members(cache *c, int slot, const node *members, int sign) {
 }
 
 void cache_slot_deleted(cache *c, int slot) {
+    forget_heads(c);
     /* Pages that are never written take no memory. */
     if (c->keys.slot_bytes[slot]) count(&c->keys, slot, -c->keys.slot_bytes[slot]);
     if (c->members.slot_bytes[slot]) count(&c->members, slot, -c->members.slot_bytes[slot]);
@@ -57,12 +62,19 @@ int64_t cache_add_key(table *t, hashed_key key, item *it) {
     return bytes;
 }
 
+void cache_remove_key(table *t, hashed_key key) {
+    item *it = tree_delete(&t->keys[key.slot], key.hash, key.name);
+    count(&t->cache->keys, key.slot, -weight(t->cache, it));
+    item_release(it);
+}
+
 bool cache_load_key(table *t, hashed_key key) {
     cache *c = t->cache;
     if (cache_has_slot(t, key.slot) || table_get(t, key)) return true;
     item *it = table_get(c->memtable, key);
     if (!it && c->immutable) it = table_get(c->immutable, key);
-    if (it && it->kind == VALUE_DELETED) return true;
+    const item *newest = it ? it : find_head(c, key);
+    if (newest && newest->kind == VALUE_DELETED) return true;
     it = it ? item_retain(it) : read_stored(c, key);
     if (!it) return !PyErr_Occurred();
     cache_add_key(t, key, it);
@@ -76,11 +88,21 @@ void cache_members_missed(cache *c, int slot, uint64_t id, uint64_t size, uint64
 
 /* ---- writing ---- */
 
-static void write_through(cache *c, node **tree, uint64_t order, slice name, item *it) {
+/* Return the item that the memtable has now. */
+static item *write_through(cache *c, node **tree, uint64_t order, slice name, item *it) {
     it = it ? item_retain(it) : item_of_deletion(name);
     item *old = tree_put(tree, order, it);
     c->dirty_bytes += weight(c, it) - weight(c, old);
+    if (old && old->replaces_head) it->replaces_head = true;
     item_release(old);
+    return it;
+}
+
+static void write_key_through(cache *c, hashed_key key, const item *old, item *it) {
+    item *written = write_through(c, &c->memtable->keys[key.slot], key.hash, key.name, it);
+    if (has_head(c, old)) written->replaces_head = true;
+    if (it && c->kinds.buf) ((uint8_t *)c->kinds.buf)[key.slot] |= has_head(c, it) ? WITH_HEADS : WITHOUT_HEADS;
+    forget_head(c, key);
 }
 
 void cache_key_written(cache *c, hashed_key key, const item *old, item *it) {
@@ -88,12 +110,12 @@ void cache_key_written(cache *c, hashed_key key, const item *old, item *it) {
     if (!old || !it) *slot_size(c, key.slot) += it ? 1 : -1;
     int64_t grown = weight(c, it) - weight(c, old);
     if (grown) count(&c->keys, key.slot, grown);
-    write_through(c, &c->memtable->keys[key.slot], key.hash, key.name, it);
+    write_key_through(c, key, old, it);
 }
 
 void cache_insert_uncached(cache *c, hashed_key key, item *it) {
     ++*slot_size(c, key.slot);
-    write_through(c, &c->memtable->keys[key.slot], key.hash, key.name, it);
+    write_key_through(c, key, NULL, it);
 }
 
 void cache_member_written(cache *c, int slot, uint64_t id, slice name, const item *old, item *it) {

@@ -25,6 +25,9 @@ typedef struct cache {
     table *memtable, *immutable;
     int64_t item_bytes, key_bytes_max, dirty_bytes;
     int64_t slack_bytes; /* by which the keys may exceed their limit, so that a batch finds what was loaded for it */
+    Py_buffer kinds;       /* of each slot's records (record_heads.h); NULL for a cache without a store */
+    size_t head_bytes_min; /* records from this length on have heads; 0 if none has */
+    node *heads;
     usage keys, members;
 } cache;
 
@@ -40,6 +43,8 @@ static inline bool cache_has_slot(const table *t, int slot) {
 /* Cache the current item of a key that is not cached; takes over the reference, and returns the item's memory. */
 int64_t cache_add_key(table *t, hashed_key key, item *it);
 
+/* The opposite. */
+void cache_remove_key(table *t, hashed_key key);
 /* Call `load_key` before a key is read or written: it is in the table then, if it exists.  False after an exception. */
 bool cache_load_key(table *t, hashed_key key);
 static inline bool load_key(table *t, hashed_key key) { return !t->cache || cache_load_key(t, key); }

@@ -16,6 +16,7 @@ typedef struct {
     uint32_t references, name_size;
     uint16_t inline_size;
     uint8_t kind;
+    bool is_stand_in : 1, replaces_head : 1; /* record_heads.h; the second: the store may have a head of this key */
     _Alignas(8) char data[]; /* the name, then the value or an aligned `item_link` */
 } item;
 

@@ -5,6 +5,7 @@
  */
 #include "batch.h"
 #include "overlay.h"
+#include "record_heads.h"
 #include "survey.h"
 
 typedef struct {
@@ -339,16 +340,44 @@ METHOD(limit_keys, 1) {
     Py_RETURN_NONE;
 }
 
-METHOD(survey, 2) {
+METHOD(survey, 3) {
     slice data;
     uint64_t keys_max;
     if (!is_cache(t) || !as_slice(args[0], &data) || !as_number(args[1], &keys_max)) return NULL;
-    return survey_requests(t, data, keys_max);
+    return survey_requests(t, data, keys_max, args[2] == Py_True);
 }
 
 METHOD(uncached, 2) { return is_cache(t) ? uncached_keys(t, args[0], args[1]) : NULL; }
 
 METHOD(fill, 3) { return is_cache(t) ? fill_cache(t, args[0], args[1], args[2]) : NULL; }
+
+METHOD(use_heads, 2) {
+    uint64_t bytes_min;
+    if (!is_cache(t) || !as_number(args[1], &bytes_min)) return NULL;
+    cache *c = t->cache;
+    if (c->kinds.buf || PyObject_Size(args[0]) != SLOTS || !PyByteArray_Check(args[0])) {
+        return PyErr_Format(PyExc_ValueError, "not a byte for each slot, or not the first call");
+    }
+    c->head_bytes_min = bytes_min;
+    return PyObject_GetBuffer(args[0], &c->kinds, PyBUF_WRITABLE) == 0 ? Py_NewRef(Py_None) : NULL;
+}
+
+METHOD(fill_heads, 3) { return is_cache(t) ? fill_heads(t, args[0], args[1], args[2]) : NULL; }
+
+METHOD(forget_heads, 1) {
+    uint64_t count_max;
+    if (!is_cache(t) || !as_number(args[0], &count_max)) return NULL;
+    if (tree_size(t->cache->heads) > count_max) forget_heads(t->cache);
+    Py_RETURN_NONE;
+}
+
+METHOD(stored_keys, 5) {
+    table *memtable;
+    uint64_t version, at, rank;
+    if (!is_cache(t) || !as_table(args[0], &memtable) || !as_number(args[1], &version)) return NULL;
+    if (!as_number(args[3], &at) || !as_number(args[4], &rank)) return NULL;
+    return stored_keys(t->cache, memtable, args[2], at, rank, (uint32_t)version);
+}
 
 METHOD(trim, 0) {
     if (!is_cache(t)) return NULL;
@@ -454,7 +483,9 @@ static PyMethodDef methods[] = {
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),
     ROW(insert_uncached),
-    ROW(limit_keys), ROW(survey), ROW(uncached), ROW(fill), ROW(trim), ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
+    ROW(limit_keys), ROW(survey), ROW(uncached), ROW(fill), ROW(trim),
+    ROW(use_heads), ROW(fill_heads), ROW(forget_heads), ROW(stored_keys),
+    ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
     ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(execute), ROW(expire_due),
     {0},
 };

@@ -2,7 +2,7 @@
 
 #include "collection.h"
 #include "overlay.h"
-#include "requests.h"
+#include "record_heads.h"
 
 /* What the writes of a batch add to a cache, at most, for each of its bytes; more only if they edit long values. */
 enum { GROWTH_FACTOR = 4 };
@@ -11,6 +11,7 @@ typedef struct {
     const table *table;
     PyObject *slots, *keys;
     buffer others;
+    PyObject *head_slots, *head_keys; /* those of which the head will do; NULL if heads are not used */
 } survey;
 
 /* Set the item of a key, NULL if it does not exist; return false if only the store can tell. */
@@ -19,7 +20,10 @@ static bool is_known(const table *t, hashed_key key, const item **it) {
     if ((*it = table_get(t, key)) || cache_has_slot(t, key.slot)) return true;
     *it = table_get(c->memtable, key);
     if (!*it && c->immutable) *it = table_get(c->immutable, key);
-    if (!*it) return false;
+    if (!*it) {
+        const item *head = find_head(c, key);
+        return head && head->kind == VALUE_DELETED;
+    }
     if ((*it)->kind == VALUE_DELETED) *it = NULL;
     return true;
 }
@@ -33,6 +37,12 @@ static bool lacks_members(const table *t, int slot, const item *it) {
 static void note_key(survey *s, hashed_key key) {
     append_object(s->slots, allocated(PyLong_FromLong(key.slot)));
     append_object(s->keys, new_bytes(key.name));
+}
+
+static void note_head(survey *s, hashed_key key) {
+    if (find_head(s->table->cache, key)) return;
+    append_object(s->head_slots, allocated(PyLong_FromLong(key.slot)));
+    append_object(s->head_keys, new_bytes(key.name));
 }
 
 static void note_other(survey *s, const request *r) {
@@ -56,20 +66,22 @@ static void survey_part(survey *s, slice data, uint64_t keys_max, bool is_nested
         bool is_other = !r->command;
         for (int i = 0; i < r->key_count; i++) {
             const item *it;
-            if (!is_known(s->table, r->keys[i], &it)) note_key(s, r->keys[i]);
-            else is_other |= lacks_members(s->table, r->keys[i].slot, it);
+            if (is_known(s->table, r->keys[i], &it)) is_other |= lacks_members(s->table, r->keys[i].slot, it);
+            else if (s->head_keys && needs_only_heads(r)) note_head(s, r->keys[i]);
+            else note_key(s, r->keys[i]);
         }
         if (is_other) note_other(s, r);
     }
 }
 
-PyObject *survey_requests(table *t, slice data, uint64_t keys_max) {
-    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), {0}};
+PyObject *survey_requests(table *t, slice data, uint64_t keys_max, bool uses_heads) {
+    PyObject *head_slots = allocated(PyList_New(0)), *head_keys = allocated(PyList_New(0));
+    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), {0}, head_slots, uses_heads ? head_keys : NULL};
     t->cache->slack_bytes += GROWTH_FACTOR * (int64_t)data.size;
     survey_part(&s, data, keys_max, false);
     PyObject *others = new_bytes(s.others.size ? contents(&s.others) : LITERAL(""));
     PyMem_Free(s.others.data);
-    return Py_BuildValue("NNN", s.slots, s.keys, others);
+    return Py_BuildValue("NNNNN", s.slots, s.keys, head_slots, head_keys, others);
 }
 
 static bool key_at(PyObject *slots, PyObject *keys, Py_ssize_t at, hashed_key *key) {
@@ -80,7 +92,7 @@ static bool key_at(PyObject *slots, PyObject *keys, Py_ssize_t at, hashed_key *k
 }
 
 PyObject *uncached_keys(table *t, PyObject *slots, PyObject *keys) {
-    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), {0}};
+    survey s = {t, allocated(PyList_New(0)), allocated(PyList_New(0)), {0}, NULL, NULL};
     hashed_key key;
     const item *it;
     for (Py_ssize_t at = 0; at < PyList_Size(keys) && key_at(slots, keys, at, &key); at++) {
@@ -105,4 +117,13 @@ PyObject *fill_cache(table *t, PyObject *slots, PyObject *keys, PyObject *record
         has_collections |= lacks_members(t, key.slot, it);
     }
     return PyErr_Occurred() ? NULL : PyBool_FromLong(has_collections);
+}
+
+PyObject *fill_heads(table *t, PyObject *slots, PyObject *keys, PyObject *heads) {
+    hashed_key key;
+    for (Py_ssize_t at = 0; at < PyList_Size(keys) && key_at(slots, keys, at, &key); at++) {
+        PyObject *head = PyList_GetItem(heads, at);
+        if (!head || !keep_head(t->cache, key, head)) return NULL;
+    }
+    return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
 }

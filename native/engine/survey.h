@@ -1,6 +1,6 @@
 /*
  * Finds the keys that a batch needs and a cache lacks, and takes their records in bulk.  redraft/accel/_engine.pyi
- * describes the three functions as methods of the table.  They return NULL after an exception.
+ * describes the functions as methods of the table.  They return NULL after an exception.
  *
  * None of them changes what a command finds: a record enters the cache only if no memtable knows its key.
  */
@@ -9,8 +9,9 @@
 
 #include "cache.h"
 
-PyObject *survey_requests(table *t, slice data, uint64_t keys_max);
+PyObject *survey_requests(table *t, slice data, uint64_t keys_max, bool uses_heads);
 PyObject *uncached_keys(table *t, PyObject *slots, PyObject *keys);
 PyObject *fill_cache(table *t, PyObject *slots, PyObject *keys, PyObject *records);
+PyObject *fill_heads(table *t, PyObject *slots, PyObject *keys, PyObject *heads);
 
 #endif

@@ -65,9 +65,12 @@ class Table:
     def cache_bytes(self) -> tuple[int, int, int]:
         """Return the memory of the memtable, of the cached keys, and of the cached members."""
 
-    def survey(self, requests: bytes, keys_max: int, /) -> tuple[list[int], list[bytes], bytes]:
+    def survey(
+        self, requests: bytes, keys_max: int, uses_heads: bool, /
+    ) -> tuple[list[int], list[bytes], list[int], list[bytes], bytes]:
         """Return the slots and keys of commands in C that only the store knows, and the other requests.
 
+        With `uses_heads`, the second pair of lists has the keys of which a head will do.
         Commands on uncached collections are among the others too.  It stops after `keys_max` keys.
         """
 
@@ -76,6 +79,23 @@ class Table:
 
     def fill(self, slots: list[int], keys: list[bytes], records: list[bytes | None], /) -> bool:
         """Cache what the store has of such keys; return whether one has an uncached collection."""
+
+    def use_heads(self, kinds: bytearray, bytes_min: int, /) -> None:
+        """Give heads to records of so many bytes, to none if 0; writes set the bits of their slots' kinds."""
+
+    def fill_heads(self, slots: list[int], keys: list[bytes], heads: list[bytes | None], /) -> None:
+        """Keep the heads that the store has, until their keys are written; None if it lacks the key."""
+
+    def forget_heads(self, count_max: int, /) -> None:
+        """Drop what `fill_heads` has kept, if that is more than so many."""
+
+    def stored_keys(
+        self, memtable: Table, version: int, slots: list[int], at: int, rank: int, /
+    ) -> tuple[list[bytes], list[bytes | None], list[bytes], list[bytes | None], int, int]:
+        """Return some keys of a cache's memtable, from a rank in `slots[at]` on, as the store has them.
+
+        The result has keys, records, the keys of heads, heads, and `at` and `rank` for the next call.
+        """
 
     def trim(self) -> None:
         """Evict down to the limit; `survey` and `fill` let the cache exceed it until then."""

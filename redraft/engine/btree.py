@@ -72,6 +72,7 @@ class BTreeStore:
     needs_refresh = True
     tells_waits = False
     copies_by_links = False
+    wants_heads = False
     file_format = ""
 
     def __init__(self, path: Path) -> None:

@@ -2,7 +2,8 @@
 
 Commands run in C on the cache as they do on the engine in memory.  The cache writes through to a memtable in
 C, which has all keys and the members of cached collections.  Deadlines, tombstones and the members of other
-collections are in the memtable of `DiskEngine`.  A checkpoint writes both, in the same format.
+collections are in the memtable of `DiskEngine`.  A checkpoint writes both, in the same format,
+and the heads of long records (`redraft.engine.record_heads`).
 
 A collection is cached whole or not at all.  A new one is cached; an evicted one is loaded again in steps when
 it is used often.  Invariant: between two checkpoints, its writes are in only one of the two memtables.
@@ -12,7 +13,9 @@ from __future__ import annotations
 
 import weakref
 from binascii import crc32
-from collections.abc import Iterable, Sequence
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress
 from typing import Final
 
@@ -20,17 +23,22 @@ from redraft.accel.native import NATIVE
 from redraft.accel.table import Table
 from redraft.engine.cached_member_map import CachedMemberMap, MemberLoader
 from redraft.engine.disk_engine import MEMTABLE_BYTES_MAX, DiskEngine, parse_prefix, prefix_of
-from redraft.engine.disk_store import DiskStore, Write
+from redraft.engine.disk_store import DiskStore, Write, prefix_end
 from redraft.engine.interface import Cached
 from redraft.engine.memtable import Layer, pack_position
 from redraft.engine.native_hash_engine import NativeMemberMap
-from redraft.engine.native_layer import KEYS, NativeLayer
+from redraft.engine.native_layer import NativeLayer
 from redraft.engine.python_hash_engine import LAZY_FREE_MAX
+from redraft.engine.record_heads import HEADED_BYTES_MIN, HEADS, WITH_HEADS, WITHOUT_HEADS, head_of
+from redraft.engine.store_reader import NotCachedError
+from redraft.topology.slots import SLOTS
 
 ITEM_OVERHEAD_BYTES: Final = 72
 """The memory of an item in C besides its name and value: its header, and entries in cache and memtable."""
 COLLECTIONS_BYTES_MAX: Final = 256 << 20
 """Of a group that shares its limit: they may be a single collection, which is freed in one go."""
+HEADS_MAX: Final = 8192
+"""Heads that are kept for entries that have yet to be applied."""
 ABSENT_SHARE: Final = 4
 """The keys that the store is known to lack may take a quarter of `memtable_bytes_max`."""
 
@@ -51,6 +59,7 @@ class CachedDiskEngine(DiskEngine):
         "_checkpointed",
         "_frozen",
         "_frozen_bytes",
+        "_kinds",
         "_owed_bytes_max",
         "_written",
         "loader",
@@ -78,6 +87,15 @@ class CachedDiskEngine(DiskEngine):
         self.table.become_cache(
             weakref.proxy(self), self.sizes, self._written, ITEM_OVERHEAD_BYTES, memtable_bytes_max
         )
+        self._kinds = bytearray(self.state.kinds or SLOTS)
+        """By slot: whether it may have records with heads, and without."""
+        if not self.state.kinds:
+            for slot in self.state.slot_sizes:
+                self._kinds[slot] = WITHOUT_HEADS
+            if next(store.range(HEADS, prefix_end(HEADS)), None) is not None:
+                while not store.delete_ranges([(HEADS, prefix_end(HEADS))]):
+                    pass
+        self.table.use_heads(self._kinds, HEADED_BYTES_MIN if store.wants_heads else 0)
 
     # ---- called by the cache ----
 
@@ -158,6 +176,8 @@ class CachedDiskEngine(DiskEngine):
         deleted = [slot for slot in slots if self.sizes[slot] or even_if_empty]
         super().delete_slots(deleted, even_if_empty=True)
         self.loader.cancel()
+        for slot in deleted:
+            self._kinds[slot] = 0
         for table in (self.table, self._written, self._frozen):
             if table is not None:
                 for slot in deleted:
@@ -165,10 +185,17 @@ class CachedDiskEngine(DiskEngine):
 
     # ---- loading ahead ----
 
-    def load_keys_of(self, requests: bytes, keys_max: int) -> bytes:
+    def load_keys_of(self, requests: bytes, keys_max: int, uses_heads: bool = False, /) -> bytes:
         """See `DurableEngine.load_keys_of`."""
-        slots, keys, others = self.table.survey(requests, keys_max)
-        return self.table.survey(requests, keys_max)[2] if keys and self._fill(slots, keys) else others
+        slots, keys, head_slots, head_keys, others = self.table.survey(requests, keys_max, uses_heads)
+        missed, has_collections = NotCachedError(), False
+        for fill, wanted in ((self._fill, (slots, keys)), (self._fill_heads, (head_slots, head_keys))):
+            try:
+                has_collections |= bool(wanted[0]) and fill(*wanted)
+            except NotCachedError as more:
+                missed.add(more)
+        missed.raise_if_any()
+        return self.table.survey(requests, keys_max, uses_heads)[-1] if has_collections else others
 
     def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
         """See `DurableEngine.load_keys`."""
@@ -176,10 +203,7 @@ class CachedDiskEngine(DiskEngine):
 
     def _fill(self, slots: list[int], keys: list[bytes]) -> bool:
         """Read keys that only the store knows; return whether one has an uncached collection."""
-        prefix, absent = self._prefix, self._absent
-        stored = [
-            prefix(slot) + pack_position(crc32(key)) + key for slot, key in zip(slots, keys, strict=True)
-        ]
+        stored, absent = self._stored_keys(slots, keys), self._absent
         if absent and not absent.isdisjoint(stored):
             unknown = [each not in absent for each in stored]
             slots, keys, stored = (list(compress(each, unknown)) for each in (slots, keys, stored))  # type: ignore[assignment]
@@ -188,8 +212,37 @@ class CachedDiskEngine(DiskEngine):
             self._note_absent([each for each, record in zip(stored, records, strict=True) if record is None])
         return self.table.fill(slots, keys, records)
 
+    def _fill_heads(self, slots: list[int], keys: list[bytes]) -> bool:
+        """Do what `_fill` does for keys that will be replaced: read only the records without heads."""
+        kinds, read = self._kinds, self.reader.get_many
+        stored = self._stored_keys(slots, keys)
+        found: list[bytes | None] = [None] * len(keys)
+        if headed := [at for at, slot in enumerate(slots) if kinds[slot] & WITH_HEADS]:
+            for at, head in zip(headed, read([HEADS + stored[at] for at in headed]), strict=True):
+                found[at] = head
+        records: list[bytes | None] = [None] * len(keys)
+        if others := [at for at, slot in enumerate(slots) if kinds[slot] & WITHOUT_HEADS and not found[at]]:
+            for at, record in zip(others, read([stored[at] for at in others]), strict=True):
+                records[at] = record
+        has_collections = False
+        if any(records):
+            has_collections = self.table.fill(slots, keys, records)
+            rest = [at for at, record in enumerate(records) if record is None]
+            slots, keys, found = (
+                [slots[at] for at in rest],
+                [keys[at] for at in rest],
+                [found[at] for at in rest],
+            )
+        self.table.fill_heads(slots, keys, found)
+        return has_collections
+
+    def _stored_keys(self, slots: Sequence[int], keys: Sequence[bytes]) -> list[bytes]:
+        prefix = self._prefix
+        return [prefix(slot) + pack_position(crc32(key)) + key for slot, key in zip(slots, keys, strict=True)]
+
     def trim_cache(self) -> None:
         """See `DurableEngine.trim_cache`."""
+        self.table.forget_heads(HEADS_MAX)
         self.table.trim()
 
     # ---- members ----
@@ -286,12 +339,50 @@ class CachedDiskEngine(DiskEngine):
         table, versions = self._checkpointed
         layers = super()._checkpoint_layers()
         for slot in table.used_slots():
-            version = versions.get(slot, self.state.first_version)
-            for number in (KEYS, *table.collection_ids(slot)):
-                prefix = prefix_of(version, slot, number)
+            for number in table.collection_ids(slot):
+                prefix = prefix_of(versions.get(slot, self.state.first_version), slot, number)
                 assert prefix not in layers, "written to both memtables"
                 layers[prefix] = NativeLayer(table, slot, number)
         return layers
+
+    def _stored_kinds(self) -> bytes:
+        has_heads = self.state.kinds or WITH_HEADS in self._kinds or WITH_HEADS | WITHOUT_HEADS in self._kinds
+        return bytes(self._kinds) if has_heads else b""
+
+    def _writes(self, layers: dict[bytes, Layer], prefixes: list[bytes]) -> Iterator[Iterable[Write]]:
+        """Merge the keys of the memtable in C, which come for many slots at once, with the rest."""
+        others = deque(prefixes)
+        for keys, values in self._written_keys():
+            first = 0
+            while others and others[0] < keys[-1]:
+                prefix = others.popleft()
+                end = bisect_left(keys, prefix, first)
+                yield zip(keys[first:end], values[first:end], strict=True)
+                yield layers[prefix].writes(prefix)
+                first = end
+            yield zip(keys[first:], values[first:], strict=True)
+        yield from super()._writes(layers, list(others))
+
+    def _written_keys(self) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
+        """Yield the checkpoint's keys and their records in parts, and then their heads."""
+        assert self._checkpointed is not None
+        table, versions = self._checkpointed
+        first_version = self.state.first_version
+        by_version: dict[int, list[int]] = {}
+        for slot in table.used_slots():
+            by_version.setdefault(versions.get(slot, first_version), []).append(slot)
+        heads = []
+        for version, slots in sorted(by_version.items()):
+            at = rank = 0
+            while at < len(slots):
+                keys, records, head_keys, some, at, rank = self.table.stored_keys(
+                    table, version, slots, at, rank
+                )
+                if keys:
+                    yield keys, records
+                if head_keys:
+                    heads.append((head_keys, some))
+        yield from heads
 
     def finish_checkpoint(self) -> None:
         """See `DurableEngine.finish_checkpoint`."""
@@ -302,11 +393,22 @@ class CachedDiskEngine(DiskEngine):
         self.table.discard(self._frozen)
         self._checkpointed, self._frozen, self._frozen_bytes = None, None, 0
         self.table.set_memtables(self._written, None)
+        self.table.forget_heads(0)
         self._forget_absent()
+
+    def load(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """See `Engine.load`."""
+        super().load(slot, keys, records)
+        heads = list(map(head_of, records)) if self._store.wants_heads else [None]
+        self._kinds[slot] |= WITH_HEADS * any(heads) | WITHOUT_HEADS * (not all(heads))
+        if any(heads):
+            stored = self._stored_keys([slot] * len(keys), keys)
+            self.bulk_load((HEADS + key, head) for key, head in zip(stored, heads, strict=True) if head)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
         """See `LayeredStore.bulk_load`."""
         super().bulk_load(batch)
+        self.table.forget_heads(0)
         self._forget_absent()
 
 

@@ -10,6 +10,7 @@ crash the log has the rest.  `redraft.engine.layered_store` reads through these 
     deadline  = version u32, slot u16, "e", deadline u64, key           -> nothing
     tombstone = FF "j", prefix                                          -> nothing: all below it is deleted
     FF "c" -> the checkpoint's metadata; FF "s" -> `EngineState`
+    FF "h", key of a long record -> its head (`redraft.engine.record_heads`)
     FF "r" -> nothing: the space of deleted data has yet to be reclaimed (`redraft.engine.shrinkage`)
 
 Numbers are big-endian.  To delete a slot the engine increments its version; to delete a collection it adds a
@@ -34,7 +35,7 @@ import msgspec
 
 from redraft.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.engine.disk_member_map import DiskMemberMap
-from redraft.engine.disk_store import DiskStore, KeyRange, PageRequest, StoreView, prefix_end
+from redraft.engine.disk_store import DiskStore, KeyRange, PageRequest, StoreView, Write, prefix_end
 from redraft.engine.interface import POSITION_END, Chunk
 from redraft.engine.layered_store import LayeredStore
 from redraft.engine.memtable import (
@@ -46,6 +47,7 @@ from redraft.engine.memtable import (
     Memtable,
     pack_position,
 )
+from redraft.engine.record_heads import HEADS
 from redraft.engine.shrinkage import Shrinkage
 from redraft.topology.slots import SLOTS
 
@@ -115,6 +117,8 @@ class EngineState(msgspec.Struct, array_like=True):
     """By slot: its first deadline, or an earlier time."""
     last_collection: int = 0
     """The highest collection id so far."""
+    kinds: bytes = b""
+    """By slot (`redraft.engine.record_heads`); empty if no head is valid.  Releases 0.1 and 0.2 drop it."""
 
 
 class DiskEngine(LayeredStore):
@@ -325,7 +329,7 @@ class DiskEngine(LayeredStore):
 
     # ---- loading ahead ----
 
-    def load_keys_of(self, requests: bytes, _keys_max: int) -> bytes:
+    def load_keys_of(self, requests: bytes, _keys_max: int, _uses_heads: bool = False, /) -> bytes:
         """See `DurableEngine.load_keys_of`: this class knows no command."""
         return requests
 
@@ -453,6 +457,7 @@ class DiskEngine(LayeredStore):
         sizes = self.sizes
         self.state.slot_sizes = {slot: sizes[slot] for slot in compress(_ALL_SLOTS, sizes)}
         self.state.expiry_bounds = self._expiry_queue.bounds
+        self.state.kinds = self._stored_kinds()
         self._immutable_reclaims = self.shrinkage.checkpoint_begins(sum(self.state.slot_sizes.values()))
         if self._immutable_reclaims:
             immutable.put(RECLAIM_KEY, b"", b"")
@@ -460,6 +465,10 @@ class DiskEngine(LayeredStore):
         immutable.put(STATE_KEY, b"", msgspec.msgpack.encode(self.state))
         self._immutable, self._immutable_index = immutable, self.last_applied
         self._immutable_tombstones, self._new_tombstones = self._new_tombstones, []
+
+    def _stored_kinds(self) -> bytes:
+        """Return `EngineState.kinds`: this class leaves heads as they are, so they are no longer valid."""
+        return b""
 
     def recover(self) -> None:
         """See `DurableEngine.recover`."""
@@ -494,7 +503,11 @@ class DiskEngine(LayeredStore):
     def _write_layers(self, layers: dict[bytes, Layer]) -> None:
         deleted = frozenset(self._immutable_tombstones)
         prefixes = [prefix for prefix in sorted(layers) if prefix[:SLOT_BYTES] not in deleted]
-        self._store.write(chain.from_iterable(layers[prefix].writes(prefix) for prefix in prefixes))
+        self._store.write(chain.from_iterable(self._writes(layers, prefixes)))
+
+    def _writes(self, layers: dict[bytes, Layer], prefixes: list[bytes]) -> Iterator[Iterable[Write]]:
+        """Yield the checkpoint's writes in order, in parts."""
+        return (layers[prefix].writes(prefix) for prefix in prefixes)
 
     def finish_checkpoint(self) -> None:
         """See `DurableEngine.finish_checkpoint`."""
@@ -527,7 +540,10 @@ class DiskEngine(LayeredStore):
     def _delete_below_tombstones(self) -> None:
         """Delete what is below the oldest tombstones, as far as the store gets in a step; then these too."""
         prefixes = list(islice(self._tombstones, TOMBSTONES_MAX))
-        ranges = _ranges_below(prefixes)
+        slots = [HEADS + prefix for prefix in prefixes if len(prefix) == SLOT_BYTES and self.state.kinds]
+        heads, ranges = _ranges_below(slots), _ranges_below(prefixes)
+        while heads:
+            del heads[: self._store.delete_ranges(heads)]
         done, count = set(prefixes), self._store.delete_ranges(ranges)
         if count < len(ranges):
             with closing(self._store.view()) as view:

@@ -170,6 +170,10 @@ class DiskStore(Protocol):
         """Stores with the same format open the files of each other's copies; "" if these are not sent."""
 
     @property
+    def wants_heads(self) -> bool:
+        """Whether a second key for each long record costs little to write (`redraft.engine.record_heads`)."""
+
+    @property
     def copies_by_links(self) -> bool:
         """Whether `copy_to` shares the files by hard links, so that it needs neither time nor space."""
 

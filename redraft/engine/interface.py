@@ -307,10 +307,11 @@ class DurableEngine(Engine, Protocol):
     def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
         """Cache keys with one batch of reads, so that NotCachedError names all that are missing."""
 
-    def load_keys_of(self, requests: bytes, keys_max: int, /) -> bytes:
+    def load_keys_of(self, requests: bytes, keys_max: int, uses_heads: bool = False, /) -> bytes:
         """Do that for the commands that the engine knows, until `keys_max` keys were not cached.
 
-        Return the other requests, and the commands on uncached collections.
+        Return the other requests, and the commands on uncached collections.  With `uses_heads` the caller
+        expects the engine to execute those that it knows, so it may leave out values that they only replace.
         """
 
     def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:

@@ -161,6 +161,7 @@ class RocksDBStore:
 
     needs_refresh = False
     copies_by_links = True
+    wants_heads = True
 
     def __init__(self, path: Path, pause: Callable[[], None] = lambda: None) -> None:
         """Open the database in a directory, or create it; raises StoreCorruptionError and OSError.

@@ -57,7 +57,7 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
     """
     engine = cast("DurableEngine", keyspace.engine)
     try:
-        if others := engine.load_keys_of(requests, keys_max):
+        if others := engine.load_keys_of(requests, keys_max, seed is not None and _runs_in_c(keyspace)):
             survey = _Survey(keyspace, engine)
             survey.add(others)
             survey.load_keys()
@@ -68,6 +68,11 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
         raise
     except Exception:  # as in `redraft.state.execute`, a bug must not stop every replica
         log.exception("looking for the keys of requests had an internal error:")
+
+
+def _runs_in_c(keyspace: Keyspace) -> bool:
+    """Whether nobody observes the writes; otherwise they may go to handlers, which read the old records."""
+    return keyspace.tracker is None and keyspace.changes is None and not keyspace.readers
 
 
 class _Survey:

@@ -55,7 +55,7 @@ IMPURE_MODULES = {
     "asyncio", "datetime", "multiprocessing", "os", "random", "secrets", "select",
     "socket", "ssl", "subprocess", "threading", "time", "trio",
 }  # fmt: skip
-ON_DISK = {"engine/disk_store.py": {"os"}}
+ON_DISK = {"engine/disk_store.py": {"os"}, "engine/rocksdb_compaction.py": {"threading"}}
 """Where a layer that decides has its files."""
 FILES = sorted(PACKAGE.rglob("*.py"))
 OTHERS = [path for name in ("tests", "benchmarks") for path in sorted((ROOT / name).rglob("*.py"))]

@@ -17,6 +17,7 @@ class MemoryStore:
     needs_refresh = False
     tells_waits = False
     copies_by_links = True
+    wants_heads = True
     file_format = ""
 
     def __init__(
