@@ -236,6 +236,14 @@ def test_sender_that_cannot_use_its_files_sends_the_common_format(
     assert transfer.formats[-1] == "stream"
 
 
+def test_files_that_are_mostly_garbage_are_not_sent(begin: Begin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_sender, "GARBAGE_BYTES", 0)
+    monkeypatch.setattr(snapshot_sender, "GARBAGE_FACTOR", 0.5)
+    transfer = begin()
+    transfer.finish()
+    assert (transfer.formats, restarts(transfer.cluster)) == (["stream"], 0)
+
+
 def test_receiver_without_room_takes_nothing(
     begin: Begin, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -111,8 +111,7 @@ class ReplicaLoader:
         initial = self._startup.initial_configuration(number)
         if initial.nodes or snapshot is not None or view.last_index or number in self._snapshots.damaged:
             return self._open(group, initial, first_start=first_start)
-        if self._context.node_id in self._founders(number):
-            self._storage.drop(number)  # a division may have ended just before a crash
+        self._storage.drop(number)  # a division or a snapshot may have ended just before a crash
         return self.make_blank(group) if number == TOPOLOGY_GROUP else None
 
     def _open(self, group: Group, configuration: Configuration, *, first_start: bool) -> Replica | None:
@@ -313,6 +312,10 @@ class ReplicaLoader:
             self._storage.discard_staged(group)
 
     # ---- removing ----
+
+    def tick(self, now_ms: float) -> None:
+        """See `ReplicaStorage.tick`."""
+        self._storage.tick(now_ms)
 
     def delete_state(self, group: int) -> None:
         """Delete a group's snapshots and state."""

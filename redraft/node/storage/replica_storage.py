@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -21,7 +22,7 @@ from redraft.engine.disk_engine import DiskEngine
 from redraft.engine.disk_store import DiskStore, damage_note
 from redraft.engine.hash_engine import HashEngine
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.storage.transfer_directories import INCOMING, OUTGOING, TransferDirectories
+from redraft.node.storage.transfer_directories import INCOMING, OUTGOING, RETRY_MS, TransferDirectories
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoint
@@ -84,6 +85,9 @@ class ReplicaStorage(Protocol):
     def drop(self, group: int) -> None:
         """Remove a group's state.  It must no longer be in use.  Raises DirectoryError if that fails."""
 
+    def tick(self, now_ms: float) -> None:
+        """Remove the directories that nobody needs, and those whose removal has failed."""
+
     def close(self) -> None:
         """Close all files.  The worker must no longer use them."""
 
@@ -129,6 +133,9 @@ class MemoryStorage:
     def drop(self, group: int) -> None:
         """See `ReplicaStorage.drop`."""
 
+    def tick(self, now_ms: float) -> None:
+        """See `ReplicaStorage.tick`."""
+
     def close(self) -> None:
         """See `ReplicaStorage.close`."""
 
@@ -148,6 +155,8 @@ class DiskStorage:
         "_open_store",
         "_path",
         "_removing",
+        "_retries",
+        "_retry_ms",
         "_staged",
         "_worker",
         "incoming",
@@ -174,6 +183,9 @@ class DiskStorage:
         """Directories that the worker is about to close and remove, which must not be opened again."""
         self._adopting: dict[Path, list[DiskStore]] = {}
         """Generations that the worker is about to make of received files, and their store once it is open."""
+        self._retries: list[Callable[[], None]] = []
+        """Of removals that have failed."""
+        self._retry_ms = 0.0
         self._files = files
         self.incoming: TransferDirectories | None = TransferDirectories(
             path / INCOMING, files, worker, Lane.RECEIVING, resumes=True
@@ -330,6 +342,17 @@ class DiskStorage:
             ) from error
         self._finish_removals(group)
 
+    def tick(self, now_ms: float) -> None:
+        """See `ReplicaStorage.tick`."""
+        for directories in (self.incoming, self.outgoing):
+            assert directories is not None
+            directories.tick(now_ms)
+        if self._retries and now_ms >= self._retry_ms:
+            self._retry_ms = now_ms + RETRY_MS
+            retries, self._retries = self._retries, []
+            for retry in retries:
+                retry()
+
     def close(self) -> None:
         """See `ReplicaStorage.close`."""
         known = [*self._current.values(), *self._staged.values(), *self._removing.items()]
@@ -391,17 +414,29 @@ class DiskStorage:
             if engine is not None:
                 engine.close()
             remove_directory(path, self._files)
+            _remove_leftovers(path.parent, self._files)
 
         def removed(error: OSError | None) -> None:
-            self._removing.pop(path, None)
-            _log_error(error)
+            if error is None:
+                self._removing.pop(path, None)
+            else:
+                self._removing[path] = None
+                self._retry_later(partial(self._remove, path), error)
 
         self._removing[path] = engine
         self._worker.submit(remove, removed)
 
     def _finish_removals(self, group: int) -> None:
         """Finish removals that a crash interrupted."""
-        self._worker.submit(lambda: remove_leftovers(self._path / str(group), self._files), _log_error)
+        self._worker.submit(
+            partial(_remove_leftovers, self._path / str(group), self._files),
+            partial(self._retry_later, partial(self._finish_removals, group)),
+        )
+
+    def _retry_later(self, removal: Callable[[], None], error: OSError | None) -> None:
+        if error is not None:
+            log.error("the files of an engine could not be removed: %s", error)
+            self._retries.append(removal)
 
 
 def generations(path: Path, group: int, files: FileTree = _OS_FILES) -> list[Path]:
@@ -424,20 +459,19 @@ def remove_directory(path: Path, files: FileTree = _OS_FILES) -> None:
         files.remove_tree(renamed)
 
 
-def remove_leftovers(below: Path, files: FileTree = _OS_FILES) -> None:
-    """Remove directories whose removal or division a crash interrupted."""
+def remove_leftovers(below: Path) -> None:
+    """Remove directories whose removal or division a crash interrupted, as far as that is possible."""
     with suppress(OSError):
-        for name in files.children(below):
-            if name.endswith(REMOVED_SUFFIX) or name.startswith(DIVIDED):
-                files.remove_tree(below / name)
+        _remove_leftovers(below, _OS_FILES)
+
+
+def _remove_leftovers(below: Path, files: FileTree) -> None:
+    for name in files.children(below):
+        if name.endswith(REMOVED_SUFFIX) or name.startswith(DIVIDED):
+            files.remove_tree(below / name)
 
 
 def _checkpoint_index(engine: DiskEngine) -> int:
     checkpoint = engine.checkpoint
     assert checkpoint is not None
     return checkpoint_header(checkpoint).index
-
-
-def _log_error(error: OSError | None) -> None:
-    if error is not None:
-        log.error("the files of an engine could not be removed: %s", error)

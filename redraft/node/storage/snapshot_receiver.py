@@ -190,8 +190,7 @@ class SnapshotReceiver:
 
     def tick(self, now_ms: float) -> None:
         """Answer senders that had to wait; give up what is not needed, or whose sender is gone."""
-        if self._loader.incoming is not None:
-            self._loader.incoming.tick(now_ms)
+        self._loader.tick(now_ms)
         for group, incoming in list(self._incoming.items()):
             raft = incoming.replica.raft
             has_entries = incoming.offer.index <= raft.commit_index and not raft.is_uninitialized

@@ -45,6 +45,9 @@ QUEUED_BYTES_MAX: Final = 512 * KIB
 """No chunk is added to a link that has this much to send: entries and replies wait behind it."""
 SILENCE_MS: Final = 2000.0
 """How long a follower may say nothing before it is asked again how much it has."""
+GARBAGE_FACTOR: Final = 4
+GARBAGE_BYTES: Final = 256 * MIB
+"""Files that exceed so many times their keys by this much, as after FLUSHALL, are slower than a stream."""
 FLOOR_MS: Final = 1000.0
 """How often followers are told a rate that they must not stay below."""
 
@@ -238,6 +241,9 @@ class SnapshotSender:
             self._start_over(transfer, source.error)
         elif source.header is None:
             return
+        elif source.store and not transfer.asked_ms and _is_mostly_garbage(source):
+            transfer.takes_files = False
+            self._reset(transfer)
         elif source.index < source.index_min or (source.store and not self._may_send_files(peer)):
             self._start_over(transfer, "it needs another one")
         elif (
@@ -313,3 +319,7 @@ class SnapshotSender:
                 transfer.term, header.index, header.term, transfer.transfer_id, offset, data
             )
             links.send(peer, transfer.group, chunk)
+
+
+def _is_mostly_garbage(source: SnapshotSource) -> bool:
+    return source.size > GARBAGE_FACTOR * source.replica.applier.keyspace.stored_bytes + GARBAGE_BYTES

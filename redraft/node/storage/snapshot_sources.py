@@ -330,8 +330,6 @@ class SnapshotSources:
         others_ms = now_ms - self._ticked_ms - (self._allowed_ms - self.slice_ms)
         self._ticked_ms = now_ms
         self.slice_ms = self._allowed_ms = min(max(others_ms, SLICE_MS), SLICE_MS_MAX)
-        if self._directories is not None:
-            self._directories.tick(now_ms)
         for stream in self._streams():
             if now_ms - stream.advanced_ms > UNREAD_MS_MAX:
                 stream.fail(f"it was not read for {UNREAD_MS_MAX / 1000:.0f} s")

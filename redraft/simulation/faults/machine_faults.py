@@ -179,13 +179,14 @@ class MachineFaults:
         self._context.schedule((30, 200, 800), end)
 
     def corrupt_disk(self, tries: int = TRIES) -> None:
-        """Flip a bit on a disk, in the middle of the log or in a snapshot."""
+        """Flip a bit on a disk, in the middle of the log, in a snapshot or in a store."""
         number, rng = self._context.victim(), self._context.rng
         machine = self._context.cluster.machines[number]
         logs = [
             path for path in machine.files.paths() if path.startswith(f"{LOG}/") and path.endswith(".log")
         ]
         paths = logs[:-2] + [path for path in machine.files.paths() if path.startswith(f"{SNAPSHOTS}/")]
+        paths += [name for name in machine.files.walk().values() if name and machine.files.size_of(name)]
         if not paths or not self._administration.reserve_loss(number):
             self._try_again(self.corrupt_disk, tries)
             return

@@ -25,6 +25,7 @@ from redraft.simulation.scenarios import (
     requests,
     splits,
     transactions,
+    transfers,
 )
 from redraft.simulation.scenarios.stage import Scenario
 from redraft.simulation.world.violations import Checker
@@ -78,6 +79,12 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "snapshot-ends-at-empty-chunk": (disks.restart_from_snapshot, Checker.LINEARIZABILITY),
     "snapshot-renamed-before-sync": (disks.power_cut_after_snapshot, Checker.RECOVERY),
     "log-compacted-before-snapshot-is-durable": (disks.snapshot_is_not_saved, Checker.REPLICAS),
+    "received-file-not-synced": (transfers.power_cut_after_transfer_of_files, Checker.RECOVERY),
+    "unfinished-file-kept": (transfers.power_cuts_in_transfer_of_files, Checker.RECOVERY),
+    "chunk-of-file-unchecked": (transfers.damaged_chunk_of_a_file, Checker.RECOVERY),
+    "stream-installed-without-checkpoint": (transfers.power_cut_after_stream_to_disk, Checker.RECOVERY),
+    "copy-of-store-kept": (transfers.power_cut_after_transfer_of_files, Checker.LEFTOVERS),
+    "abandoned-files-kept": (transfers.transfer_of_files_is_abandoned, Checker.LEFTOVERS),
     "unreadable-snapshot-taken-for-damaged": (disks.no_files_at_start, Checker.RECOVERY),
     "page-cache-trusted-after-failed-fsync": (disks.failed_sync, Checker.RECOVERY),
     "unsaved-topology-ends-node": (disks.topology_is_not_saved, Checker.ASSERTIONS),

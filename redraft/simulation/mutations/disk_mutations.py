@@ -7,13 +7,17 @@ from contextlib import contextmanager
 from typing import Any
 
 from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.storage import snapshot_sinks
 from redraft.node.storage.follower_holds import FollowerHolds
 from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
+from redraft.node.storage.snapshot_sinks import FilesSink, StreamSink
+from redraft.node.storage.transfer_directories import TransferDirectories
 from redraft.replica import snapshot_conversion
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.disk import SimulatedFileSystem
+from redraft.simulation.world.file_store import FileStore
 from redraft.simulation.world.patching import replaced
 from redraft.snapshot import store
 from redraft.snapshot.format import Footer, ModifiedIndexes, SessionState
@@ -144,6 +148,61 @@ def snapshot_renamed_before_sync() -> Iterator[None]:
             publish(writing)
 
     with replaced(SnapshotWriter, _publish=publish_unsynced):
+        yield
+
+
+# ---- transfers between engines on disk ----
+
+
+@mutation("a received file is synced before it gets its name")
+def received_file_not_synced() -> Iterator[None]:
+    with replaced(FilesSink, _sync=lambda _sink: None):
+        yield
+
+
+@mutation("a received file has its name only when it is complete")
+def unfinished_file_kept() -> Iterator[None]:
+    write = FilesSink._write
+
+    def write_and_name(sink: FilesSink, name: str, pieces: Any, offset: int, *, is_last: bool) -> None:
+        with replaced(snapshot_sinks, SUFFIX_NEW=""):
+            write(sink, name, pieces, offset, is_last=is_last)
+
+    def offered_size(sink: FilesSink, name: str) -> int:
+        return dict(sink._listed).get(name, 0)
+
+    with replaced(FilesSink, _write=write_and_name, _size_of=offered_size):
+        yield
+
+
+@mutation("a chunk of a file is verified")
+def chunk_of_file_unchecked() -> Iterator[None]:
+    with replaced(snapshot_sinks, unseal_file_chunk=lambda _id, _offset, data: memoryview(data)[4:]):
+        yield
+
+
+@mutation("an engine on disk has a checkpoint of a snapshot before that is installed")
+def stream_installed_without_checkpoint() -> Iterator[None]:
+    def forget(_sink: StreamSink, engine: Any, then: Any, **_rest: object) -> None:
+        with replaced(FileStore, _store=lambda *_, **__: None):
+            engine.write_checkpoint()
+        engine.finish_checkpoint()
+        then(None)
+
+    with replaced(StreamSink, _write_checkpoint=forget):
+        yield
+
+
+@mutation("the copy of a store is removed when its transfer has ended")
+def copy_of_store_kept() -> Iterator[None]:
+    with replaced(TransferDirectories, release=lambda _directories, _name: None):
+        yield
+
+
+@mutation("received files that a start finds are removed if their transfer does not resume")
+def abandoned_files_kept() -> Iterator[None]:
+    tick = TransferDirectories.tick
+    with replaced(TransferDirectories, tick=lambda directories, _now_ms: tick(directories, 0.0)):
         yield
 
 

@@ -35,6 +35,8 @@ SCRIPTS_SHARE = 0.7
 """Of the transactions, in a run with scripts."""
 SPLITS_SHARE = 0.3
 """Of the runs with faults: groups are split in place again and again."""
+ON_DISK_SHARE = 0.4
+"""Of the plain runs: most machines have an engine on disk."""
 ADAPTIVE_SHARE = 0.4
 """Of the runs in which several groups are on all nodes: the controller gathers and spreads their slots."""
 
@@ -86,6 +88,8 @@ class RandomRun(Run):
         is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"]
         may_adapt = is_small and self.kind not in {Kind.BUSY, Kind.CACHES}
         adapts = may_adapt and random.Random(f"{seed} layout").random() < ADAPTIVE_SHARE
+        if self.kind is Kind.PLAIN and random.Random(f"{seed} engines").random() < ON_DISK_SHARE:
+            shape = replace(shape, disk_engines=0.8)
         super().__init__(
             seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
         )

@@ -19,7 +19,8 @@ from redraft.commands import semantics
 from redraft.keyspace import recent_writes
 from redraft.node.keys import change_feed
 from redraft.node.requests import thrifty
-from redraft.simulation.checkers import progress
+from redraft.node.storage import snapshot_receiver, transfer_directories
+from redraft.simulation.checkers import leftovers, progress
 from redraft.simulation.checkers.availability import Availability
 from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.linearizability import violations
@@ -67,7 +68,7 @@ class Shape:
     """Whether nodes are busy, but nothing else is wrong (`redraft.simulation.checkers.availability`)."""
     busy_max_s: float = BUSY_MAX_S
     disk_engines: float = 0.0
-    """The part of the machines that have an engine on disk; none may be restarted then."""
+    """The part of the machines that have an engine on disk."""
     long_operations: bool = False
     """Whether snapshots and migrations take long (`redraft.simulation.workloads.long_operations`)."""
     small_imports: bool = False
@@ -175,6 +176,8 @@ class Run(ABC):
             # faults would seldom leave a gap in the changes that a node is told.
             stack.enter_context(replaced(thrifty, JOINED_MIN=1))
             stack.enter_context(replaced(change_feed, KEPT_MS=100.0))
+            for module in (snapshot_receiver, transfer_directories):
+                stack.enter_context(replaced(module, KEEP_MS=leftovers.KEEP_MS))
             if count := self.shape.recent_keys:
                 stack.enter_context(replaced(recent_writes, RECENT_KEYS=count, SMALL_GROUP_RECENT_KEYS=count))
             if self.shape.long_operations:
@@ -219,3 +222,4 @@ class Run(ABC):
         for workload in self._workloads:
             workload.check()
         progress.check_replicas(self.cluster)
+        leftovers.check_leftovers(self.cluster)

@@ -35,6 +35,8 @@ RESET_US = (0, 2 * MS)
 SILENCE_US = (0, 800 * MS)
 """How soon if it does not."""
 
+OTHER_FORMAT_SHARE = 0.2
+"""The part of the engines on disk that can't open the files of the others."""
 UPGRADE_PROBABILITY = 0.5
 """The part of restarts that install the newest release."""
 
@@ -43,7 +45,7 @@ class Cluster:
     """Nodes 1 to n.  `settings` go into each Config; the controller is off unless they turn it on.
 
     `all_slots`: the groups own all slots, which commands like FLUSHALL need, not only some.
-    `disk_engines`: the part of the machines that have an engine on disk; none may be restarted then.
+    `disk_engines`: the part of the machines that have an engine on disk.
     """
 
     def __init__(
@@ -104,7 +106,10 @@ class Cluster:
             offset_ms=rng.choice((0.0, rng.uniform(-500, 500))),
         )
         machine = Machine(number, replace(member, node_id=number), clock, rng)
-        machine.has_disk_engine = rng.random() < self._disk_engines
+        draw = rng.random()
+        machine.has_disk_engine = draw < self._disk_engines
+        if draw < OTHER_FORMAT_SHARE * self._disk_engines:
+            machine.file_format = "other tables"
         return machine
 
     def _message_sent(self, sender: Endpoint, peer: int, group: int, message: Any) -> None:

@@ -24,7 +24,7 @@ from redraft.base.config import Config
 from redraft.base.errors import CorruptionError, DirectoryError, RedraftError
 from redraft.base.limits import TICK_MS
 from redraft.commands import semantics
-from redraft.engine.cached_disk_engine import open_disk_engine
+from redraft.engine.disk_store import StoreCorruptionError
 from redraft.engine.hash_engine import HashEngine
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.driver import IDLE_TICK_MS
@@ -32,7 +32,7 @@ from redraft.node.flush_cycle import NextFlush
 from redraft.node.node import Node
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.storage.replica_storage import MemoryStorage
+from redraft.node.storage.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.raft.log_view import LogView
 from redraft.raft.messages import Busy
 from redraft.replica.apply import Applier
@@ -40,10 +40,11 @@ from redraft.replica.request import Request
 from redraft.server.execution.redirects import Redirects
 from redraft.simulation.world.clock import SimulatedClock
 from redraft.simulation.world.disk import FailingCalls, SimulatedFileSystem
+from redraft.simulation.world.disk_tree import ENGINES, SimulatedFileTree
 from redraft.simulation.world.event_queue import MS, EventQueue
+from redraft.simulation.world.file_store import FileStore
 from redraft.simulation.world.invariants import Invariants
 from redraft.simulation.world.main_thread import MainThread
-from redraft.simulation.world.memory_store import MemoryStore
 from redraft.simulation.world.metadata import SimulatedMetadata
 from redraft.simulation.world.network import Link, Message, Network
 from redraft.simulation.world.patching import replaced
@@ -137,6 +138,7 @@ class ClusterHooks(Protocol):
     busy_max_s: float
     on_long_entry: Callable[[Process, int, int], None]
     config: Config
+    machines: dict[int, Machine]
     map: ClusterMap
 
     def process_died(self, process: Process, why: str) -> None: ...
@@ -154,6 +156,7 @@ class Machine:
         "chunk_keys",
         "clock",
         "corrupted",
+        "file_format",
         "files",
         "has_disk_engine",
         "incarnation",
@@ -174,7 +177,7 @@ class Machine:
         self.member = member
         self.clock = clock
         self.rng = rng
-        self.files = SimulatedFileSystem(random.Random(rng.getrandbits(64)))
+        self.files = SimulatedFileTree(random.Random(rng.getrandbits(64)))
         self.turn_duration_us = rng.choice((30, 100, 300))
         """The duration of a turn; all inputs that arrive meanwhile are handled in the next one."""
         self.sync_latency_us = (50, 1000)
@@ -182,7 +185,9 @@ class Machine:
         self.chunk_keys = rng.choice((0, 1, 2))
         """Keys in a chunk of a snapshot; 0: as in production."""
         self.has_disk_engine = False
-        """Whether its engine writes checkpoints.  They do not outlive its process."""
+        """Whether its engine writes checkpoints."""
+        self.file_format = "tables"
+        """Of the stores that it opens; machines with the same send each other their files."""
         self.metadata = SimulatedMetadata()
         self.corrupted = False
         """Whether its disk may have other data than was written."""
@@ -283,6 +288,7 @@ class Process:
             FailingCalls(frozenset({"open"}), errno.EMFILE, 1.0) if machine.load_fails else files.failing
         )
         machine.load_fails = False
+        had_entries = {group for group, view in self._views() if view.last_index >= view.first_index}
         with replaced(files, failing=failing):
             self.node = Node(
                 cluster.config,
@@ -291,7 +297,7 @@ class Process:
                 _WatchedLog(self, cluster.invariants),
                 machine.clock,
                 store=snapshots,
-                storage=MemoryStorage(partial(_make_applier, self, cluster.config.engine_memory_bytes)),
+                storage=self._storage(),
                 rng=random.Random(rng.getrandbits(64)),
                 first_start=machine.incarnation == 1,
             )
@@ -299,6 +305,11 @@ class Process:
             machine.corrupted or not any(path.endswith(SUFFIX_DAMAGED) for path in files.paths()),
             f"node {self.number} has given up a snapshot, but the disk was not corrupted",
         )
+        for group, replica in self.node.replicas.items():
+            Checker.RECOVERY.require(
+                machine.corrupted or group not in had_entries or not replica.raft.is_uninitialized,
+                f"node {self.number} has lost the state of group {group}, but the disk was not corrupted",
+            )
         self.node.semantics_upgrade.newest = self.semantics
         if cluster.has_front_ends:
             self._server = Server(self, self._events, cluster.trace)
@@ -313,6 +324,22 @@ class Process:
         self.node.topology.changed = lambda: self._events.after(0, partial(cluster.members_changed, self))
         self._schedule_disk()
         self._events.after(rng.randrange(TICK_MS * MS), self._tick)
+
+    def _storage(self) -> ReplicaStorage:
+        if not self.machine.has_disk_engine:
+            return MemoryStorage(partial(_make_applier, self))
+        memory_bytes, files = self._cluster.config.engine_memory_bytes, self.machine.files
+        return DiskStorage(
+            ENGINES / "tables", self._open_store, self.worker, memory_bytes=memory_bytes, files=files
+        )
+
+    def _open_store(self, path: Path) -> FileStore:
+        try:
+            return FileStore(self.machine.files, path, self.machine.file_format)
+        except StoreCorruptionError as error:  # its files may have come from any machine
+            is_expected = any(machine.corrupted for machine in self._cluster.machines.values())
+            Checker.RECOVERY.require(is_expected, f"no disk was corrupted, but at node {self.number} {error}")
+            raise
 
     def _open_snapshots(self) -> SnapshotStore:
         try:
@@ -668,10 +695,7 @@ class _WatchedLog:
         return sequence
 
 
-def _make_applier(process: Process, memory_bytes: int, group: Group, view: LogView) -> Applier:
+def _make_applier(process: Process, group: Group, view: LogView) -> Applier:
     slots, chunk_keys = group.initial_slots, process.machine.chunk_keys
-    if process.machine.has_disk_engine:
-        keyspace = Keyspace(open_disk_engine(MemoryStore(), memory_bytes), slots, (0, 0, 0))
-    else:
-        keyspace = Keyspace(SmallChunkEngine(chunk_keys) if chunk_keys else HashEngine(), slots)
+    keyspace = Keyspace(SmallChunkEngine(chunk_keys) if chunk_keys else HashEngine(), slots)
     return TimedApplier(keyspace, view, partial(process.execute_for, group.group_id))

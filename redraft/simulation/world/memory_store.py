@@ -1,4 +1,4 @@
-"""A store for the engine on disk that is in memory: it brings checkpoints into runs without restarts."""
+"""A store for the engine on disk that is in memory; `file_store` puts it on the simulated disk."""
 
 from __future__ import annotations
 

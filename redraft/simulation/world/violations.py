@@ -35,6 +35,7 @@ class Checker(Enum):
     UNLOCKING = "unlocking"
     CONVERGENCE = "convergence"
     REPLICAS = "replicas"
+    LEFTOVERS = "leftovers"
     AVAILABILITY = "availability"
     LONG_OPERATIONS = "long operations"
     LAYOUT = "layout"

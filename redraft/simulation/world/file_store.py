@@ -1,0 +1,114 @@
+"""A store for the engine on disk that lives on the simulated disk, like a small log-structured merge tree.
+
+Each batch is an immutable table, and a manifest names the tables with their checksums.  All is read and
+verified when the store is opened; then reads are served from memory.
+"""
+
+from __future__ import annotations
+
+from binascii import crc32
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+
+from redraft.engine.disk_store import PARTIAL_SUFFIX, StoreCorruptionError, Write
+from redraft.simulation.world.disk_tree import SimulatedFileTree
+from redraft.simulation.world.memory_store import MemoryStore
+
+MANIFEST = "MANIFEST"
+TABLES_MAX = 6
+"""One more is merged with all others."""
+
+_Tables = dict[str, int]
+"""The checksum of each table, the oldest first."""
+
+
+class FileStore(MemoryStore):
+    """Implements `redraft.engine.disk_store.DiskStore`."""
+
+    __slots__ = ("_files", "_number", "_path", "_tables", "file_format")
+
+    def __init__(self, files: SimulatedFileTree, path: Path, file_format: str) -> None:
+        """Raises StoreCorruptionError and OSError."""
+        super().__init__()
+        self._files, self._path, self.file_format = files, path, file_format
+        self._tables: _Tables = {}
+        names = files.children(path)
+        if MANIFEST in names:
+            data = self._read(MANIFEST)
+            self._check(MANIFEST, crc32(data[4:]).to_bytes(4, "little") == data[:4] and len(data) > 4)
+            self._tables = msgspec.msgpack.decode(data[4:], type=_Tables)
+        for name, crc in self._tables.items():
+            data = self._read(name) if name in names else b""
+            self._check(name, crc32(data) == crc)
+            super().write(msgspec.msgpack.decode(data, type=list[Write]))
+        self._number = max(
+            (int(name.partition(".")[0]) for name in names if name.endswith(".sst")), default=0
+        )
+
+    def _read(self, name: str) -> bytes:
+        return self._files.read_uncached(self._path / name, 1 << 30, 0)
+
+    def _check(self, name: str, is_sound: bool) -> None:
+        if not is_sound:
+            raise StoreCorruptionError(f"{self._path / name} is damaged.")
+
+    def write(self, batch: Iterable[Write]) -> None:
+        """See `DiskStore.write`."""
+        writes = list(batch)
+        self._store(writes, merges=len(self._tables) >= TABLES_MAX)
+        super().write(writes)
+
+    def bulk_load(self, batch: Iterable[Write]) -> None:
+        """See `DiskStore.bulk_load`."""
+        super().write(batch)
+
+    def finish_bulk_load(self) -> None:
+        """See `DiskStore.finish_bulk_load`."""
+        self._store([], merges=True)
+
+    def _store(self, writes: list[Write], *, merges: bool) -> None:
+        files, path = self._files, self._path
+        data = msgspec.msgpack.encode(list((self._items | dict(writes)).items()) if merges else writes)
+        self._number += 1
+        name = f"{self._number:06d}.sst"
+        tables = ({} if merges else self._tables) | {name: crc32(data)}
+        try:
+            self._write_file(path / name, data)
+        except OSError:
+            files.remove(path / name)
+            raise
+        self._write_manifest(path, tables)
+        self._tables = tables
+        try:
+            for other in files.children(path):
+                if other != MANIFEST and other not in tables:
+                    files.remove(path / other)
+        except OSError:
+            return  # the next write removes them
+
+    def _write_manifest(self, directory: Path, tables: _Tables) -> None:
+        data, unfinished = msgspec.msgpack.encode(tables), directory / f"{MANIFEST}.tmp"
+        self._write_file(unfinished, crc32(data).to_bytes(4, "little") + data)
+        self._files.rename(unfinished, directory / MANIFEST)
+        self._files.sync_directory(directory)
+
+    def _write_file(self, path: Path, data: bytes) -> None:
+        fd = self._files.create(path)
+        try:
+            self._files.write(fd, data, 0)
+            self._files.sync(fd)
+        finally:
+            self._files.close(fd)
+
+    def copy_to(self, path: Path) -> None:
+        """See `DiskStore.copy_to`."""
+        files, partial = self._files, path.with_name(path.name + PARTIAL_SUFFIX)
+        files.remove_tree(partial)
+        files.make_tree(partial)
+        for name in self._tables:
+            files.link(self._path / name, partial / name)
+        self._write_manifest(partial, self._tables)
+        files.move_tree(partial, path)
+        files.sync_directory(path.parent)
