@@ -5,6 +5,8 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+bool blocks_from_malloc;
+
 void *allocated(void *memory) {
     if (memory) return memory;
     fputs("redraft: The node has no memory left for its keys. Give it more, or set maxmemory.\n", stderr);

@@ -5,6 +5,7 @@
 #include <Python.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <stdlib.h>
 #include <string.h>
 
 enum { SLOTS = 16384, DECIMAL_BYTES_MAX = 20 };
@@ -30,6 +31,20 @@ typedef struct {
 void *allocated(void *memory);
 /* Return zeros whose pages take no memory until they are written: a group uses few of the entries by slot. */
 void *allocate_sparse(size_t size);
+
+/*
+ * Items and tree nodes are blocks of Python's allocator, which is the faster and tighter one for small blocks.  But
+ * it keeps their memory for small blocks for ever.  So a node with an engine on disk, whose caches go from small
+ * values to large ones within one budget, takes them from malloc.  Each block notes where it is from.
+ */
+extern bool blocks_from_malloc;
+static inline void *allocate_block(size_t size) {
+    return allocated(blocks_from_malloc ? malloc(size) : PyMem_Malloc(size));
+}
+static inline void free_block(void *block, bool is_from_malloc) {
+    if (is_from_malloc) free(block);
+    else PyMem_Free(block);
+}
 
 static inline PyObject *new_bytes(slice bytes) {
     return allocated(PyBytes_FromStringAndSize(bytes.data, (Py_ssize_t)bytes.size));

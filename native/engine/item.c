@@ -2,8 +2,9 @@
 
 static item *allocate_item(slice name, uint8_t kind, size_t inline_size) {
     size_t size = kind == VALUE_INLINE ? name.size + inline_size : link_offset(name.size) + sizeof(item_link);
-    item *it = allocated(PyMem_Malloc(sizeof *it + size));
+    item *it = allocate_block(sizeof *it + size);
     *it = (item){.references = 1, .name_size = (uint32_t)name.size, .inline_size = (uint16_t)inline_size, .kind = kind};
+    it->is_from_malloc = blocks_from_malloc;
     memcpy(it->data, name.data, name.size);
     return it;
 }
@@ -31,7 +32,7 @@ item *item_of_deletion(slice name) { return allocate_item(name, VALUE_DELETED, 0
 void item_release(item *it) {
     if (!it || --it->references) return;
     if (it->kind == VALUE_OBJECT) Py_DECREF(link_of(it)->object);
-    PyMem_Free(it);
+    free_block(it, it->is_from_malloc);
 }
 
 PyObject *value_object(const item *it) {

@@ -17,6 +17,7 @@ typedef struct {
     uint16_t inline_size;
     uint8_t kind;
     bool is_stand_in : 1, replaces_head : 1; /* record_heads.h; the second: the store may have a head of this key */
+    bool is_from_malloc;
     _Alignas(8) char data[]; /* the name, then the value or an aligned `item_link` */
 } item;
 

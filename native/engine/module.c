@@ -497,8 +497,14 @@ static PyType_Spec table_spec = {
     .slots = (PyType_Slot[]){{Py_tp_new, table_new}, {Py_tp_dealloc, table_dealloc}, {Py_tp_methods, methods}, {0}},
 };
 
+static PyObject *use_malloc(PyObject *Py_UNUSED(module), PyObject *value) {
+    blocks_from_malloc = value == Py_True;
+    Py_RETURN_NONE;
+}
+
 static PyModuleDef definition = {
     PyModuleDef_HEAD_INIT, .m_name = "redraft.accel._engine", .m_size = -1,
+    .m_methods = (PyMethodDef[]){{"use_malloc", use_malloc, METH_O, NULL}, {0}},
 };
 
 PyMODINIT_FUNC PyInit__engine(void) {

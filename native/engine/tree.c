@@ -111,8 +111,9 @@ const node *tree_leaf(const node *n, size_t rank, int *index) {
 static size_t node_bytes(int capacity) { return sizeof(node) + (size_t)capacity * sizeof(entry); }
 
 static node *new_node(bool is_leaf, int capacity, const entry *entries, int count) {
-    node *n = allocated(PyMem_Malloc(node_bytes(capacity)));
+    node *n = allocate_block(node_bytes(capacity));
     *n = (node){.references = 1, .count = (uint8_t)count, .capacity = (uint8_t)capacity, .is_leaf = is_leaf};
+    n->is_from_malloc = blocks_from_malloc;
     memcpy(n->entries, entries, (size_t)count * sizeof(entry));
     n->size = size_before(n, count);
     return n;
@@ -135,7 +136,7 @@ static node *unshare(node **link) {
 /* Most slots have few keys, so a root begins small.  All other nodes have the full capacity. */
 static node *grow(node **link) {
     int capacity = 2 * (*link)->capacity + 1;
-    *link = allocated(PyMem_Realloc(*link, node_bytes(capacity)));
+    *link = allocated(((*link)->is_from_malloc ? realloc : PyMem_Realloc)(*link, node_bytes(capacity)));
     (*link)->capacity = (uint8_t)capacity;
     return *link;
 }
@@ -209,7 +210,7 @@ static bool merge(node *parent, int index) {
     memcpy(&left->entries[left->count], right->entries, right->count * sizeof(entry));
     left->count += right->count;
     left->size += right->size;
-    PyMem_Free(right);
+    free_block(right, right->is_from_malloc);
     remove_entry(parent, index + 1);
     return true;
 }
@@ -227,7 +228,7 @@ static item *delete_below(node **link, uint64_t order, slice name) {
         n->entries[index] = entry_of(child);
         if (child->count < ENTRIES_MIN && !merge(n, index)) merge(n, index - 1);
     } else {
-        PyMem_Free(child);
+        if (child) free_block(child, child->is_from_malloc);
         remove_entry(n, index);
     }
     return old;
@@ -238,7 +239,7 @@ item *tree_delete(node **tree, uint64_t order, slice name) {
     while (old && *tree && (*tree)->count <= ((*tree)->is_leaf ? 0 : 1)) {
         node *root = unshare(tree);
         *tree = root->count ? root->entries[0].child : NULL;
-        PyMem_Free(root);
+        free_block(root, root->is_from_malloc);
     }
     return old;
 }
@@ -269,7 +270,7 @@ bool free_garbage(garbage *pile, size_t limit) {
             if (at->item->kind == VALUE_OBJECT) freed += value_of(at->item).size / FREED_BYTES;
             discard_item(pile, at->item);
         }
-        PyMem_Free(n);
+        free_block(n, n->is_from_malloc);
     }
     return pile->first;
 }

@@ -28,7 +28,7 @@ typedef struct {
 struct node {
     uint32_t references;
     uint8_t count, capacity;
-    bool is_leaf;
+    bool is_leaf, is_from_malloc;
     union {
         size_t size;
         node *next_garbage;

@@ -7,6 +7,9 @@ from redraft.accel.pipeline_plan import Permit
 
 KeyIndexes = PythonKeyIndexes
 
+def use_malloc(value: bool, /) -> None:
+    """Say where the items and tree nodes of all tables come from, from now on (`native/engine/bytes.h`)."""
+
 class Table:
     """Keys, members and deadlines in memory (`native/engine/table.h`).
 

@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING
 from redraft.accel.native import NATIVE
 
 if TYPE_CHECKING or NATIVE is not None:
-    from redraft.accel._engine import Overlay, Table
+    from redraft.accel._engine import Overlay, Table, use_malloc
 else:
     Overlay = Table = object  # subclasses can be defined; nobody makes an instance
 
+    def use_malloc(_value: bool, /) -> None:
+        """Do nothing: there are no tables."""
 
-__all__ = ["Overlay", "Table"]
+
+__all__ = ["Overlay", "Table", "use_malloc"]

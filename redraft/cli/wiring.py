@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from redraft.accel.table import use_malloc
 from redraft.archive.writer import ArchiveWriter
 from redraft.base.address import Address
 from redraft.base.config import Config
@@ -268,6 +269,7 @@ def _replica_storage(config: Config, path: Path, worker: Worker) -> ReplicaStora
     """Return the storage of the replicas' state for the configured engine."""
     if config.engine == "hash":
         return MemoryStorage()
+    use_malloc(True)
     OPEN_FILES.plan(clients=config.maxclients, stores=len(list((path / config.engine).glob("*"))))
     open_store = opener(config.engine, pause=partial(time.sleep, 0))
     return DiskStorage(path / config.engine, open_store, worker, memory_bytes=config.engine_memory_bytes)
