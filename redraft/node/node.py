@@ -144,12 +144,17 @@ class Node:
             archived_index=self.archiver.pinned_index,
         )
         self.hosted.before_release = self._before_release
-        self.memory = MemoryBudget(
-            context, replicas, links=links, requests=self.requests, checkpoints=self.snapshots.checkpoints
-        )
         self.reloads = Reloads(self.hosted, self.snapshots)
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
         self.prefetcher = Prefetcher(read_threads or store.worker, context.now_ms)
+        self.memory = MemoryBudget(
+            context,
+            replicas,
+            links=links,
+            requests=self.requests,
+            prefetcher=self.prefetcher,
+            checkpoints=self.snapshots.checkpoints,
+        )
         long_reads = LongReads(context.now_ms, self.prefetcher)
         self.change_feed = ChangeFeed(context, gateways, links, heartbeat)
         self.key_usage = KeyUsage(context, replicas, links)

@@ -88,6 +88,8 @@ def test_config_knows_whether_the_groups_were_chosen() -> None:
         ({"engine": "leveldb"}, "choose one of hash, btree, rocksdb"),
         ({"groups": 0}, "at least 1"),
         ({"groups": 5000}, "at most 1024"),
+        ({"memory_budget": "1mb"}, "--memory-budget must be at least"),
+        ({"engine_memory_bytes": "1kb"}, "--engine-memory-bytes must be at least"),
         ({"maxmemory": "lots"}, "--maxmemory must be a size such as 64mb"),
         ({"maxclients": "many"}, "--maxclients must be a whole number"),
         ({"cluster_secret_file": "/nowhere/secret"}, "can't be read: No such file"),

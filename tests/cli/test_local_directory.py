@@ -11,6 +11,7 @@ import trio
 
 from redraft.base.config_loader import load_config
 from redraft.base.errors import ConfigError, DirectoryError
+from redraft.base.system_memory import system_memory
 from redraft.cli.local_directory import ClusterShape, LocalDirectory, node_environment
 from redraft.cli.main import run
 from tests.certificates import Authority
@@ -120,6 +121,7 @@ def test_local_directory_writes_complete_settings(tmp_path: Path) -> None:
     configs = [load_config(file=directory.settings_of(number)) for number in (1, 2, 3)]
     directory.close()
     assert [config.port for config in configs] == [7100, 7101, 7102]
+    assert {config.memory_budget for config in configs} == {system_memory().budget(0) // 3}
     assert {config.maxmemory for config in configs} == {2**30}
     assert len({config.cluster_secret for config in configs}) == 1
     assert all(config.dir.is_absolute() and config.groups == 2 for config in configs)

@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.accel.table import use_malloc
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.context import Context
@@ -19,6 +20,7 @@ from redraft.engine.cached_disk_engine import ITEM_OVERHEAD_BYTES, CachedDiskEng
 from redraft.engine.disk_engine import DiskEngine
 from redraft.engine.disk_store import StoreCorruptionError
 from redraft.engine.hash_engine import HashEngine
+from redraft.engine.interface import Cached
 from redraft.keyspace.keyspace import Keyspace
 from redraft.state.execute import execute_batch
 from redraft.topology.slots import SLOTS
@@ -79,12 +81,18 @@ def test_cached_engine_equals_the_others(seed: int, tmp_path: Path, monkeypatch:
                 (twins.execute(ctx, b"".join(requests), [(len(requests), 2)]), ctx.keyspace.modified)
             )
         assert results[0] == results[1] == results[2], requests
+        if not rng.randrange(8):
+            use_malloc(rng.random() < 0.5)  # blocks of both allocators are in one tree
+            for engine in (cached.keyspace.engine, twin.keyspace.engine):
+                engine.limit_caches(rng.choice((100, 4000, 30_000, 1 << 20)))
+                engine.evict(rng.choice(list(Cached)), rng.choice((0, 2000)))
         if not rng.randrange(6):
             continue_checkpoint(cached.keyspace.engine, step)
             continue_checkpoint(twin.keyspace.engine, step)
             step += 1
         elif not step % 3 and not rng.randrange(12):
             reopen(cached, kind, tmp_path / "CachedDiskEngine")
+    use_malloc(False)
     expected = twins.contents(in_memory.keyspace.engine)
     for ctx in (cached, twin):
         with closing(ctx.keyspace.engine) as engine:

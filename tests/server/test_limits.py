@@ -12,6 +12,7 @@ from contextlib import suppress
 import pytest
 
 from redraft.base.limits import REPLIES_BYTES_MAX
+from redraft.server.clients import request_reader
 from redraft.server.ports import open_files
 from tests.campaign import seeds
 from tests.server.harness import PATIENCE_S, Client, Site, request
@@ -317,6 +318,25 @@ def test_overloaded_node_stops_reading_until_it_is_not(site: Site) -> None:
     site.node.overloaded = False
     site.tick()
     client.expect(b"+OK\r\n")
+
+
+def test_one_turn_reads_a_limited_amount_from_all_clients(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """So the node can say in time that it is overloaded; the others get the next turns."""
+    monkeypatch.setattr(request_reader, "CLIENTS_READ_BYTES_PER_TURN", 50_000)
+    clients = [site.client() for _ in range(10)]
+    before = site.front.counters.bytes_in
+    for client in clients:
+        client.sock.sendall(request("SET", "k", b"v" * 1_000_000)[:30_000])
+    site.node.overloaded = True
+    site.cycle()
+    assert 50_000 < site.front.counters.bytes_in - before < 100_000
+    site.node.overloaded = False
+    for _ in clients:
+        site.tick()
+        site.cycle()
+    assert site.front.counters.bytes_in - before == 300_000
 
 
 def test_idle_client_is_closed_after_timeout() -> None:

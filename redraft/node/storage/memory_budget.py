@@ -20,12 +20,15 @@ from redraft.node.storage.heap_feedback import Heap, HeapFeedback
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
+    from redraft.node.requests.prefetcher import Prefetcher
     from redraft.node.requests.request_router import RequestRouter
     from redraft.node.runtime.context import NodeContext
     from redraft.node.storage.checkpoints import Checkpoints
     from redraft.replica.replica import Replica
 
 MEMTABLES_PERCENT: Final = 50
+MEMTABLES_BYTES_MIN: Final = 4 * MIB
+"""However low `maxmemory` is."""
 BLOCK_CACHE_PERCENT: Final = 20
 LOG_CACHE_PERCENT: Final = 10
 APPENDS_PERCENT: Final = 10
@@ -67,9 +70,24 @@ class MemoryBudget:
     """One node's.  Until `attach` it assumes the same machine everywhere, so that simulations repeat."""
 
     __slots__ = (
-        "_block_cache", "_caches", "_checkpoints", "_context", "_feedback", "_links", "_log_cache",
-        "_next_review_ms", "_next_system_ms", "_read_system", "_replicas", "_replicas_bytes", "_requests",
-        "_shared_bytes", "_withheld_bytes", "bytes", "system",
+        "_block_cache",
+        "_caches",
+        "_checkpoints",
+        "_context",
+        "_feedback",
+        "_links",
+        "_log_cache",
+        "_next_review_ms",
+        "_next_system_ms",
+        "_prefetcher",
+        "_read_system",
+        "_replicas",
+        "_replicas_bytes",
+        "_requests",
+        "_shared_bytes",
+        "_withheld_bytes",
+        "bytes",
+        "system",
     )  # fmt: skip
 
     def __init__(
@@ -79,12 +97,14 @@ class MemoryBudget:
         *,
         links: Links,
         requests: RequestRouter,
+        prefetcher: Prefetcher,
         checkpoints: Checkpoints,
     ) -> None:
         self._context = context
         self._replicas = replicas
         self._links = links
         self._requests = requests
+        self._prefetcher = prefetcher
         self._checkpoints = checkpoints
         self._caches = EngineCaches(replicas, checkpoints)
         self._log_cache: SharedCache = NoCache()
@@ -165,7 +185,7 @@ class MemoryBudget:
             "block_cache": self._block_cache.bytes,
             "log_cache": self._log_cache.bytes,
             "links": sum(map(self._links.queued_bytes, self._links.by_peer)),
-            "requests": self._requests.bytes,
+            "requests": self._requests.bytes + self._prefetcher.bytes,
             "clients": self._context.clients.held_bytes,
             "replicas": self._replicas_bytes,
             "waste": self._withheld_bytes,
@@ -183,7 +203,10 @@ class MemoryBudget:
             self._caches.limit(0, 0)
             return
         # What is in memtables is applied again after a crash; the other half of the log is for its tails.
-        memtables.limit(min(self._share(MEMTABLES_PERCENT), config.log_bytes_max // 2))
+        bytes_max = min(self._share(MEMTABLES_PERCENT), config.log_bytes_max // 2)
+        if config.maxmemory and not self._context.evicts:  # it counts the memtables then, and refuses writes
+            bytes_max = min(bytes_max, max(config.maxmemory // 2, MEMTABLES_BYTES_MIN))
+        memtables.limit(bytes_max)
         unused = self.bytes - sum(self.parts().values()) + sum(self._caches.bytes)
         self._caches.limit(max(unused, self._share(CACHES_PERCENT_MIN)), self.bytes)
 
