@@ -571,7 +571,8 @@ class Settings(KeyspaceSettings):
         64 * MIB,
         SIZE,
         CONSENSUS,
-        "Bytes of append messages in flight to one follower, per group; at least `append_bytes_max`.",
+        """Bytes of append messages in flight to one follower, per group; at least `append_bytes_max`. All
+        groups together have at most a tenth of `memory_budget`.""",
         low=64 * KIB,
     )
     append_bytes_max: int = setting(

@@ -165,6 +165,7 @@ def test_apply_waits_while_checkpoints_fall_behind(monkeypatch: pytest.MonkeyPat
 def test_unanswered_writes_stop_the_reading_of_clients() -> None:
     """Also those that are in the log already."""
     cluster = Budgeted()
+    assert cluster.run(5000, until=lambda: not cluster.node.api.overloaded)
     for group in range(1, 9):
         for key in cluster.keys(group, 20):
             cluster.ask(1, [b"SET", key, VALUE], write=True, group=group)

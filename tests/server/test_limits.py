@@ -326,9 +326,12 @@ def test_one_turn_reads_a_limited_amount_from_all_clients(
     """So the node can say in time that it is overloaded; the others get the next turns."""
     monkeypatch.setattr(request_reader, "CLIENTS_READ_BYTES_PER_TURN", 50_000)
     clients = [site.client() for _ in range(10)]
+    data = request("SET", "k", b"v" * 1_000_000)
+    for client in clients:
+        client.send(data[:10_000])
     before = site.front.counters.bytes_in
     for client in clients:
-        client.sock.sendall(request("SET", "k", b"v" * 1_000_000)[:30_000])
+        client.sock.sendall(data[10_000:40_000])
     site.node.overloaded = True
     site.cycle()
     assert 50_000 < site.front.counters.bytes_in - before < 100_000
