@@ -338,7 +338,7 @@ class DiskEngine(LayeredStore):
         uncached = [
             (slot, key)
             for slot, key in zip(slots, keys, strict=True)
-            if key not in (self.tables[slot] or ()) and self._find_in_memory(slot, key) is MISSING
+            if key not in self.tables.get(slot, ()) and self._find_in_memory(slot, key) is MISSING
         ]
         stored = [self._prefix(slot) + pack_position(crc32(key)) + key for slot, key in uncached]
         for (slot, key), record in zip(uncached, self.reader.get_many(stored), strict=True):
