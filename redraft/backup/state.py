@@ -87,7 +87,7 @@ class BackupState:
             if record.group_id in self.manifest.indexes:
                 replay = self._groups[record.group_id] = _empty_group(record, self._new_engine())
                 self._load(replay, record.group_id)
-            else:
+            elif record.birth is None:  # recorded just after the instant; a split makes its child itself
                 self.add_group(record)
 
     def _load(self, replay: GroupReplay, group: int) -> None:
