@@ -73,6 +73,9 @@ class Fetcher(Protocol):
     def now_ms(self) -> Callable[[], float]:
         """The node's monotonic clock."""
 
+    def has_read_disk(self) -> bool:
+        """Whether the node's thread has read from a disk since the last call."""
+
     def fetch_for_later(self, reader: StoreReader, missed: NotCachedError) -> None:
         """Fetch what nobody waits for."""
 
@@ -97,8 +100,8 @@ class StoreReader:
     """One engine's.  Until it has a `fetcher`, all reads wait."""
 
     __slots__ = (
-        "_cold_until_ms", "_intervals", "_values", "epoch", "fetcher", "in_bulk", "may_postpone", "postponed",
-        "refuses_waits", "store", "value_bytes",
+        "_cold_until_ms", "_intervals", "_values", "_was_slow", "epoch", "fetcher", "in_bulk", "may_postpone",
+        "postponed", "refuses_waits", "store", "value_bytes",
     )  # fmt: skip
 
     def __init__(self, store: DiskStore) -> None:
@@ -117,6 +120,7 @@ class StoreReader:
         self._intervals: dict[bytes, list[Interval]] = {}
         """By slot."""
         self._cold_until_ms = 0.0
+        self._was_slow = False
 
     # ---- reading ----
 
@@ -131,7 +135,7 @@ class StoreReader:
             return self.store.get(key)
         began_ms = self.fetcher.now_ms()
         value = self.store.get(key)
-        self.took(self.fetcher.now_ms() - began_ms, KEY_MS)
+        self._took(self.fetcher.now_ms() - began_ms, KEY_MS)
         return value
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
@@ -175,11 +179,11 @@ class StoreReader:
             began_ms = now_ms()
             found = read(wanted)
         except BlockingIOError:
-            self._cold_until_ms = max(self._cold_until_ms, now_ms() + COLD_MS_MIN)
+            self.note_wait()
             return None
         except OSError as error:
             raise StorageFailedError(f"Reading a store failed: {error}; this node stops.") from error
-        self.took(now_ms() - began_ms, expected_ms)
+        self._took(now_ms() - began_ms, expected_ms)
         return found
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
@@ -203,7 +207,7 @@ class StoreReader:
         if self.fetcher is not None:
             began_ms = self.fetcher.now_ms()
             first = next(rows, None)
-            self.took(self.fetcher.now_ms() - began_ms, KEY_MS)
+            self._took(self.fetcher.now_ms() - began_ms, KEY_MS)
             if first is not None:
                 yield first
         yield from rows
@@ -266,9 +270,15 @@ class StoreReader:
             self._cold_until_ms = 0.0
         return self._cold_until_ms > 0
 
-    def took(self, elapsed_ms: float, expected_ms: float) -> None:
-        """A read took so long, in any thread."""
-        if elapsed_ms > SLOW_MS + expected_ms and self.fetcher is not None:
+    def _took(self, elapsed_ms: float, expected_ms: float) -> None:
+        """One slow read is put down to other threads and processes, unless the system has read a disk."""
+        was_slow, self._was_slow = self._was_slow, elapsed_ms > SLOW_MS + expected_ms
+        if self._was_slow and self.fetcher is not None and (self.fetcher.has_read_disk() or was_slow):
+            self.note_wait(elapsed_ms)
+
+    def note_wait(self, elapsed_ms: float = 0.0) -> None:
+        """A read has waited for the disk, or would have."""
+        if self.fetcher is not None:
             cold_ms = min(max(COLD_FACTOR * elapsed_ms, COLD_MS_MIN), COLD_MS_MAX)
             self._cold_until_ms = max(self._cold_until_ms, self.fetcher.now_ms() + cold_ms)
 

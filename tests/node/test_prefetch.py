@@ -199,7 +199,7 @@ def test_no_command_makes_a_node_wait_for_its_disk() -> None:
             for node in site.cluster.nodes.values():
                 for replica in node.replicas.values():
                     if replica.applier.keyspace.engine.on_disk:
-                        replica.applier.keyspace.engine.reader.took(1.0, 0.0)
+                        replica.applier.keyspace.engine.reader.note_wait()
             for command in commands:
                 assert client.call(*command) == expected.call(*command), command
             site.run(60)

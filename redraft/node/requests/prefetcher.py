@@ -11,6 +11,7 @@ Always true: a request has at most JOBS_MAX reads under way, so that threads are
 from __future__ import annotations
 
 import errno
+import resource
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import MIB
 from redraft.engine.memtable import ENTRY_OVERHEAD_BYTES
-from redraft.engine.store_reader import KEY_MS, ROW_MS, Interval, NotCachedError, StoreReader
+from redraft.engine.store_reader import SLOW_MS, Interval, NotCachedError, StoreReader
 
 if TYPE_CHECKING:
     from redraft.engine.disk_store import PageRequest
@@ -68,11 +69,12 @@ class Prefetch:
 class Prefetcher:
     """One node's.  Implements `redraft.engine.store_reader.Fetcher`."""
 
-    __slots__ = ("_for_later", "_held", "_threads", "bytes", "bytes_max", "fetched", "now_ms")
+    __slots__ = ("_disk_reads", "_for_later", "_held", "_threads", "bytes", "bytes_max", "fetched", "now_ms")
 
     def __init__(self, threads: Threads, now_ms: Callable[[], float]) -> None:
         self._threads = threads
         self.now_ms = now_ms
+        self._disk_reads = _disk_reads()
         self._held: dict[Prefetch, None] = {}
         self._for_later: dict[StoreReader, Prefetch] = {}
         """Those under way for which nobody waits."""
@@ -96,6 +98,11 @@ class Prefetcher:
         if reader not in self._for_later:
             prefetch = self._for_later[reader] = Prefetch(reader)
             self.fetch(prefetch, missed, lambda: self._for_later.__delitem__(reader))
+
+    def has_read_disk(self) -> bool:
+        """See `Fetcher.has_read_disk`."""
+        before, self._disk_reads = self._disk_reads, _disk_reads()
+        return self._disk_reads != before
 
     def release(self, prefetch: Prefetch) -> None:
         """The request has run, or never will."""
@@ -141,7 +148,8 @@ class Prefetcher:
     def _keep(self, prefetch: Prefetch, job: _Job) -> None:
         reader, keys = prefetch.reader, job.keys
         rows = [row for interval in job.intervals for row in interval.rows]
-        reader.took(job.elapsed_ms, (len(keys) + len(job.pages)) * KEY_MS + len(rows) * ROW_MS)
+        if job.waited_ms > SLOW_MS:
+            reader.note_wait(job.waited_ms / (len(keys) + len(job.pages)))
         self.fetched += len(keys) + len(job.pages)
         size = (len(keys) + len(rows) + len(job.pages)) * ENTRY_OVERHEAD_BYTES
         if keys:
@@ -158,11 +166,25 @@ class Prefetcher:
         self.bytes += size
 
 
+def _disk_reads() -> int:
+    """Return a number that grows when the calling thread reads from a disk."""
+    usage = resource.getrusage(resource.RUSAGE_THREAD)
+    return usage.ru_majflt + usage.ru_inblock
+
+
 class _Job:
     """Some keys, or some pages.  `run` is all that happens in another thread."""
 
     __slots__ = (
-        "_prefetch", "_prefetcher", "_store", "elapsed_ms", "epoch", "intervals", "keys", "pages", "values",
+        "_prefetch",
+        "_prefetcher",
+        "_store",
+        "epoch",
+        "intervals",
+        "keys",
+        "pages",
+        "values",
+        "waited_ms",
     )  # fmt: skip
 
     def __init__(
@@ -175,17 +197,18 @@ class _Job:
         self.pages = pages
         self.values: list[bytes | None] = []
         self.intervals: list[Interval] = []
-        self.elapsed_ms = 0.0
+        self.waited_ms = 0.0
 
     def run(self) -> None:
         now_ms, store = self._prefetcher.now_ms, self._store
-        began_ms = now_ms()
+        began_ms, disk_reads = now_ms(), _disk_reads()
         try:
             self.values = store.get_many(self.keys) if self.keys else []
             self.intervals = [Interval.of(request, store.read_page(request)) for request in self.pages]
         except (CorruptionError, MemoryError) as error:
             raise OSError(errno.EIO, str(error)) from error
-        self.elapsed_ms = now_ms() - began_ms
+        if _disk_reads() != disk_reads:
+            self.waited_ms = now_ms() - began_ms
 
     def done(self, error: OSError | None) -> None:
         self._prefetcher._finish(self._prefetch, self, has_failed=error is not None)
