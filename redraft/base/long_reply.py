@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Self
 
-from redraft.base.limits import UNCOPIED_BYTES
+from redraft.base.limits import KIB, UNCOPIED_BYTES
 
 Piece = bytes | memoryview
+JOINED_BYTES = 256 * KIB
+"""Short parts are joined to pieces of this size, for which the allocator has memory at hand."""
 
 
 class LongReply(bytes):
@@ -49,6 +51,7 @@ def pieces_of(parts: Iterable[bytes]) -> list[Piece]:
     """
     pieces: list[Piece] = []
     short: list[Piece] = []
+    size = 0
     for part in parts:
         if type(part) is LongReply:
             pieces += (b"".join((*short, part)), *part.rest)
@@ -56,6 +59,9 @@ def pieces_of(parts: Iterable[bytes]) -> list[Piece]:
             pieces += (b"".join(short), part) if short or not pieces else (part,)
         else:
             short.append(part)
-            continue
+            if (size := size + len(part)) < JOINED_BYTES:
+                continue
+            pieces.append(b"".join(short))
         short.clear()
+        size = 0
     return [*pieces, b"".join(short)] if short or not pieces else pieces

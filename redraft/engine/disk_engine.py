@@ -351,10 +351,30 @@ class DiskEngine(LayeredStore):
         ranges = ((prefix + pack_position(start), prefix_end(prefix)) for prefix, start in prefixes)
         self.reader.load_ranges(ranges, keys_max)
 
-    def load_expiring(self, cutoff_ms: int, limit: int) -> None:
+    def load_expiring(self, cutoff_ms: int, limit: int) -> bool:
         """See `DurableEngine.load_expiring`."""
-        if self.reader.is_cold:
-            self.load_keys(*self._expiry_queue.keys_to_read(cutoff_ms, limit))
+        if not self._raise_expiry_bounds(cutoff_ms):
+            return False
+        if self.reader.is_cold or self.reader.store.tells_waits:
+            queue = self._expiry_queue
+            self.load_keys(*queue.keys_to_read(queue.due_bounds(cutoff_ms, limit), cutoff_ms, limit))
+        return True
+
+    def _raise_expiry_bounds(self, cutoff_ms: int) -> bool:
+        """Take a step with the bounds that are due but outdated; return whether there were none."""
+        queue = self._expiry_queue
+        if outdated := queue.outdated_bounds(cutoff_ms):
+            self.load_keys(*queue.keys_to_read(outdated, 0, 0))
+            for bound in outdated:
+                queue.advance_bound(bound)
+        return not outdated
+
+    def may_expire(self, cutoff_ms: int) -> bool:
+        """See `DurableEngine.may_expire`."""
+        if not self._expiry_queue.due_bounds(cutoff_ms, 1):
+            return False
+        self.reader.read_or_fetch(lambda: self._raise_expiry_bounds(cutoff_ms))
+        return bool(self._expiry_queue.due_bounds(cutoff_ms, 1))
 
     def trim_cache(self) -> None:
         """See `DurableEngine.trim_cache`: this cache never exceeds its limit."""

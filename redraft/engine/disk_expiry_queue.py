@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from heapq import heapify, heappop, heappush, nsmallest
+from heapq import heapify, heappop, heappush
+from itertools import islice
 from typing import Final
 
 from redraft.engine.disk_store import prefix_end
@@ -19,6 +20,9 @@ _DEADLINE: Final = struct.Struct(">Q")
 STALE_HEADS_MAX: Final = 1024
 """Outdated bounds that `_heads` may have before it is rebuilt, however few slots there are."""
 
+RAISED_BOUNDS_MAX: Final = 64
+"""In one step: about 4 ms."""
+
 IsCurrent = Callable[[int, int, bytes], bool]
 Entry = tuple[int, int, bytes]
 """(deadline, slot, key)"""
@@ -27,7 +31,7 @@ Entry = tuple[int, int, bytes]
 class DiskExpiryQueue:
     """Implements `redraft.engine.interface.ExpiryQueue`."""
 
-    __slots__ = ("_bounds", "_heads", "_paused", "_prefix_of", "_store", "is_current")
+    __slots__ = ("_bounds", "_heads", "_outdated", "_paused", "_prefix_of", "_store", "is_current")
 
     def __init__(
         self, store: LayeredStore, prefix_of: Callable[[int], bytes], bounds: dict[int, int]
@@ -40,6 +44,8 @@ class DiskExpiryQueue:
         self._heads = sorted(self._bounds.values())
         """Contains the bound of each slot that is not paused, and possibly outdated ones."""
         self._paused: set[int] = set()
+        self._outdated = dict.fromkeys(bounds)
+        """The slots whose bound is from a checkpoint, or was discarded."""
 
     @property
     def bounds(self) -> dict[int, int]:
@@ -54,6 +60,8 @@ class DiskExpiryQueue:
     def discard(self, deadline_ms: int, slot: int, key: bytes) -> None:
         """See `ExpiryQueue.discard`."""
         self._store.memtable.put(self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key, None)
+        if self._bounds.get(slot) == (deadline_ms, slot, key):
+            self._outdated[slot] = None
 
     def load(self, deadlines: list[Entry]) -> None:
         """See `ExpiryQueue.load`."""
@@ -64,23 +72,36 @@ class DiskExpiryQueue:
         for entry in deadlines:
             self._lower_bound(entry)
 
-    def first(self) -> Entry | None:
+    def first(self, until_ms: int | None = None, /) -> Entry | None:
         """See `ExpiryQueue.first`."""
         heads = self._heads
-        while heads:
+        while heads and (until_ms is None or heads[0][0] <= until_ms):
             entry = heads[0]
             if self._bounds.get(entry[1]) != entry or entry[1] in self._paused:
                 heappop(heads)
             elif self.is_current(*entry):
                 return entry
             else:
-                self._advance_bound(entry)
+                self.advance_bound(entry)
         return None
 
-    def keys_to_read(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]]:
-        """Return the slots and keys that `first` looks at while up to `limit` due keys are removed."""
-        due = [each for each in self._bounds.values() if each[0] <= cutoff_ms and each[1] not in self._paused]
-        due = nsmallest(limit, due)
+    def due_bounds(self, cutoff_ms: int, limit: int) -> list[Entry]:
+        """Return the first bounds of slots that are not paused, up to a time."""
+        heads, found = self._heads, dict[Entry, None]()
+        while heads and heads[0][0] <= cutoff_ms and len(found) < limit:
+            if self._bounds.get((entry := heappop(heads))[1]) == entry and entry[1] not in self._paused:
+                found[entry] = None
+        for entry in found:
+            heappush(heads, entry)
+        return list(found)
+
+    def outdated_bounds(self, cutoff_ms: int) -> list[Entry]:
+        """Return some bounds up to a time that may be no current deadline; `first` would raise them all."""
+        bounds = (self._bounds.get(slot) for slot in self._outdated if slot not in self._paused)
+        return list(islice((each for each in bounds if each and each[0] <= cutoff_ms), RAISED_BOUNDS_MAX))
+
+    def keys_to_read(self, due: list[Entry], cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]]:
+        """Return the slots and keys that are looked at to raise these bounds, and to remove `limit` keys."""
         starts = [
             (self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key) for deadline_ms, slot, key in due
         ]
@@ -97,7 +118,6 @@ class DiskExpiryQueue:
             if (entry := next(rests[heappop(heads)[1]], None)) is not None:
                 seen.append(entry)
                 heappush(heads, entry)
-        seen += [bound for bound in due if bound[2]]
         return [entry[1] for entry in seen], [entry[2] for entry in seen]
 
     def _entries_from(self, bound: Entry) -> Iterator[Entry]:
@@ -129,6 +149,7 @@ class DiskExpiryQueue:
         if bounds:
             for slot in slots:
                 bounds.pop(slot, None)
+                self._outdated.pop(slot, None)
             if not bounds:
                 self._heads.clear()
 
@@ -151,8 +172,8 @@ class DiskExpiryQueue:
         self._heads[:] = [entry for slot, entry in self._bounds.items() if slot not in self._paused]
         heapify(self._heads)
 
-    def _advance_bound(self, bound: Entry) -> None:
-        """Raise the bound of a slot, which is no current deadline, to the first deadline after it.
+    def advance_bound(self, bound: Entry) -> None:
+        """Raise the bound of a slot to its first current deadline.
 
         Its reads come first, as they may raise NotCachedError.
         """
@@ -164,6 +185,7 @@ class DiskExpiryQueue:
                 break
             stale.append(entry)
         del self._bounds[slot]
+        self._outdated.pop(slot, None)
         if following is not None:
             self._lower_bound(following)
         for entry in stale:

@@ -71,7 +71,7 @@ class MemoryExpiryQueue:
             heapify(heap)
             self._add_head(heap[0])
 
-    def first(self) -> Entry | None:
+    def first(self, _until_ms: int | None = None, /) -> Entry | None:
         """See `ExpiryQueue.first`."""
         heads, slots = self._heads, self._slots
         while heads:

@@ -160,8 +160,11 @@ class ExpiryQueue(Protocol):
     def load(self, deadlines: list[tuple[int, int, bytes]]) -> None:
         """Add many deadlines from a snapshot."""
 
-    def first(self) -> tuple[int, int, bytes] | None:
-        """Return the first current (deadline, slot, key) of a slot that is not paused, or None."""
+    def first(self, until_ms: int | None = None, /) -> tuple[int, int, bytes] | None:
+        """Return the first current (deadline, slot, key) of a slot that is not paused, or None.
+
+        If that deadline is after `until_ms`, the queue may save the search and return None.
+        """
 
     def pause_slots(self, slots: Iterable[int]) -> None:
         """Pause expiry in exactly these slots."""
@@ -317,8 +320,14 @@ class DurableEngine(Engine, Protocol):
     def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:
         """Do the same for a `scan` of so many keys from each (slot, position)."""
 
-    def load_expiring(self, cutoff_ms: int, limit: int) -> None:
-        """Do the same for the removal of up to `limit` keys whose deadline is not after `cutoff_ms`."""
+    def load_expiring(self, cutoff_ms: int, limit: int) -> bool:
+        """Do the same for the removal of up to `limit` keys whose deadline is not after `cutoff_ms`.
+
+        A call takes a bounded time; False: it has to be repeated.
+        """
+
+    def may_expire(self, cutoff_ms: int) -> bool:
+        """Whether a deadline may be at or before a time.  It takes a bounded time, and waits for no disk."""
 
     def trim_cache(self) -> None:
         """The keys that were loaded have been used: the cache need not exceed its limit for them any more."""

@@ -195,7 +195,7 @@ class NativeExpiryQueue:
         """See `ExpiryQueue.lazy_free`."""
         return False
 
-    def first(self) -> tuple[int, int, bytes] | None:
+    def first(self, _until_ms: int | None = None, /) -> tuple[int, int, bytes] | None:
         """See `ExpiryQueue.first`."""
         return self._table.first_expiring()
 

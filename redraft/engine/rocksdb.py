@@ -211,11 +211,15 @@ class RocksDBStore:
 
     def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:
         """See `DiskStore.get_many`: rocksdict releases the interpreter's lock for a list of keys."""
+        values: list[bytes | None]
         with self._gate, _errors(self._path):
             get: Callable[[Any], Any] = self._db.get
-            values: list[bytes | None] = (
-                get(keys) if wait or not self.tells_waits else library_reads.without_waiting(get, keys)
-            )
+            if wait or not self.tells_waits:
+                values = get(keys)
+            elif len(keys) == 1:  # half the cost of a list
+                values = [library_reads.without_waiting(get, keys[0])]
+            else:
+                values = library_reads.without_waiting(get, keys)
         return values
 
     def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:

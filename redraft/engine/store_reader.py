@@ -30,7 +30,8 @@ CHUNK_KEYS_MAX: Final = 32
 CHUNK_BYTES: Final = 1 << 20
 """What is read with one call, by the size of recent values."""
 AT_ONCE_BYTES_MAX: Final = 8 << 20
-PAGE_ROWS_MIN: Final = 32
+PAGE_ROWS_MIN: Final = 16
+AT_ONCE_ROWS_MAX: Final = 256
 PAGE_ROWS_MAX: Final = 4096
 PAGE_GROWTH: Final = 4
 """A range is read in pages, each with so many times the rows of the one before."""
@@ -129,8 +130,12 @@ class StoreReader:
         value: bytes | None = self._values.get(key, MISSING)
         if value is not MISSING:
             return value
-        if self.refuses_waits:
-            return self._get_at_once([key])[0]
+        if self.refuses_waits and self.store.tells_waits:
+            if (read := self._at_once(self.store.get_many, [key], KEY_MS)) is None:
+                raise NotCachedError([key])
+            return read[0]
+        if self.refuses_waits and self._cold_until_ms and self.is_cold:
+            raise NotCachedError([key])
         if self.fetcher is None:
             return self.store.get(key)
         began_ms = self.fetcher.now_ms()
@@ -157,7 +162,7 @@ class StoreReader:
         ):
             raise NotCachedError(keys)
         while (done := len(values)) < len(keys):
-            count = self.chunk_keys if store.tells_waits else min(self.chunk_keys, done + 1)
+            count = self.chunk_keys if store.tells_waits else min(self.chunk_keys, 4 * done + 2)
             chunk = keys[done : done + count]
             read = self._at_once(store.get_many, chunk, len(chunk) * KEY_MS)
             if read is not None:
@@ -220,7 +225,7 @@ class StoreReader:
 
     def _page_at_once(self, request: PageRequest) -> Interval:
         if self.store.tells_waits or not self.is_cold:
-            small = request._replace(rows_max=min(request.rows_max, PAGE_ROWS_MIN * PAGE_GROWTH))
+            small = request._replace(rows_max=min(request.rows_max, AT_ONCE_ROWS_MAX))
             if (page := self._at_once(self.store.read_page, small, small.rows_max * ROW_MS)) is not None:
                 return Interval.of(small, page)
         raise NotCachedError(pages=[request])

@@ -118,11 +118,11 @@ class WriteObserver(Protocol):
 
 
 class MemberObserver(Protocol):
-    """Receives the changes of members while it reads a collection."""
+    """Receives the changes of keys and members during a long read."""
 
     @property
-    def slot(self) -> int:
-        """That of the collection."""
+    def slots(self) -> Collection[int]:
+        """Those whose changes it needs."""
 
     def on_write(self, journal: Journal) -> None:
         """Keys and members were written."""
@@ -174,10 +174,10 @@ class Keyspace:
     __slots__ = (
         "_split_off_bytes",
         "changes", "collections_made", "counts_expired", "data_bytes", "databases", "digest_requested",
-        "dropped", "engine", "expired_keys", "expiring_count", "expiry_queue", "foreign", "guarded", "hits",
-        "importing", "index", "interceptor", "journal", "key_count", "misses", "modified", "now_ms",
-        "open_collections", "ownership", "readers", "recent_writes", "reserved", "settings", "slots",
-        "tracker", "transactions", "visits_left", "weights", "writing",
+        "dropped", "emptied", "engine", "expired_keys", "expiring_count", "expiry_queue", "foreign",
+        "guarded", "hits", "importing", "index", "interceptor", "journal", "key_count", "misses", "modified",
+        "now_ms", "open_collections", "ownership", "readers", "recent_writes", "reserved", "settings",
+        "slots", "tracker", "transactions", "visits_left", "weights", "writing",
     )  # fmt: skip
 
     def __init__(
@@ -210,6 +210,8 @@ class Keyspace:
         """Calls the handlers, beside a `tracker`; never in a node (`redraft.backup.propagation`)."""
         self.readers: list[MemberObserver] = []
         """Long reads that are under way (`redraft.commands.collections.member_reader`)."""
+        self.emptied = 0
+        """How often keys were deleted by whole slots, which `readers` are not told."""
         self.changes: ChangeObserver | None = None
         self.settings = DEFAULT_SETTINGS
         """Those of the last entry with commands."""
@@ -375,6 +377,7 @@ class Keyspace:
                 self.tracker.on_slot_emptied(slot)
         self.expiry_queue.drop_slots(slots)
         self.engine.delete_slots(nonempty)
+        self.emptied += bool(nonempty)
         self.databases.drop_slots(nonempty)
         self.open_collections.clear()
         self.key_count -= keys
@@ -719,12 +722,12 @@ class Keyspace:
 
     def expire_all(self) -> None:
         """Remove all expired keys, before a command that looks at many keys."""
-        first = self.expiry_queue.first()
+        first = self.expiry_queue.first(self.now_ms)
         while first is not None and first[0] <= self.now_ms:
             if not self.writing:
                 raise ExpiredKeyError(first[0])
             self.remove(first[1], first[2])
-            first = self.expiry_queue.first()
+            first = self.expiry_queue.first(self.now_ms)
 
     def expire_due(self, cutoff_ms: int, limit: int) -> int:
         """Delete up to `limit` keys whose deadline is not after `cutoff_ms`, the earliest first; return their
@@ -735,10 +738,11 @@ class Keyspace:
         assert not self.journal
         removed = 0
         self.open_modified()
-        if isinstance(self.engine, NativeHashEngine) and self.tracker is None and self.changes is None:
+        is_observed = self.tracker is not None or self.changes is not None or self.readers
+        if isinstance(self.engine, NativeHashEngine) and not is_observed:
             removed = self.engine.expire_due(self, cutoff_ms, limit, MEMBER_BYTES)
         while removed < limit:
-            first = self.expiry_queue.first()
+            first = self.expiry_queue.first(cutoff_ms)
             if first is None or first[0] > cutoff_ms:
                 break
             self.discard(first[1], first[2], b"expired")
@@ -749,7 +753,9 @@ class Keyspace:
 
     def discard(self, slot: int, key: bytes, event: bytes) -> None:
         """Delete an existing key outside of any command; `free_dropped` must follow."""
-        self._drop(slot, key)
+        old = self._drop(slot, key)
+        for reader in self.readers:
+            reader.on_write([(slot, key, old)])
         if self.tracker is not None:
             self.tracker.on_key_deleted(slot, key)
         if self.changes is not None:

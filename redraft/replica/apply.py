@@ -15,7 +15,7 @@ from itertools import accumulate, takewhile
 import msgspec
 
 from redraft.accel.scan import scan_args
-from redraft.base.limits import ENTRY_REPLIES_BYTES_MAX, EXPIRE_KEYS_MAX, REPLIES_BYTES_MAX
+from redraft.base.limits import ENTRY_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX
 from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
@@ -35,6 +35,7 @@ from redraft.replica.request_batch import (
     decode_evicted,
     decode_header,
     decode_split,
+    expired_keys_max,
 )
 from redraft.replica.sessions import ENDED, Sessions
 from redraft.state.change_recorder import ChangeRecorder
@@ -271,8 +272,8 @@ class Applier:
         return replies
 
     def _apply_expire(self, payload: bytes) -> None:
-        self._advance(decode_header(payload))
-        self.keyspace.expire_due(self.clock_ms, EXPIRE_KEYS_MAX)
+        self._advance(header := decode_header(payload))
+        self.keyspace.expire_due(self.clock_ms, expired_keys_max(header))
 
     def _has_to_wait(self, entry: Entry) -> bool:
         if entry.kind == EntryKind.SPLIT and (step := decode_split(entry.data)).action is Action.END:

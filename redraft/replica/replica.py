@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from redraft.base.entry_settings import EntrySettings
+from redraft.base.limits import EXPIRE_KEYS_ON_DISK
 from redraft.commands import semantics
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.raft.core import FOLLOWER, LEADER, Raft
@@ -219,7 +220,9 @@ class Replica:
 
         `version` is a newer semantics version to begin with.
         """
-        payload = encode_payload(clock_ms, 0, False, [], max(version, self._semantics()))
+        version = max(version, self._semantics())
+        is_small = self.applier.keyspace.engine.on_disk and version >= semantics.RELEASE_0_3
+        payload = encode_payload(clock_ms, EXPIRE_KEYS_ON_DISK * is_small, False, [], version)
         self.raft.propose(EntryKind.EXPIRE, payload)
 
     def propose_eviction(self, clock_ms: int, keys: Sequence[bytes]) -> None:

@@ -3,6 +3,7 @@
     payload  = version u8, flags u8, batches u16, clock_ms u64, seed u64, { length u32, batch }
                with FLAG_RESERVED then: msgpack of [`WaitCondition`, ...], its length u32
                with FLAG_SETTINGS then: msgpack of `EntrySettings`, its length u32
+    expire   = version u8, flags u8, 0 u16, clock_ms u64, keys u64: the most to remove, or 0 for 1000
     evicted  = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of [index, [key, ...]]
     split    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of `SplitStep`
     ended    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, { origin u32 }
@@ -36,6 +37,7 @@ from redraft.accel.batches import (
 )
 from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.errors import OutdatedError
+from redraft.base.limits import EXPIRE_KEYS_MAX
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.state.splits import SplitStep
@@ -217,6 +219,11 @@ def encode_ended_sessions(clock_ms: int, origins: Sequence[int], version: int = 
 def decode_ended_sessions(payload: bytes) -> tuple[int, ...]:
     """Return the nodes whose sessions a payload ends."""
     return struct.unpack(f"<{(len(payload) - PAYLOAD_HEADER.size) // 4}I", payload[PAYLOAD_HEADER.size :])
+
+
+def expired_keys_max(header: PayloadHeader) -> int:
+    """Return how many keys an entry of the kind EXPIRE removes at most; releases before 0.3 write 0."""
+    return header.seed or EXPIRE_KEYS_MAX
 
 
 def encode_evicted(clock_ms: int, index: int, keys: Sequence[bytes], version: int) -> bytes:

@@ -129,7 +129,11 @@ def _observed_slots(ctx: Context) -> Container[int] | None:
     if not ctx.write or (keyspace.tracker is None and not keyspace.readers):
         return None
     tracked = keyspace.tracker.slots if keyspace.tracker is not None else ()
-    return {*tracked, *(reader.slot for reader in keyspace.readers)} if keyspace.readers else tracked
+    if not keyspace.readers:
+        return tracked
+    if not tracked and len(keyspace.readers) == 1:
+        return keyspace.readers[0].slots
+    return set(tracked).union(*(reader.slots for reader in keyspace.readers))
 
 
 def execute_native(

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
+from redraft.base.limits import EXPIRE_KEYS_ON_DISK
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.interface import Cached
 from redraft.keyspace.keyspace import Keyspace
@@ -166,6 +167,9 @@ COMMANDS = [
     ("ZPOPMIN", "zset", 2),
     ("ZRANGE", "zset", 5, 150, "REV"),
     ("ZRANK", "zset", MEMBERS[170]),
+    ("ZREVRANK", "large", MEMBERS[17], "WITHSCORE"),
+    ("ZCOUNT", "large", "(5", 5000),
+    ("KEYS", "*1*"),
     ("LINDEX", "list", 150),
     ("LRANGE", "list", 0, -1),
     ("RPOP", "list", 3),
@@ -182,6 +186,7 @@ def fill_all_types(client) -> None:
     few = MEMBERS[:200]
     client.call("HSET", "hash", *[word for member in few for word in (member, 1)])
     client.call("ZADD", "zset", *[word for row in enumerate(few) for word in row])
+    client.call("ZADD", "large", *[word for row in enumerate(MEMBERS[:5100]) for word in row])
     client.call("SADD", "set", *MEMBERS)
     client.call("RPUSH", "list", *few)
     client.call("RPUSH", "{b}numbers", *range(20, 30))
@@ -261,3 +266,21 @@ def test_followers_fetch_before_an_entry_is_committed() -> None:
         assert client.next() == 2
         site.run(60)
         assert [node.prefetcher.fetched for node in followers] == [2, 2]
+
+
+def test_many_keys_expire_in_small_entries_without_waits() -> None:
+    """Also when the first deadlines of many slots were removed before."""
+    with Site(3) as site:
+        client = site.client()
+        keys = [f"key{number}" for number in range(900)]
+        for command in (("SET", "v", "PX", 2000), ("PERSIST",)):
+            client.send(b"".join(request(command[0], key, *map(str, command[1:])) for key in keys))
+            assert all(client.next() for _ in keys)
+            keys = keys[:300]
+        site.checkpoint()
+        replica = site.node.replicas[1]
+        index, count = replica.applier.applied_index, replica.applier.keyspace.expiring_count
+        site.run(2400)
+        assert not SlowStore.waits
+        assert replica.applier.applied_index - index >= count / EXPIRE_KEYS_ON_DISK > 1
+        assert client.call("DBSIZE") == 300

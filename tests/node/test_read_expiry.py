@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.replica import apply
+from redraft.replica import request_batch
 from tests.node.cluster_in_memory import Cluster
 from tests.node.test_snapshot_scheduler import keys, led_where_it_belongs
 
@@ -15,7 +15,7 @@ LATE = [b"late:%d" % number for number in range(30)]
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """All its keys have just expired, and each of the leader's entries removes one."""
-    monkeypatch.setattr(apply, "EXPIRE_KEYS_MAX", 1)
+    monkeypatch.setattr(request_batch, "EXPIRE_KEYS_MAX", 1)
     cluster = Cluster()
     cluster.elect()
     led_where_it_belongs(cluster)

@@ -19,7 +19,7 @@ from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.reply import POSTPONED
-from redraft.engine.interface import Bounds
+from redraft.engine.interface import Bounds, is_durable
 
 Slices = Generator[None, None, bytes]
 """Makes a slice in each step, and returns the reply."""
@@ -91,6 +91,22 @@ def read_slices(
             if not reader.finished and count != limit:
                 yield
     return reply_of(head(count), pieces)
+
+
+def count_range(
+    ctx: Context, key: bytes, collection: Collection, bounds: Bounds, reply: Callable[[int], bytes]
+) -> bytes | None:
+    """Return the long read that replies with the number of names in a range; None if it is known at once.
+
+    A store on disk has to read the names to count them.
+    """
+    engine = ctx.keyspace.engine
+    if not (ctx.allows_long_reads and is_durable(engine) and collection.is_long()):
+        return None
+    if engine.is_cached(ctx.slot_of(key), collection.members.id):
+        return None
+    reader = MemberReader(ctx, key, collection, bounds, with_values=False)
+    return long_read(ctx, read_slices(reader, lambda _names, _values: (), reply))
 
 
 def reply_of(head: bytes, pieces: Sequence[Piece]) -> bytes:

@@ -78,6 +78,11 @@ class MemberReader:
                 keep(name, old)
 
     @property
+    def slots(self) -> tuple[int]:
+        """See `redraft.keyspace.keyspace.MemberObserver`."""
+        return (self.slot,)
+
+    @property
     def finished(self) -> bool:
         """Whether all members are read."""
         return self._rest is None

@@ -19,8 +19,10 @@ from typing import Final
 from redraft.accel.glob import matching_texts
 from redraft.accel.words import slots_of_keys
 from redraft.base.databases import PREFIX_BYTES, name_of, split_database
+from redraft.base.limits import LONG_READ_MEMBERS
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
+from redraft.commands.collections.long_read import long_read
 from redraft.commands.collections.member_scan import scan_options
 from redraft.commands.collections.random_members import SMALL_MAX, WINDOW
 from redraft.commands.context import Context
@@ -34,6 +36,7 @@ from redraft.commands.generic.database_commands import (
     slots_with_keys,
     swapdb,
 )
+from redraft.commands.generic.key_listing import list_keys
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
 from redraft.engine.interface import POSITION_END, is_durable
 from redraft.engine.value_record import deadline_of
@@ -129,6 +132,9 @@ def keys(ctx: Context, args: list[bytes]) -> bytes:
     database, args = split_database(args)
     ctx.keyspace.expire_all()
     ctx.keyspace.visit(ctx.keyspace.key_count)
+    if ctx.allows_long_reads and (ctx.keyspace.engine.on_disk or ctx.keyspace.key_count > LONG_READ_MEMBERS):
+        listed = [slot for slot, _ in slots_with_keys(ctx, database)]
+        return long_read(ctx, list_keys(ctx.keyspace, listed, database, args[1]))
     names: list[bytes] = []
     for slot, _ in slots_with_keys(ctx, database):
         names += _stored_keys(ctx, database, slot)

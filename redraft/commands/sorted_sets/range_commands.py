@@ -20,6 +20,7 @@ from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.collections.long_read import (
     Slices,
+    count_range,
     is_long_range,
     long_read,
     read_slices,
@@ -363,7 +364,14 @@ def zcount(ctx: Context, args: list[bytes]) -> bytes:
     """ZCOUNT key min max."""
     bounds = score_bounds(args[2], args[3])
     zset = find(ctx, args[1])
-    return integer(zset.count_between(*bounds)) if zset is not None and bounds != _EMPTY else ZERO
+    return _count(ctx, args[1], zset, bounds) if zset is not None and bounds != _EMPTY else ZERO
+
+
+def _count(ctx: Context, key: bytes, zset: SortedSet, names: Bounds) -> bytes:
+    low, high = names
+    if high is not None and high <= low:
+        return ZERO
+    return count_range(ctx, key, zset, names, integer) or integer(zset.count_between(low, high))
 
 
 def zlexcount(ctx: Context, args: list[bytes]) -> bytes:
@@ -373,9 +381,9 @@ def zlexcount(ctx: Context, args: list[bytes]) -> bytes:
     if zset is None or bounds == _EMPTY:
         return ZERO
     names = _bounds_with_score(zset, bounds)
-    return integer(
-        zset.count_between(*names) if names is not None else len(_scan(zset, bounds, reverse=False)[0])
-    )
+    if names is None:
+        return integer(len(_scan(zset, bounds, reverse=False)[0]))
+    return _count(ctx, args[1], zset, names)
 
 
 def _remove(ctx: Context, key: bytes, choose: Callable[[SortedSet], Rows]) -> bytes:

@@ -260,10 +260,6 @@ class SortedSet(Collection):
         self.visit(len(rows[0]))
         return rows
 
-    def rank(self, member: bytes, score: float) -> int:
-        """Return how many members are before a member with this score."""
-        return self.count_between(SCORE_PREFIX, SCORE_PREFIX + sortable(score) + member)
-
     def count_between(self, low: bytes, high: bytes | None) -> int:
         """Return the number of rows whose names are in [low, high)."""
         if self.packed:
@@ -319,6 +315,12 @@ class SortedSet(Collection):
 def _entry(score: bytes, member: bytes) -> bytes:
     """Return the packed entry of a member with a sortable score."""
     return score + LENGTHS[len(member)] + member
+
+
+def names_before(member: bytes, score: float, *, reverse: bool) -> tuple[bytes, bytes | None]:
+    """Return the bounds of the rows that come before a member with this score."""
+    name = SCORE_PREFIX + sortable(score) + member
+    return (name + b"\0", None) if reverse else (SCORE_PREFIX, name)
 
 
 def find(ctx: Context, key: bytes) -> SortedSet | None:

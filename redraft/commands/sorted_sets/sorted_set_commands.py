@@ -18,6 +18,7 @@ from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.collections.collection import TOGETHER_MIN, Collection, hashed_name
+from redraft.commands.collections.long_read import count_range
 from redraft.commands.collections.member_scan import scan_members
 from redraft.commands.collections.random_members import pick, pick_many, random_count
 from redraft.commands.context import Context
@@ -40,6 +41,7 @@ from redraft.commands.sorted_sets.sorted_set import (
     SortedSet,
     find,
     members_of,
+    names_before,
     scores_of,
 )
 from redraft.engine.value_record import ZSET
@@ -329,9 +331,13 @@ def _rank(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
     score = zset.score(args[2]) if zset is not None else None
     if zset is None or score is None:
         return NULL_ARRAY[ctx.proto] if len(args) == 4 else NIL[ctx.proto]
-    rank = zset.rank(args[2], score)
-    position = integer(zset.member_count - 1 - rank if reverse else rank)
-    return array([position, ctx.double(score)]) if len(args) == 4 else position
+    with_score = [ctx.double(score)] if len(args) == 4 else None
+
+    def reply(rank: int) -> bytes:
+        return array([integer(rank), *with_score]) if with_score else integer(rank)
+
+    before = names_before(args[2], score, reverse=reverse)
+    return count_range(ctx, args[1], zset, before, reply) or reply(zset.count_between(*before))
 
 
 def zrank(ctx: Context, args: list[bytes]) -> bytes:

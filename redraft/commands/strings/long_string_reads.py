@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from redraft.base.limits import LONG_READ_BYTES
 from redraft.base.long_reply import LongReply, pieces_of
@@ -29,9 +29,11 @@ class StringRange(NamedTuple):
 
 def read_strings(ctx: Context, parts: Sequence[bytes | StringRange]) -> bytes:
     """Return the reply that consists of these parts, or the long read that makes it."""
-    size = sum(part.end - part.start for part in parts if isinstance(part, StringRange))
-    if size > LONG_READ_BYTES and ctx.allows_long_reads:
+    ranges = [part for part in parts if isinstance(part, StringRange)]
+    if ctx.allows_long_reads and sum(part.end - part.start for part in ranges) > LONG_READ_BYTES:
         return long_read(ctx, _slices(ctx, parts))
+    if not ranges:
+        return ctx.join_reply(cast("Sequence[bytes]", parts))
     return ctx.join_reply(map(_read_now, parts))
 
 

@@ -333,7 +333,7 @@ def mget(ctx: Context, args: list[bytes]) -> bytes:
             size += sum(len(b"$%d\r\n\r\n" % part.end) for part in unread.values())
     ctx.check_reply_size(size)
     if unread or size > LONG_READ_BYTES:
-        parts = [unread.get(at, reply) for at, reply in enumerate(replies)]
+        parts = [unread.get(at, reply) for at, reply in enumerate(replies)] if unread else replies
         return read_strings(ctx, [array_head(len(parts)), *parts])
     return array(replies)
 

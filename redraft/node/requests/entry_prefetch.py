@@ -12,11 +12,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.words import slots_of_keys
-from redraft.base.limits import EXPIRE_KEYS_MAX, MIB
+from redraft.base.limits import MIB
 from redraft.engine.store_reader import NotCachedError
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.raft.entry import Entry, EntryKind
-from redraft.replica.request_batch import decode_batches, decode_evicted, decode_header
+from redraft.replica.request_batch import decode_batches, decode_evicted, decode_header, expired_keys_max
 from redraft.state.preload import preload
 
 if TYPE_CHECKING:
@@ -33,7 +33,15 @@ AHEAD_BYTES_MAX: Final = 1 * MIB
 class EntryPrefetch:
     """One gateway's, for a replica on disk."""
 
-    __slots__ = ("_by_index", "_keyspace", "_prefetcher", "_seen_index", "_wake", "is_waiting")
+    __slots__ = (
+        "_by_index",
+        "_has_expired",
+        "_keyspace",
+        "_prefetcher",
+        "_seen_index",
+        "_wake",
+        "is_waiting",
+    )
 
     def __init__(self, prefetcher: Prefetcher, wake: Callable[[], None]) -> None:
         """`wake` is called when apply can go on."""
@@ -42,12 +50,15 @@ class EntryPrefetch:
         self._keyspace: Keyspace | None = None
         self._by_index: dict[int, Prefetch] = {}
         self._seen_index = 0
+        self._has_expired = False
+        """Whether the slice had an entry that removes expired keys: it is small, but takes long."""
         self.is_waiting = False
         """Whether the next entry waits for threads."""
 
     def apply(self, replica: Replica, bytes_max: int) -> list[BatchResult]:
         """Do what `Replica.apply` does, up to the first entry that has to wait."""
         engine = self._engine_of(replica)
+        self._has_expired = False
         results = replica.apply(bytes_max, self._is_loaded)
         engine.trim_cache()
         for index in [index for index in self._by_index if index <= replica.applier.applied_index]:
@@ -83,23 +94,29 @@ class EntryPrefetch:
         return engine
 
     def _is_loaded(self, entry: Entry) -> bool:
-        self.is_waiting = not self._load(entry)
-        return not self.is_waiting
+        if self._has_expired:
+            return False
+        is_loaded = self._load(entry)
+        self.is_waiting = not is_loaded and entry.index in self._by_index
+        self._has_expired = entry.kind == EntryKind.EXPIRE
+        return is_loaded
 
     def _load(self, entry: Entry) -> bool:
-        """Return whether an entry may be applied now; otherwise threads are fetching for it."""
+        """Return whether an entry may be applied now; otherwise threads fetch for it, or it needs a turn."""
         keyspace, prefetch = self._keyspace, self._by_index.get(entry.index)
         assert keyspace is not None
         if prefetch is not None and (prefetch.jobs or prefetch.has_given_up):
             return not prefetch.jobs
         reader = cast("DurableEngine", keyspace.engine).reader
         try:
-            reader.read_now(partial(_preload_entry, keyspace, entry))
+            is_loaded = reader.read_now(partial(_preload_entry, keyspace, entry))
         except NotCachedError as missed:
             prefetch = self._by_index[entry.index] = prefetch or Prefetch(reader)
             self._prefetcher.fetch(prefetch, missed, self._fetched)
             return False
-        return True
+        if not is_loaded and prefetch is not None:  # a step is done
+            self._prefetcher.release(self._by_index.pop(entry.index))
+        return is_loaded
 
     def _fetched(self) -> None:
         if self.is_waiting:
@@ -107,14 +124,16 @@ class EntryPrefetch:
             self._wake()
 
 
-def _preload_entry(keyspace: Keyspace, entry: Entry) -> None:
+def _preload_entry(keyspace: Keyspace, entry: Entry) -> bool:
     engine = cast("DurableEngine", keyspace.engine)
     if entry.kind == EntryKind.BATCHES:
         header = decode_header(entry.data)
         batches = decode_batches(entry.data, header.batch_count)
         preload(keyspace, b"".join([batch.commands for batch in batches]), header.seed)
     elif entry.kind == EntryKind.EXPIRE:
-        engine.load_expiring(decode_header(entry.data).clock_ms, EXPIRE_KEYS_MAX)
+        header = decode_header(entry.data)
+        return engine.load_expiring(header.clock_ms, expired_keys_max(header))
     elif entry.kind == EntryKind.EVICT:
         keys = decode_evicted(entry.data)[1]
         engine.load_keys(slots_of_keys(keys), keys)
+    return True

@@ -11,7 +11,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from redraft.base.limits import APPLY_SLICE_BYTES
+from redraft.base.limits import APPLY_SLICE_BYTES, EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK
+from redraft.commands.semantics import RELEASE_0_3
+from redraft.engine.interface import is_durable
 from redraft.node.requests.entry_prefetch import EntryPrefetch
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.write_path import WritePath
@@ -73,8 +75,8 @@ class GroupGateway:
     """One group as this node's clients see it."""
 
     __slots__ = (
-        "_expiry_index", "_services", "_work", "entries", "group", "group_id", "reads", "replica", "route",
-        "writes",
+        "_expiry_entries_left", "_expiry_index", "_services", "_work", "entries", "group", "group_id",
+        "reads", "replica", "route", "writes",
     )  # fmt: skip
 
     def __init__(self, group: Group, replica: Replica | None, services: GatewayServices) -> None:
@@ -90,6 +92,7 @@ class GroupGateway:
         self.entries = EntryPrefetch(services.prefetcher, partial(services.work.wake, self))
         self._expiry_index = 0
         """The entry that removes expired keys; another is proposed once it is applied."""
+        self._expiry_entries_left = 0
 
     # ---- requests ----
 
@@ -186,6 +189,8 @@ class GroupGateway:
                 or reads.queue.followers
             ):
                 self._work.touch(self)
+            if self._expiry_entries_left and self._expiry_index <= applier.applied_index:
+                self._expire_more()
             if reads.queue.expired:
                 reads.retry_expired(replica)
             if reads.queue.ready:
@@ -228,11 +233,21 @@ class GroupGateway:
 
     def expire_keys(self) -> None:
         """At the leader: propose the removal of keys whose deadline has passed."""
-        replica = self.replica
-        if replica is not None and replica.can_propose and self._services.context.config.active_expire:
-            deadline_ms = replica.applier.keyspace.next_deadline_ms()
-            if deadline_ms is not None and deadline_ms <= self._services.heartbeat.group_clock_ms(replica):
+        self._expiry_entries_left = EXPIRE_KEYS_MAX // EXPIRE_KEYS_ON_DISK
+        self._expire_more()
+
+    def _expire_more(self) -> None:
+        """On disk the entries are small, so each is followed by the next, up to the same number of keys."""
+        replica, left, self._expiry_entries_left = self.replica, self._expiry_entries_left, 0
+        if replica is None or not (replica.can_propose and self._services.context.config.active_expire):
+            return
+        keyspace, clock_ms = replica.applier.keyspace, self._services.heartbeat.group_clock_ms
+        if is_durable(keyspace.engine):
+            if keyspace.expiring_count and keyspace.engine.may_expire(clock_ms(replica)):
                 self.propose_expiry(replica)
+                self._expiry_entries_left = left - 1 if replica.applier.semantics >= RELEASE_0_3 else 0
+        elif (deadline_ms := keyspace.next_deadline_ms()) is not None and deadline_ms <= clock_ms(replica):
+            self.propose_expiry(replica)
 
     def follow_wall_clocks(self) -> None:
         """At the leader: let Unix times mean the wall clocks again after these have stepped."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from redraft.base.limits import REPLIES_BYTES_MAX
 from redraft.engine.store_reader import NotCachedError
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from redraft.replica.apply import Applier
     from redraft.replica.read_index import ReadBatch
     from redraft.replica.request import Request
+
+SHORT_BYTES_MAX: Final = 128
+"""Shorter requests have too few keys to gain by loading them together."""
 
 
 class ReadPrefetch:
@@ -45,13 +48,20 @@ class ReadPrefetch:
         reader, prefetch = engine.reader, batch.prefetch
         reader.fetcher = self._prefetcher
         reader.refuses_waits = prefetch is None or not prefetch.has_given_up
+        is_long = len(data) > SHORT_BYTES_MAX
         try:
-            if reader.refuses_waits:  # what follows too many replies is not executed
+            if is_long and reader.refuses_waits:  # what follows too many replies is not executed
                 preload(applier.keyspace, data, None, 2 * bytes_max // reader.value_bytes + 1)
-            return applier.read(data, marks, batch.clock_ms, reply_bytes_max=bytes_max, in_pieces=True)
+            try:
+                return applier.read(data, marks, batch.clock_ms, reply_bytes_max=bytes_max, in_pieces=True)
+            except NotCachedError:
+                if not is_long:
+                    preload(applier.keyspace, data)  # names more than the first thing that is missing
+                raise
         finally:
             reader.refuses_waits = False
-            engine.trim_cache()
+            if is_long or prefetch is not None:
+                engine.trim_cache()
 
     def executed(self, batch: ReadBatch) -> None:
         """A batch with a `prefetch` needs it no more."""

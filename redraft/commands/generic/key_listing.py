@@ -1,0 +1,118 @@
+"""KEYS as a long read (`redraft.commands.collections.long_read`): the keys of one moment, listed in slices.
+
+The listing sees every write, and notes whether each key that it has not passed yet existed at the start.
+When slots are emptied or change their owner, it has to start again (`MembersGoneError`).
+"""
+
+from __future__ import annotations
+
+from binascii import crc32
+from collections.abc import Iterator
+from typing import Final
+
+from redraft.accel.glob import matching_texts
+from redraft.accel.replies import encode_pieces
+from redraft.base.databases import PREFIX_BYTES
+from redraft.base.limits import SLICE_BYTES, SLICE_MEMBERS
+from redraft.commands.collections.long_read import Slices, reply_of
+from redraft.commands.collections.member_reader import MembersGoneError
+from redraft.commands.generic.database_commands import keys_in
+from redraft.commands.reply import array_head
+from redraft.engine.interface import POSITION_END, is_durable
+from redraft.keyspace.keyspace import Journal, Keyspace
+from redraft.topology.slots import SLOTS
+
+KEYS_PER_SLOT: Final = 16
+"""To begin with a slot takes about as long as to list so many keys."""
+
+
+def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: bytes) -> Slices:
+    """Make the reply with the matching keys that a database has now in some slots, which are ascending."""
+    listing = _Listing(keyspace, slots)
+    pieces: list[bytes] = []
+    count = 0
+    keyspace.readers.append(listing)
+    try:
+        while True:
+            names = list(keys_in(database, listing.read()))
+            if database:
+                names = [key[PREFIX_BYTES:] for key in names]
+            if pattern != b"*":
+                names = matching_texts(pattern, names)
+            count += len(names)
+            pieces += encode_pieces(names)
+            if not listing.slots:
+                return reply_of(array_head(count), pieces)
+            yield
+    finally:
+        keyspace.readers.remove(listing)
+
+
+class _Listing:
+    """Implements `redraft.keyspace.keyspace.MemberObserver`."""
+
+    __slots__ = ("_at", "_emptied", "_existed", "_keyspace", "_listed", "_owned", "_position", "slots")
+
+    def __init__(self, keyspace: Keyspace, slots: list[int]) -> None:
+        self._keyspace = keyspace
+        self._owned, self._emptied = keyspace.slots, keyspace.emptied
+        self._listed = slots
+        self._at = self._position = 0
+        """The index of the slot, and the scan position, from which it goes on."""
+        self.slots = range(slots[0] if slots else SLOTS, SLOTS)
+        """Those that it has not passed."""
+        self._existed: dict[int, dict[bytes, bool]] = {}
+        """By slot: whether the keys existed at the start that were written before it has passed them."""
+
+    def on_write(self, journal: Journal) -> None:
+        for slot, key, old in journal:
+            if type(slot) is not int or slot not in self.slots:
+                continue
+            if slot > self.slots.start or crc32(key) >= self._position:
+                self._existed.setdefault(slot, {}).setdefault(key, old is not None)
+
+    def read(self) -> list[bytes]:
+        """Return the next keys; perhaps none although there are more."""
+        keyspace = self._keyspace
+        if keyspace.emptied != self._emptied or (
+            keyspace.slots is not self._owned and keyspace.slots != self._owned
+        ):
+            raise MembersGoneError
+        self._owned = keyspace.slots
+        found: list[bytes] = []
+        for slot, keys, position in keyspace.read_slice(self._scan) or ():
+            existed = self._existed.get(slot, {})
+            found += [key for key in keys if key not in existed] if existed else keys
+            self._position = position
+            if position == POSITION_END:
+                found += [key for key, was_there in self._existed.pop(slot, {}).items() if was_there]
+                self._at, self._position = self._at + 1, 0
+        self.slots = range(self._listed[self._at] if self._at < len(self._listed) else SLOTS, SLOTS)
+        return found
+
+    def _scan(self) -> list[tuple[int, list[bytes], int]]:
+        """Return the slots of the next slice, each with its keys and the position after them."""
+        keyspace, engine = self._keyspace, self._keyspace.engine
+        left = SLICE_MEMBERS
+        if is_durable(engine):  # it reads the records too
+            left = max(1, min(left, SLICE_BYTES * keyspace.key_count // (keyspace.data_bytes + 1)))
+        starts = list(self._starts(left))
+        if is_durable(engine):
+            engine.load_slots(starts, left + 1)
+        scanned = []
+        for slot, position in starts:
+            keys, following = engine.scan(slot, position, max(left, 1))
+            scanned.append((slot, keys, following))
+            left -= len(keys)
+            if following != POSITION_END:
+                break
+        return scanned
+
+    def _starts(self, left: int) -> Iterator[tuple[int, int]]:
+        position = self._position
+        for slot in self._listed[self._at : self._at + SLICE_MEMBERS // KEYS_PER_SLOT]:
+            yield slot, position
+            left -= self._keyspace.engine.slot_size(slot) * (POSITION_END - position) // POSITION_END
+            if left <= 0:
+                return
+            position = 0
