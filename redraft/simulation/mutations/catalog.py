@@ -59,6 +59,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "membership-change-in-one-step": (raft.only_new_voters_answer, Checker.MEMBERSHIP),
     "replica-without-log-takes-part": (raft.replica_returns, Checker.LINEARIZABILITY),
     "semantics-unknown-to-a-member": (raft.one_old_node, Checker.SEMANTICS),
+    "stale-fetch-kept": (disks.fetch_overtaken_by_checkpoint, Checker.LINEARIZABILITY),
     "read-before-apply": (requests.lagging_follower, Checker.LINEARIZABILITY),
     "read-index-before-noop": (requests.new_leader_is_read, Checker.LINEARIZABILITY),
     "lease-too-long": (requests.paused_leader, Checker.LINEARIZABILITY),

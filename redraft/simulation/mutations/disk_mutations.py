@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from redraft.engine.store_reader import StoreReader
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.storage import snapshot_sinks
 from redraft.node.storage.follower_holds import FollowerHolds
@@ -46,6 +47,20 @@ def page_cache_trusted_after_failed_fsync() -> Iterator[None]:
         take(recovery, window, found, first, address)
 
     with replaced(Recovery, _replay_found=trust):
+        yield
+
+
+# ---- reads of stores ----
+
+
+@mutation("what a thread has read before the end of a checkpoint is dropped")
+def stale_fetch_kept() -> Iterator[None]:
+    keep = StoreReader.keep
+
+    def keep_any(reader: StoreReader, _epoch: int, *fetched: Any) -> None:
+        keep(reader, reader.epoch, *fetched)
+
+    with replaced(StoreReader, keep=keep_any):
         yield
 
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import errno
+from functools import partial
 
+from redraft.engine.interface import is_durable
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 from redraft.simulation.workloads.long_operations import LongOperations
+from redraft.simulation.world.cold_reads import empty_caches
 from redraft.simulation.world.disk import FailingCalls
 from redraft.simulation.world.violations import Checker
 from redraft.topology.state import Place
@@ -81,6 +84,30 @@ def topology_is_not_saved(stage: Stage) -> None:
     stage.cluster.machines[3].files.failing = FailingCalls(frozenset({"save_metadata"}), errno.ENOSPC, 1.0)
     stage.administration.submit(Place(1, (2, 1, 3)))
     stage.wait(300)
+
+
+@scenario(Shape(disk_engines=1.0))
+def fetch_overtaken_by_checkpoint(stage: Stage) -> None:
+    """Keys are written and go to the store after a thread has read them, and before it reports that."""
+    process = stage.process(1)
+
+    def write_to_store() -> None:
+        stage.write(1)
+        index, engine = stage.replica(1).applier.applied_index, stage.replica(1).applier.keyspace.engine
+        assert is_durable(engine)
+        process.run_in_turn(partial(process.node.snapshots.checkpoints.request, 1))
+        stage.until(lambda: engine.durable_index >= index, "a checkpoint")
+        process.run_in_turn(partial(empty_caches, process.node))
+
+    write_to_store()
+    reports = process.cold_reads.held = []
+    stage.read(1)
+    stage.wait(60)
+    process.cold_reads.held = None
+    write_to_store()
+    for report in reports:
+        process.run_in_turn(report)
+    stage.read(1)
 
 
 @scenario(Shape(nodes=4, disk_engines=1.0, long_operations=True))

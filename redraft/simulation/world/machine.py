@@ -39,6 +39,7 @@ from redraft.replica.apply import Applier
 from redraft.replica.request import Request
 from redraft.server.execution.redirects import Redirects
 from redraft.simulation.world.clock import SimulatedClock
+from redraft.simulation.world.cold_reads import COLD_SHARE, ColdReads
 from redraft.simulation.world.disk import FailingCalls, SimulatedFileSystem
 from redraft.simulation.world.disk_tree import ENGINES, SimulatedFileTree
 from redraft.simulation.world.event_queue import MS, EventQueue
@@ -218,6 +219,7 @@ class Process:
         "_tick_waits",
         "_timer_ms",
         "alive",
+        "cold_reads",
         "effects_until_crash",
         "found_corruption",
         "log",
@@ -231,6 +233,7 @@ class Process:
         "worker",
     )
 
+    cold_reads: ColdReads
     log: WriteAheadLog
     node: Node
     worker: Worker
@@ -283,6 +286,7 @@ class Process:
         self.log = WriteAheadLog.open(LOG, LOG_OPTIONS, files)
         cluster.invariants.recovered(self.number, self._views())
         self.worker = _Worker(files)
+        self.cold_reads = ColdReads(self._events, rng, self.run_in_turn)
         snapshots = self._open_snapshots()
         failing = (
             FailingCalls(frozenset({"open"}), errno.EMFILE, 1.0) if machine.load_fails else files.failing
@@ -300,6 +304,7 @@ class Process:
                 storage=self._storage(),
                 rng=random.Random(rng.getrandbits(64)),
                 first_start=machine.incarnation == 1,
+                read_threads=self.cold_reads,
             )
         Checker.RECOVERY.require(
             machine.corrupted or not any(path.endswith(SUFFIX_DAMAGED) for path in files.paths()),
@@ -311,6 +316,8 @@ class Process:
                 f"node {self.number} has lost the state of group {group}, but the disk was not corrupted",
             )
         self.node.semantics_upgrade.newest = self.semantics
+        if machine.has_disk_engine and rng.random() < COLD_SHARE:
+            self.run_in_turn(partial(self.cold_reads.keep_cold, self.node))
         if cluster.has_front_ends:
             self._server = Server(self, self._events, cluster.trace)
             self._tick_clients = self._server.front.tick
