@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import os
+import select
+import threading
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.interface import Cached
+from redraft.engine.store_reader import COLD_FACTOR, NotCachedError, StoreReader
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.requests.prefetcher import Prefetcher
+from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.storage.replica_storage import MemoryStorage
 from redraft.replica.apply import Applier
 from redraft.simulation.world.memory_store import MemoryStore
@@ -284,3 +292,52 @@ def test_many_keys_expire_in_small_entries_without_waits() -> None:
         assert not SlowStore.waits
         assert replica.applier.applied_index - index >= count / EXPIRE_KEYS_ON_DISK > 1
         assert client.call("DBSIZE") == 300
+
+
+def test_pipeline_of_cold_writes_does_not_hold_up_its_group(site: Site) -> None:
+    """It enters the log when its keys are cached."""
+    cold, warm = site.client(), site.client()
+    keys = fill(cold, 100)
+    site.checkpoint()
+    assert warm.call("GET", keys[0]) == "0"
+    site.run(1000)  # the store is not known to be cold any more
+    site.cluster.stalled = True
+    cold.send(b"".join(request("INCR", key) for key in keys[1:]))
+    assert [warm.call("INCR", keys[0]), warm.call("GET", keys[0]), cold.read()] == [1, "1", b""]
+    site.cluster.stalled = False
+    assert [cold.next() for _ in keys[1:]] == list(range(2, 101))
+    assert not SlowStore.waits
+
+
+def test_threads_read_at_once_and_report_in_the_callers_thread() -> None:
+    """An OSError goes to the job's callback."""
+    meeting, errors = threading.Barrier(3, timeout=30), []
+    with closing(ReadThreads()) as threads:
+        for job in (meeting.wait, meeting.wait, meeting.wait, partial(os.stat, "")):
+            threads.submit(job, errors.append)
+        while len(errors) < 4:
+            assert select.select([threads], [], [], 30)[0]
+            threads.take_done()
+    assert [type(error) for error in errors if error is not None] == [FileNotFoundError]
+
+
+def test_store_that_cannot_tell_is_left_to_threads_after_slow_reads() -> None:
+    """For so long that the node waits for a small part of its time."""
+    now_ms = 0.0
+
+    class Sluggish(MemoryStore):
+        def get(self, key):
+            nonlocal now_ms
+            now_ms += 2
+            return super().get(key)
+
+    reader = StoreReader(Sluggish({b"key": b"value"}))
+    reader.fetcher = Prefetcher(None, lambda: now_ms)
+    read = partial(reader.read_now, partial(reader.get, b"key"))
+    assert read() == b"value"
+    reader.get(b"key")
+    now_ms += 2 * COLD_FACTOR - 3
+    with pytest.raises(NotCachedError):
+        read()
+    now_ms += 3
+    assert read() == b"value"

@@ -17,6 +17,7 @@ from redraft.engine.interface import is_durable
 from redraft.node.requests.entry_prefetch import EntryPrefetch
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.write_path import WritePath
+from redraft.node.requests.write_prefetch import HELD_BYTES_MIN, WritePrefetch
 from redraft.raft.core import LEADER
 from redraft.replica.request import Request, refuse_all
 
@@ -75,8 +76,8 @@ class GroupGateway:
     """One group as this node's clients see it."""
 
     __slots__ = (
-        "_expiry_entries_left", "_expiry_index", "_services", "_work", "entries", "group", "group_id",
-        "reads", "replica", "route", "writes",
+        "_cold_writes", "_expiry_entries_left", "_expiry_index", "_services", "_work", "entries", "group",
+        "group_id", "reads", "replica", "route", "writes",
     )  # fmt: skip
 
     def __init__(self, group: Group, replica: Replica | None, services: GatewayServices) -> None:
@@ -89,6 +90,7 @@ class GroupGateway:
         """As of the last `pump`."""
         self.writes = WritePath(self, services)
         self.reads = ReadPath(self, services)
+        self._cold_writes = WritePrefetch(services.prefetcher, partial(self.submit, is_loaded=True))
         self.entries = EntryPrefetch(services.prefetcher, partial(services.work.wake, self))
         self._expiry_index = 0
         """The entry that removes expired keys; another is proposed once it is applied."""
@@ -96,11 +98,21 @@ class GroupGateway:
 
     # ---- requests ----
 
-    def submit(self, request: Request) -> None:
+    def submit(self, request: Request, *, is_loaded: bool = False) -> None:
         """Take a request; it is completed later, or within the next flush."""
-        services = self._services
+        services, replica = self._services, self.replica
         request.submitted_ms = services.context.request_clock.now_ms()
         if request.write:
+            if (
+                len(request.data) >= HELD_BYTES_MIN
+                and replica is not None
+                and replica.applier.keyspace.engine.on_disk
+                and not is_loaded
+                and (request.is_bundle or request.takes_long_replies)  # of clients
+            ):
+                self._work.unanswered[self] = None
+                self._cold_writes.submit(request, replica.applier.keyspace)
+                return
             self.writes.delay.arrived(request.connections)
             self.writes.proposals.submit(request)
         else:
@@ -113,7 +125,8 @@ class GroupGateway:
     def idle(self) -> bool:
         """Whether nothing waits here, so that no timer has to look at this gateway."""
         proposals = self.writes.proposals
-        return not (proposals.pending or proposals.inflight or proposals.postponed) and self.reads.idle
+        waiting = proposals.pending or proposals.inflight or proposals.postponed or self._cold_writes.waiting
+        return not waiting and self.reads.idle
 
     def pump(self) -> None:
         """Send on what can go now: writes to the leader or into an entry, reads to be confirmed."""
@@ -275,6 +288,7 @@ class GroupGateway:
         """The group's replica here is gone."""
         self.reads.replica_removed()
         self.entries.reset()
+        self._cold_writes.reset()
         self.replica = None
         self._work.touch(self)
 
@@ -286,6 +300,7 @@ class GroupGateway:
         if self.entries.is_waiting:
             self._work.wake(self)
         self.entries.reset()
+        self._cold_writes.reset()
         self.reads.execute(replica)
         if self.reads.queue.expired:
             self.reads.retry_expired(replica)

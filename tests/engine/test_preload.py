@@ -1,0 +1,92 @@
+"""Loading ahead, in C and in its twin: it changes no result, and leaves no key to be read from the store."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+import pytest
+
+from redraft.accel.native import NATIVE
+from redraft.commands.context import Context
+from redraft.engine.cached_disk_engine import CachedDiskEngine
+from redraft.engine.disk_engine import DiskEngine
+from redraft.engine.hash_engine import HashEngine
+from redraft.engine.interface import Cached
+from redraft.engine.memtable import SLOT_BYTES
+from redraft.engine.store_reader import NotCachedError
+from redraft.keyspace.keyspace import Keyspace
+from redraft.node.requests.prefetcher import Prefetch, Prefetcher
+from redraft.simulation.world.memory_store import MemoryStore
+from redraft.snapshot.worker import Worker
+from redraft.state.preload import preload
+from tests.campaign import seeds
+from tests.engine import twins
+from tests.engine.test_cached_disk_engine import continue_checkpoint
+
+
+class WatchedStore(MemoryStore):
+    """Remembers the keys that were read by the node's thread, without members."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.waited_for: list[bytes] = []
+
+    def get(self, key: bytes) -> bytes | None:
+        if key[SLOT_BYTES : SLOT_BYTES + 1] == b"k":
+            self.waited_for.append(key)
+        return super().get(key)
+
+
+def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int) -> Prefetch:
+    """Fetch until the requests lack nothing, as a node does."""
+    reader = keyspace.engine.reader
+    prefetch = Prefetch(reader)
+    reader.note_wait()
+    while True:
+        try:
+            reader.read_now(partial(preload, keyspace, requests, seed))
+        except NotCachedError as missed:
+            assert not prefetch.has_given_up
+            reader.fetcher.fetch(prefetch, missed, lambda: None)
+            while worker.step():
+                worker.take_done()
+        else:
+            return prefetch
+
+
+@pytest.mark.parametrize("seed", seeds(4, 200))
+def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+    """In replies and contents, with evictions and checkpoints between them."""
+    print("seed", seed)
+    rng, worker = Random(seed), Worker(threaded=False)
+    prefetcher, commands = Prefetcher(worker, lambda: 1.0), twins.Commands(rng)
+    engines = [kind(WatchedStore()) for kind in (DiskEngine, *([CachedDiskEngine] if NATIVE else []))]
+    in_memory, *on_disk = [Context(Keyspace(engine, twins.SLOTS)) for engine in (HashEngine(), *engines)]
+    step = 0
+    for index in range(1, 80):
+        write = rng.randrange(4) > 0
+        requests = [commands.request(write=write) for _ in range(rng.choice((1, 2, 10)))]
+        data, results = b"".join(requests), []
+        for ctx in (in_memory, *on_disk):
+            if ctx is not in_memory:
+                ctx.keyspace.engine.reader.fetcher = prefetcher
+                prefetch = load(ctx.keyspace, data, worker, index)
+            ctx.keyspace.index = index
+            ctx.begin(now_ms=1000 + index, write=write, seed=index)
+            results.append(twins.execute(ctx, data, [(len(requests), 2)]))
+            if ctx is not in_memory:
+                assert not ctx.keyspace.engine.store.waited_for, requests
+                prefetcher.release(prefetch)
+        assert results[1:] == results[:-1], requests
+        if rng.randrange(2):
+            for engine in engines:
+                continue_checkpoint(engine, step)
+                for kind in Cached:
+                    engine.evict(kind, 0)
+            step += 1
+    worker.close()
+    assert (prefetcher.bytes, caplog.text) == (0, "")
+    assert prefetcher.fetched > 100
+    for engine in engines:
+        assert twins.contents(engine) == twins.contents(in_memory.keyspace.engine)
