@@ -349,6 +349,8 @@ METHOD(survey, 3) {
 
 METHOD(uncached, 2) { return is_cache(t) ? uncached_keys(t, args[0], args[1]) : NULL; }
 
+METHOD(keys_in_store, 4) { return is_cache(t) ? keys_in_store(args[0], args[1], args[2], args[3]) : NULL; }
+
 METHOD(fill, 3) { return is_cache(t) ? fill_cache(t, args[0], args[1], args[2]) : NULL; }
 
 METHOD(use_heads, 2) {
@@ -483,7 +485,7 @@ static PyMethodDef methods[] = {
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),
     ROW(insert_uncached),
-    ROW(limit_keys), ROW(survey), ROW(uncached), ROW(fill), ROW(trim),
+    ROW(limit_keys), ROW(survey), ROW(uncached), ROW(keys_in_store), ROW(fill), ROW(trim),
     ROW(use_heads), ROW(fill_heads), ROW(forget_heads), ROW(stored_keys),
     ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
     ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(execute), ROW(expire_due),

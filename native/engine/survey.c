@@ -55,10 +55,12 @@ static bool is_plain_transaction(const request *r) {
     return r->word_count == 5 && IS_WORD(r->words[0], "exec") && equal(r->words[1], LITERAL("1"));
 }
 
+static uint64_t noted(const survey *s) { return (uint64_t)(Py_SIZE(s->keys) + (s->head_keys ? Py_SIZE(s->head_keys) : 0)); }
+
 static void survey_part(survey *s, slice data, uint64_t keys_max, bool is_nested) {
     window w;
     open_window(&w, s->table, data);
-    for (const request *r; (uint64_t)Py_SIZE(s->keys) < keys_max && (r = next_request(&w));) {
+    for (const request *r; noted(s) < keys_max && (r = next_request(&w));) {
         if (!r->command && !is_nested && is_plain_transaction(r)) {
             survey_part(s, r->words[4], UINT64_MAX, true);
             continue;
@@ -101,6 +103,30 @@ PyObject *uncached_keys(table *t, PyObject *slots, PyObject *keys) {
     PyObject *found = Py_BuildValue("NN", s.slots, s.keys);
     if (PyErr_Occurred()) Py_CLEAR(found);
     return found;
+}
+
+PyObject *keys_in_store(PyObject *slots, PyObject *keys, PyObject *versions, PyObject *first_version) {
+    enum { VERSION_AT = 0, SLOT_AT = 4, KIND_AT = 6, POSITION_AT = 7, KEY_AT = 11 };
+    PyObject *stored = allocated(PyList_New(0));
+    hashed_key key;
+    for (Py_ssize_t at = 0; at < PyList_Size(keys) && key_at(slots, keys, at, &key); at++) {
+        PyObject *found = PyDict_GetItem(versions, PyList_GetItem(slots, at));
+        unsigned long version = PyLong_AsUnsignedLong(found ? found : first_version);
+        if (PyErr_Occurred()) break;
+        PyObject *each = new_bytes((slice){NULL, KEY_AT + key.name.size});
+        char *out = PyBytes_AsString(each);
+        for (int i = 0; i < 4; i++) {
+            out[VERSION_AT + i] = (char)(version >> (24 - 8 * i));
+            out[POSITION_AT + i] = (char)(key.hash >> (24 - 8 * i));
+        }
+        out[SLOT_AT] = (char)(key.slot >> 8);
+        out[SLOT_AT + 1] = (char)key.slot;
+        out[KIND_AT] = 'k';
+        memcpy(out + KEY_AT, key.name.data, key.name.size);
+        append_object(stored, each);
+    }
+    if (PyErr_Occurred()) Py_CLEAR(stored);
+    return stored;
 }
 
 PyObject *fill_cache(table *t, PyObject *slots, PyObject *keys, PyObject *records) {

@@ -11,6 +11,7 @@
 
 PyObject *survey_requests(table *t, slice data, uint64_t keys_max, bool uses_heads);
 PyObject *uncached_keys(table *t, PyObject *slots, PyObject *keys);
+PyObject *keys_in_store(PyObject *slots, PyObject *keys, PyObject *versions, PyObject *first_version);
 PyObject *fill_cache(table *t, PyObject *slots, PyObject *keys, PyObject *records);
 PyObject *fill_heads(table *t, PyObject *slots, PyObject *keys, PyObject *heads);
 

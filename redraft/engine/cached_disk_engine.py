@@ -236,9 +236,8 @@ class CachedDiskEngine(DiskEngine):
         self.table.fill_heads(slots, keys, found)
         return has_collections
 
-    def _stored_keys(self, slots: Sequence[int], keys: Sequence[bytes]) -> list[bytes]:
-        prefix = self._prefix
-        return [prefix(slot) + pack_position(crc32(key)) + key for slot, key in zip(slots, keys, strict=True)]
+    def _stored_keys(self, slots: list[int], keys: list[bytes]) -> list[bytes]:
+        return self.table.keys_in_store(slots, keys, self.state.slot_versions, self.state.first_version)
 
     def trim_cache(self) -> None:
         """See `DurableEngine.trim_cache`."""
@@ -402,7 +401,7 @@ class CachedDiskEngine(DiskEngine):
         heads = list(map(head_of, records)) if self._store.wants_heads else [None]
         self._kinds[slot] |= WITH_HEADS * any(heads) | WITHOUT_HEADS * (not all(heads))
         if any(heads):
-            stored = self._stored_keys([slot] * len(keys), keys)
+            stored = self._stored_keys([slot] * len(keys), list(keys))
             self.bulk_load((HEADS + key, head) for key, head in zip(stored, heads, strict=True) if head)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:

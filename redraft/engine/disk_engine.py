@@ -338,7 +338,8 @@ class DiskEngine(LayeredStore):
         uncached = [
             (slot, key)
             for slot, key in zip(slots, keys, strict=True)
-            if key not in self.tables.get(slot, ()) and self._find_in_memory(slot, key) is MISSING
+            if key not in self.tables.get(slot, ())
+            and (not self.sizes[slot] or self._find_in_memory(slot, key) is MISSING)  # it may get keys
         ]
         stored = [self._prefix(slot) + pack_position(crc32(key)) + key for slot, key in uncached]
         for (slot, key), record in zip(uncached, self.reader.get_many(stored), strict=True):
@@ -355,8 +356,10 @@ class DiskEngine(LayeredStore):
         """See `DurableEngine.load_expiring`."""
         if not self._raise_expiry_bounds(cutoff_ms):
             return False
-        if self.reader.is_cold or self.reader.store.tells_waits:
-            queue = self._expiry_queue
+        queue = self._expiry_queue
+        if not self.reader.is_cold:  # to read all twice does not pay: find out with one whether it is
+            self.load_keys(*queue.keys_to_read(queue.due_bounds(cutoff_ms, 1), cutoff_ms, 1))
+        if self.reader.is_cold:
             self.load_keys(*queue.keys_to_read(queue.due_bounds(cutoff_ms, limit), cutoff_ms, limit))
         return True
 
@@ -364,16 +367,13 @@ class DiskEngine(LayeredStore):
         """Take a step with the bounds that are due but outdated; return whether there were none."""
         queue = self._expiry_queue
         if outdated := queue.outdated_bounds(cutoff_ms):
-            self.load_keys(*queue.keys_to_read(outdated, 0, 0))
+            self.load_keys(*queue.keys_to_read(outdated, -1, 1))
             for bound in outdated:
                 queue.advance_bound(bound)
         return not outdated
 
     def may_expire(self, cutoff_ms: int) -> bool:
         """See `DurableEngine.may_expire`."""
-        if not self._expiry_queue.due_bounds(cutoff_ms, 1):
-            return False
-        self.reader.read_or_fetch(lambda: self._raise_expiry_bounds(cutoff_ms))
         return bool(self._expiry_queue.due_bounds(cutoff_ms, 1))
 
     def trim_cache(self) -> None:

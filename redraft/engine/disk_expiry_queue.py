@@ -20,6 +20,7 @@ _DEADLINE: Final = struct.Struct(">Q")
 STALE_HEADS_MAX: Final = 1024
 """Outdated bounds that `_heads` may have before it is rebuilt, however few slots there are."""
 
+LOADED_BOUNDS_MIN: Final = 20
 RAISED_BOUNDS_MAX: Final = 64
 """In one step: about 4 ms."""
 
@@ -102,23 +103,27 @@ class DiskExpiryQueue:
 
     def keys_to_read(self, due: list[Entry], cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]]:
         """Return the slots and keys that are looked at to raise these bounds, and to remove `limit` keys."""
-        starts = [
-            (self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key) for deadline_ms, slot, key in due
-        ]
-        self._store.reader.load_ranges(
-            ((prefix + name, prefix_end(prefix)) for prefix, name in starts),
-            max(PAGE_ROWS_MIN, 2 * limit // max(1, len(due))),
-        )
-        rests = {bound[1]: self._entries_from(bound) for bound in due}
-        seen = [entry for rest in rests.values() if (entry := next(rest, None)) is not None]
-        heads = sorted(seen)
-        for _ in range(limit):
-            if not heads or heads[0][0] > cutoff_ms:
-                break
-            if (entry := next(rests[heappop(heads)[1]], None)) is not None:
+        rows_max = max(PAGE_ROWS_MIN, 2 * limit // max(1, len(due)))
+        loaded = 0  # of the bounds, which are reached in their order; few may be enough
+        rests: dict[int, Iterator[Entry]] = {}
+        due.sort()
+        heads, seen = due.copy(), list[Entry]()
+        while heads and len(seen) - len(rests) < limit:
+            slot = (head := heappop(heads))[1]
+            if slot not in rests:  # a bound, which comes before or at the slot's first deadline
+                if len(rests) == loaded:
+                    loaded = 4 * loaded + LOADED_BOUNDS_MIN
+                    self._store.reader.load_ranges(map(self._range_from, due[len(rests) : loaded]), rows_max)
+                rests[slot] = self._entries_from(head)
+            if (entry := next(rests[slot], None)) is not None:
                 seen.append(entry)
-                heappush(heads, entry)
+                if entry[0] <= cutoff_ms:
+                    heappush(heads, entry)
         return [entry[1] for entry in seen], [entry[2] for entry in seen]
+
+    def _range_from(self, bound: Entry) -> tuple[bytes, bytes]:
+        prefix = self._prefix_of(bound[1])
+        return prefix + _DEADLINE.pack(bound[0]) + bound[2], prefix_end(prefix)
 
     def _entries_from(self, bound: Entry) -> Iterator[Entry]:
         deadline_ms, slot, key = bound

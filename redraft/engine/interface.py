@@ -327,7 +327,7 @@ class DurableEngine(Engine, Protocol):
         """
 
     def may_expire(self, cutoff_ms: int) -> bool:
-        """Whether a deadline may be at or before a time.  It takes a bounded time, and waits for no disk."""
+        """Whether a deadline may be at or before a time.  It reads nothing."""
 
     def trim_cache(self) -> None:
         """The keys that were loaded have been used: the cache need not exceed its limit for them any more."""

@@ -341,3 +341,15 @@ def test_store_that_cannot_tell_is_left_to_threads_after_slow_reads() -> None:
         read()
     now_ms += 3
     assert read() == b"value"
+
+
+def test_writes_go_between_the_entries_of_an_expiry(site: Site) -> None:
+    """One small entry is under way at a time, so those of an expiry must not follow each other at once."""
+    client, gateway = site.client(), site.node.gateways[1]
+    client.send(b"".join(request("SET", f"{{b}}{number}", "v", "PX", "500") for number in range(900)))
+    assert all(client.next() for _ in range(900))
+    keyspace = gateway.replica.applier.keyspace
+    assert site.cluster.catch(1000, lambda: keyspace.key_count < 900)
+    write = site.cluster.ask(1, [b"SET", b"{b}", b"v"], write=True)
+    assert site.cluster.catch(100, lambda: write.replies is not None)
+    assert keyspace.key_count > 500

@@ -35,6 +35,7 @@ class EntryPrefetch:
 
     __slots__ = (
         "_by_index",
+        "_for_expiry",
         "_has_expired",
         "_keyspace",
         "_prefetcher",
@@ -49,6 +50,7 @@ class EntryPrefetch:
         self._wake = wake
         self._keyspace: Keyspace | None = None
         self._by_index: dict[int, Prefetch] = {}
+        self._for_expiry: Prefetch | None = None
         self._seen_index = 0
         self._has_expired = False
         """Whether the slice had an entry that removes expired keys: it is small, but takes long."""
@@ -79,10 +81,34 @@ class EntryPrefetch:
                 self._seen_index = entry.index
             engine.trim_cache()
 
+    def load_expiring(self, replica: Replica, clock_ms: int, limit: int, again: Callable[[], None]) -> bool:
+        """For a leader: load what an entry that removes expired keys will read, so that it holds up nobody.
+
+        Returns whether that is done.  Otherwise `again` is called when it is time for the next step.
+        """
+        engine, prefetch = self._engine_of(replica), self._for_expiry
+        if prefetch is not None and prefetch.jobs:
+            return False
+        is_loaded = True
+        try:
+            if prefetch is None or not prefetch.has_given_up:
+                is_loaded = engine.reader.read_now(partial(engine.load_expiring, clock_ms, limit))
+        except NotCachedError as missed:
+            prefetch = self._for_expiry = prefetch or Prefetch(engine.reader)
+            self._prefetcher.fetch(prefetch, missed, again)
+            return False
+        finally:
+            engine.trim_cache()
+        self._for_expiry = None  # what it has is kept for a while, also for the entries that follow
+        if not is_loaded:
+            again()
+        return is_loaded
+
     def reset(self) -> None:
         """The replica is gone, or its state was replaced."""
         for prefetch in self._by_index.values():
             self._prefetcher.release(prefetch)
+        self._for_expiry = None
         self._keyspace, self._by_index, self._seen_index, self.is_waiting = None, {}, 0, False
 
     def _engine_of(self, replica: Replica) -> DurableEngine:

@@ -76,8 +76,18 @@ class GroupGateway:
     """One group as this node's clients see it."""
 
     __slots__ = (
-        "_cold_writes", "_expiry_entries_left", "_expiry_index", "_services", "_work", "entries", "group",
-        "group_id", "reads", "replica", "route", "writes",
+        "_cold_writes",
+        "_expiry_index",
+        "_expiry_keys_left",
+        "_services",
+        "_work",
+        "entries",
+        "group",
+        "group_id",
+        "reads",
+        "replica",
+        "route",
+        "writes",
     )  # fmt: skip
 
     def __init__(self, group: Group, replica: Replica | None, services: GatewayServices) -> None:
@@ -94,7 +104,7 @@ class GroupGateway:
         self.entries = EntryPrefetch(services.prefetcher, partial(services.work.wake, self))
         self._expiry_index = 0
         """The entry that removes expired keys; another is proposed once it is applied."""
-        self._expiry_entries_left = 0
+        self._expiry_keys_left = 0
 
     # ---- requests ----
 
@@ -141,6 +151,8 @@ class GroupGateway:
                 return
             if reads.pending or reads.followers:
                 self.reads.confirm(replica)
+            if self._expiry_keys_left > 0 and not (self.writes.proposals.pending or replica.batches):
+                self._expire_on_disk(replica)
         else:
             if self.writes.proposals.pending:
                 self.writes.forward(route)
@@ -165,7 +177,7 @@ class GroupGateway:
 
     def _change_route(self, route: Route | None) -> None:
         self.route = route
-        self._expiry_index = 0  # the entry may have been lost with its leader
+        self._expiry_index = self._expiry_keys_left = 0  # the entry may have been lost with its leader
         self.reads.reset()
         if route is not None:
             self.writes.resend(route)
@@ -200,10 +212,9 @@ class GroupGateway:
                 or replica.batches
                 or reads.queue.pending
                 or reads.queue.followers
+                or self._expiry_keys_left > 0
             ):
                 self._work.touch(self)
-            if self._expiry_entries_left and self._expiry_index <= applier.applied_index:
-                self._expire_more()
             if reads.queue.expired:
                 reads.retry_expired(replica)
             if reads.queue.ready:
@@ -246,21 +257,30 @@ class GroupGateway:
 
     def expire_keys(self) -> None:
         """At the leader: propose the removal of keys whose deadline has passed."""
-        self._expiry_entries_left = EXPIRE_KEYS_MAX // EXPIRE_KEYS_ON_DISK
-        self._expire_more()
-
-    def _expire_more(self) -> None:
-        """On disk the entries are small, so each is followed by the next, up to the same number of keys."""
-        replica, left, self._expiry_entries_left = self.replica, self._expiry_entries_left, 0
+        replica = self.replica
         if replica is None or not (replica.can_propose and self._services.context.config.active_expire):
             return
-        keyspace, clock_ms = replica.applier.keyspace, self._services.heartbeat.group_clock_ms
-        if is_durable(keyspace.engine):
-            if keyspace.expiring_count and keyspace.engine.may_expire(clock_ms(replica)):
+        keyspace = replica.applier.keyspace
+        if keyspace.engine.on_disk:
+            self._expiry_keys_left = EXPIRE_KEYS_MAX
+            self._expire_on_disk(replica)
+        else:
+            deadline_ms = keyspace.next_deadline_ms()
+            if deadline_ms is not None and deadline_ms <= self._services.heartbeat.group_clock_ms(replica):
                 self.propose_expiry(replica)
-                self._expiry_entries_left = left - 1 if replica.applier.semantics >= RELEASE_0_3 else 0
-        elif (deadline_ms := keyspace.next_deadline_ms()) is not None and deadline_ms <= clock_ms(replica):
-            self.propose_expiry(replica)
+
+    def _expire_on_disk(self, replica: Replica) -> None:
+        """There the entries are small, so several follow each other, with the writes of clients between."""
+        keyspace = replica.applier.keyspace
+        now_ms = self._services.heartbeat.group_clock_ms(replica) if keyspace.expiring_count else -1
+        if not (is_durable(keyspace.engine) and keyspace.engine.may_expire(now_ms)):
+            self._expiry_keys_left = 0
+        elif self._expiry_index <= replica.applier.applied_index:
+            count = EXPIRE_KEYS_ON_DISK if replica.applier.semantics >= RELEASE_0_3 else EXPIRE_KEYS_MAX
+            if self.entries.load_expiring(replica, now_ms, count, partial(self._work.touch, self)):
+                self._expiry_keys_left -= count
+                if keyspace.engine.may_expire(now_ms):  # its outdated bounds were raised
+                    self.propose_expiry(replica)
 
     def follow_wall_clocks(self) -> None:
         """At the leader: let Unix times mean the wall clocks again after these have stepped."""
