@@ -4,6 +4,7 @@
 
 #include <dlfcn.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <link.h>
 #include <stdint.h>
 #include <string.h>
@@ -30,6 +31,10 @@ static int unlocked(sync_call *call, int fd) {
 
 static int unlocked_fsync(int fd) { return unlocked(fsync, fd); }
 static int unlocked_fdatasync(int fd) { return unlocked(fdatasync, fd); }
+
+static int advise_without_dropping(int fd, off_t offset, off_t length, int advice) {
+    return unlocks_in_syncs && advice == POSIX_FADV_DONTNEED ? 0 : posix_fadvise(fd, offset, length, advice);
+}
 
 void redraft_unlock_in_syncs(int unlocks) { unlocks_in_syncs = unlocks; }
 
@@ -109,4 +114,5 @@ void redraft_redirect_syncs(const char *path) {
     if (!holds_lock || !release_lock || !acquire_lock) return;
     redirect_calls(path, "fsync", (any_call *)unlocked_fsync);
     redirect_calls(path, "fdatasync", (any_call *)unlocked_fdatasync);
+    redirect_calls(path, "posix_fadvise", (any_call *)advise_without_dropping);
 }

@@ -2,6 +2,7 @@
  *
  * The module's calls of these two are redirected through its global offset table.  They do what they did before; in a
  * thread that has asked for it, other threads run Python meanwhile.  See redraft/accel/library_syncs.py.
+ * In such a thread the module also can't drop what it has written from the page cache.
  */
 #ifndef REDRAFT_LIBRARY_SYNCS_H
 #define REDRAFT_LIBRARY_SYNCS_H

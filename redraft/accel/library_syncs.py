@@ -26,6 +26,8 @@ def unlocked_syncs() -> Iterator[None]:
 
     The thread waits for the lock after each sync.  So the module must not hold a mutex there that another
     thread may wait for while it has the lock.
+
+    The files that it writes meanwhile stay in the page cache, even if it advises the kernel to drop them.
     """
     if NATIVE is None:
         yield

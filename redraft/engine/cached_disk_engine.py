@@ -236,6 +236,9 @@ class CachedDiskEngine(DiskEngine):
         self.table.fill_heads(slots, keys, found)
         return has_collections
 
+    def _names_prefix(self, slot: int) -> bytes:
+        return HEADS + self._prefix(slot) if self._kinds[slot] == WITH_HEADS else self._prefix(slot)
+
     def _stored_keys(self, slots: list[int], keys: list[bytes]) -> list[bytes]:
         return self.table.keys_in_store(slots, keys, self.state.slot_versions, self.state.first_version)
 

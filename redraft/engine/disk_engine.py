@@ -282,7 +282,11 @@ class DiskEngine(LayeredStore):
         assert limit > 0
         keys: list[bytes] = []
         position = start
-        for name, _record in self.iterate(self._prefix(slot), pack_position(start), None):
+        for name, value in self._iterate(
+            self._prefix(slot), pack_position(start), None, below=self._names_prefix(slot)
+        ):
+            if value is None:
+                continue
             here = _POSITION.unpack_from(name)[0]
             if len(keys) >= limit and here != position:
                 return keys, here
@@ -348,7 +352,7 @@ class DiskEngine(LayeredStore):
 
     def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:
         """See `DurableEngine.load_slots`."""
-        prefixes = ((self._prefix(slot), position) for slot, position in starts)
+        prefixes = ((self._names_prefix(slot), position) for slot, position in starts)
         ranges = ((prefix + pack_position(start), prefix_end(prefix)) for prefix, start in prefixes)
         self.reader.load_ranges(ranges, keys_max)
 
@@ -475,7 +479,7 @@ class DiskEngine(LayeredStore):
         self.install_super_version()
         self.last_stored_collection = self.state.last_collection
         sizes = self.sizes
-        self.state.slot_sizes = {slot: sizes[slot] for slot in compress(_ALL_SLOTS, sizes)}
+        self.state.slot_sizes = dict(zip(compress(_ALL_SLOTS, sizes), filter(None, sizes), strict=True))
         self.state.expiry_bounds = self._expiry_queue.bounds
         self.state.kinds = self._stored_kinds()
         self._immutable_reclaims = self.shrinkage.checkpoint_begins(sum(self.state.slot_sizes.values()))
@@ -647,6 +651,10 @@ class DiskEngine(LayeredStore):
             version = state.slot_versions.get(slot, state.first_version)
             prefix = self._prefixes[slot] = _PREFIX.pack(version, slot, b"k")
         return prefix
+
+    def _names_prefix(self, slot: int) -> bytes:
+        """Return where the store lists a slot's keys most cheaply."""
+        return self._prefix(slot)
 
     def _expiry_prefix(self, slot: int) -> bytes:
         """Return the prefix of a slot's deadlines."""

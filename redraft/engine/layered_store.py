@@ -226,12 +226,16 @@ class LayeredStore:
         return True
 
     def _iterate(
-        self, prefix: bytes, low: bytes, high: bytes | None, *, reverse: bool = False
+        self, prefix: bytes, low: bytes, high: bytes | None, *, reverse: bool = False, below: bytes = b""
     ) -> Iterator[tuple[bytes, bytes | None]]:
-        """Do what `iterate` does, and also yield names that the memtables have deleted, with None."""
-        end = prefix + high if high is not None else prefix_end(prefix)
-        cut = len(prefix)
-        stored = ((key[cut:], value) for key, value in self.reader.range(prefix + low, end, reverse=reverse))
+        """Do what `iterate` does, and also yield names that the memtables have deleted, with None.
+
+        `below` is another prefix under which the store has the same names; then the values are from there.
+        """
+        below = below or prefix
+        end = below + high if high is not None else prefix_end(below)
+        cut = len(below)
+        stored = ((key[cut:], value) for key, value in self.reader.range(below + low, end, reverse=reverse))
         newer, older = self._written_layers(prefix)
         tables = [table for table in (newer, self._with_copy(prefix, older)) if table is not None]
         if not tables:

@@ -38,7 +38,7 @@ LEVEL_BASE_BYTES: Final = 256 << 20
 """The size of the first level below, until `RECENT_BATCHES // 4` batches were seen."""
 BATCH_BYTES_MIN: Final = 1 << 20
 RECENT_BATCHES: Final = 16
-"""The first level has room for twice the files of level 0, if each is like the largest of so many batches."""
+"""The levels are fitted to the largest of so many batches."""
 
 DELETED_RANGES_MAX: Final = 8
 """Ranges with deletions that are compacted one by one; more are taken as one."""
@@ -57,11 +57,14 @@ SPARE_BYTES: Final = 64 << 20
 """What a cleaning must leave free on the disk."""
 
 LEVEL_0_FILES_MAX: Final = 20
+PENDING_BATCHES_MAX: Final = 256
+"""What RocksDB has yet to compact may exceed the size of the levels by so many batches."""
 DELAY_S: Final = 4.0
 """A write waits so long if the debt is twice its limit, and in proportion to any other excess."""
 DELAY_STEP_S: Final = 0.05
 STALL_FILES: Final = 64
 """Files in level 0 at which RocksDB delays a bulk load, which keeps the interpreter's lock meanwhile."""
+_EVERYTHING: Final = (b"", b"\xff" * 16)
 
 
 def set_compaction_options(options: Options) -> None:
@@ -93,6 +96,16 @@ class Space(NamedTuple):
     def total(self) -> int:
         """The bytes of all files."""
         return self.tables + self.blobs
+
+    def levels_for(self, batch_bytes: int) -> tuple[int, int]:
+        """Return how many batches of a size should be compacted together, and the size of the first level.
+
+        RocksDB also compacts level 0 when it is larger than the first level.  Of a batch of long values only
+        the keys arrive there, so that level should be as small as this allows: they are rewritten less often.
+        """
+        if self.blobs <= 2 * self.tables:
+            return LEVEL_0_FILES, 2 * LEVEL_0_FILES * batch_bytes
+        return LEVEL_0_FILES // 2, LEVEL_0_FILES // 2 * batch_bytes
 
     def share_to_clean(self, garbage_share: int) -> float:
         """Return which share of the blob files, from the oldest on, should be cleaned now."""
@@ -142,14 +155,18 @@ class Compactions:
     # ---- around a write ----
 
     @property
+    def _batch_bytes(self) -> int:
+        return max((BATCH_BYTES_MIN, *self._batches))
+
+    @property
     def debt(self) -> float:
         """How far compaction is behind; 1 is the limit."""
-        space, level_base_bytes = self.space, self._levels[1]
+        space = self.space
         is_cleaning = self._is_queued and self._reclaimed == self._requested
         return max(
             self._number("num-files-at-level0") / LEVEL_0_FILES_MAX,
             self._number("estimate-pending-compaction-bytes")
-            / (LEVEL_FACTOR * level_base_bytes + space.tables),
+            / (PENDING_BATCHES_MAX * self._batch_bytes + space.tables),
             space.garbage / (space.total / 2 + CLEANED_BYTES_MIN) if is_cleaning else 0,
         )
 
@@ -177,8 +194,7 @@ class Compactions:
         self._batches.append(batch_bytes)
         space = self.space
         if len(self._batches) >= RECENT_BATCHES // 4:
-            files = LEVEL_0_FILES // 2 if space.blobs > 2 * space.tables else LEVEL_0_FILES
-            base_bytes = 2 * files * max(*self._batches, BATCH_BYTES_MIN)
+            files, base_bytes = space.levels_for(self._batch_bytes)
             if files != self._levels[0] or not 2 / 3 < base_bytes / self._levels[1] < 3 / 2:
                 self._levels = files, base_bytes
                 self._set(level0_file_num_compaction_trigger=files, max_bytes_for_level_base=base_bytes)
@@ -224,7 +240,7 @@ class Compactions:
 
     def _plan(self, request: int, deleted: list[KeyRange]) -> Iterator[None]:
         reclaims, errors = request != self._reclaimed, self._number("background-errors")
-        for low, high in (deleted or [(None, None)]) if reclaims else ():
+        for low, high in (deleted or [_EVERYTHING]) if reclaims else ():
             self._compact(low, high, BottommostLevelCompaction.skip())
             yield
         for _ in range(CLEANED_SHARE + 1):  # by then every blob that was there has moved

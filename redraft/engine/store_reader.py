@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 from redraft.base.errors import StorageFailedError
 from redraft.engine.disk_store import DiskStore, Page, PageRequest
 from redraft.engine.memtable import MISSING, SLOT_BYTES
+from redraft.engine.record_heads import HEADS
 
 AT_ONCE_KEYS_MAX: Final = 512
 """More keys are left to threads even if the page cache has them: about 4 ms."""
@@ -46,6 +47,11 @@ COLD_MS_MAX: Final = 5000.0
 
 T = TypeVar("T")
 _KEY: Final = itemgetter(0)
+
+
+def _slot_of(key: bytes) -> bytes:
+    """Return what the keys of a slot begin with, or their heads."""
+    return key[: SLOT_BYTES + len(HEADS) * key.startswith(HEADS)]
 
 
 class NotCachedError(Exception):
@@ -218,7 +224,7 @@ class StoreReader:
         yield from rows
 
     def _interval_at(self, edge: bytes, *, reverse: bool) -> Interval | None:
-        for each in self._intervals.get(edge[:SLOT_BYTES], ()):
+        for each in self._intervals.get(_slot_of(edge), ()):
             if each.low < edge <= each.high if reverse else each.low <= edge < each.high:
                 return each
         return None
@@ -307,14 +313,14 @@ class StoreReader:
         if epoch == self.epoch:
             self._values.update(values)
             for each in pages:
-                self._intervals.setdefault(each.low[:SLOT_BYTES], []).append(each)
+                self._intervals.setdefault(_slot_of(each.low), []).append(each)
 
     def release(self, keys: Iterable[bytes], pages: Iterable[Interval]) -> None:
         """Drop what was kept for a request that is done."""
         for key in keys:
             self._values.pop(key, None)
         for page in pages:
-            slot = page.low[:SLOT_BYTES]
+            slot = _slot_of(page.low)
             if others := [each for each in self._intervals.pop(slot, ()) if each is not page]:
                 self._intervals[slot] = others
 

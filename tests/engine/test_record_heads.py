@@ -111,7 +111,8 @@ def test_heads_change_no_reply_and_no_count(seed: int) -> None:
         if not rng.randrange(20):
             assert disk.keyspace.expire_due(now_ms, 100) == memory.keyspace.expire_due(now_ms, 100)
         assert disk.keyspace.counts == memory.keyspace.counts
-        engine = disk.keyspace.engine
+        engine, slot = disk.keyspace.engine, key_slot(rng.choice(KEYS))
+        assert engine.scan(slot, 0, 3) == memory.keyspace.engine.scan(slot, 0, 3)
         if rng.randrange(3):
             (lambda: engine.begin_checkpoint(b""), engine.write_checkpoint, engine.finish_checkpoint)[step]()  # noqa: B023
             step = (step + 1) % 3
@@ -146,6 +147,21 @@ def test_replacing_a_long_record_does_not_read_it(command: list[bytes]) -> None:
     assert not store.long_reads
     write_checkpoint(disk.keyspace.engine)
     assert not list(store.range(HEADS, prefix_end(HEADS)))
+
+
+def test_scan_lists_heads_while_a_slot_has_only_long_records() -> None:
+    store = MemoryStore()
+    disk, memory = context_of(CachedDiskEngine(store)), context_of(HashEngine())
+    slot = key_slot(KEYS[0])
+    steps = [[b"SET", key, LONG] for key in KEYS[:4]], [[b"DEL", KEYS[0]]], [[b"SET", KEYS[4], b"short"]]
+    for commands in steps:
+        for ctx in (disk, memory):
+            run(ctx, 1000, *commands)
+        for _ in range(2):
+            engine = disk.keyspace.engine
+            assert engine.scan(slot, 0, 9) == memory.keyspace.engine.scan(slot, 0, 9)
+            assert engine._names_prefix(slot).startswith(HEADS) == (commands is not steps[-1])
+            disk = reopened(disk, CachedDiskEngine)
 
 
 def test_records_of_a_snapshot_get_heads() -> None:
