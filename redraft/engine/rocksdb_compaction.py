@@ -215,6 +215,7 @@ class Compactions:
             failed, self._failed = self._failed, False
             is_done = self._reclaimed == self._requested
         if failed:
+            self.note_deleted(*_EVERYTHING)
             raise OSError(errno.EIO, "A compaction failed", str(self._path))
         if not is_done:
             self._queue()
@@ -247,10 +248,19 @@ class Compactions:
             if not self._clean(RECLAIMED_GARBAGE_SHARE if reclaims else GARBAGE_SHARE):
                 break
             yield
+        has_failed = reclaims and (self._is_stopped() or self._number("background-errors") > errors)
         with self._state:
-            self._failed = reclaims and self._number("background-errors") > errors
+            self._failed = has_failed
             if not self._failed:
                 self._reclaimed = request
+
+    def _is_stopped(self) -> bool:
+        """Whether RocksDB has refused to compact, after a full disk; rocksdict does not report that."""
+        try:
+            self._db.flush(True)
+        except Exception:  # noqa: BLE001 - rocksdict has no class for its errors
+            return True
+        return False
 
     def _clean(self, garbage_share: int) -> bool:
         """Empty the oldest blob files; return False if there is no need, or no room."""

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from rocksdict import Options, Rdict
@@ -107,6 +108,26 @@ def test_cleaning_needs_room(
     compact(queued)
     assert store.reclaim(anew=False)
     assert store._compactions.space.garbage > KEYS * 900
+
+
+def test_compaction_that_was_refused_is_reported_and_repeated(
+    store: RocksDBStore, queued: list[Compactions], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a full disk RocksDB refuses compactions silently, and flushes with an error."""
+    fill(store, 500, random.Random(7))
+    store.delete_ranges([(b"", END)])
+    db = store._compactions._db
+    stopped = Mock(wraps=db, compact_range=Mock(), flush=Mock(side_effect=Exception("No space left")))
+    with monkeypatch.context() as patch:
+        patch.setattr(store._compactions, "_db", stopped)
+        store.reclaim(anew=True)
+        compact(queued)
+    with pytest.raises(OSError, match="compaction failed"):
+        store.reclaim(anew=False)
+    assert not store.reclaim(anew=False)
+    compact(queued)
+    assert store.reclaim(anew=False)
+    assert store._compactions.space.total < KEYS * 50
 
 
 def test_many_small_blob_files_are_merged() -> None:
