@@ -25,8 +25,8 @@ from redraft.engine.record_heads import HEADS
 
 AT_ONCE_KEYS_MAX: Final = 512
 """More keys are left to threads even if the page cache has them: about 4 ms."""
-COLD_KEYS_MAX: Final = 4
-"""So many keys are tried on a cold store that tells waits.  Of more, one would be refused."""
+AT_ONCE_WRITTEN_KEYS_MAX: Final = 8192
+"""The same for writes, whose execution takes as long again."""
 CHUNK_KEYS_MAX: Final = 32
 CHUNK_BYTES: Final = 1 << 20
 """What is read with one call, by the size of recent values."""
@@ -61,11 +61,14 @@ class NotCachedError(Exception):
         super().__init__()
         self.keys = list(keys)
         self.pages = list(pages)
+        self.found: dict[bytes, bytes | None] = {}
+        """What the same batch has read of other keys, to be kept in this turn or not at all."""
 
     def add(self, other: NotCachedError) -> None:
         """Also name what other reads lack."""
         self.keys += other.keys
         self.pages += other.pages
+        self.found |= other.found
 
     def raise_if_any(self) -> None:
         """Raise it unless it names nothing."""
@@ -107,8 +110,8 @@ class StoreReader:
     """One engine's.  Until it has a `fetcher`, all reads wait."""
 
     __slots__ = (
-        "_cold_until_ms", "_intervals", "_values", "_was_slow", "epoch", "fetcher", "in_bulk", "may_postpone",
-        "postponed", "refuses_waits", "store", "value_bytes",
+        "_cold_until_ms", "_intervals", "_values", "_was_slow", "at_once_keys_max", "epoch", "fetcher",
+        "in_bulk", "may_postpone", "postponed", "refuses_waits", "store", "value_bytes",
     )  # fmt: skip
 
     def __init__(self, store: DiskStore) -> None:
@@ -118,6 +121,7 @@ class StoreReader:
         self.in_bulk = False
         """See `PageRequest.is_bulk`."""
         self.epoch = 0
+        self.at_once_keys_max = AT_ONCE_KEYS_MAX
         self.value_bytes = CHUNK_BYTES // CHUNK_KEYS_MAX
         """The size of recent values: it rises at once, and falls by halves."""
         self.may_postpone = False
@@ -162,22 +166,30 @@ class StoreReader:
         return values
 
     def _get_at_once(self, keys: list[bytes]) -> list[bytes | None]:
-        store, values, size = self.store, list[bytes | None](), 0
-        if len(keys) > AT_ONCE_KEYS_MAX or (
-            not (store.tells_waits and len(keys) <= COLD_KEYS_MAX) and self.is_cold
-        ):
+        store, values = self.store, list[bytes | None]()
+        if len(keys) > self.at_once_keys_max or (not store.tells_waits and self.is_cold):
             raise NotCachedError(keys)
-        while (done := len(values)) < len(keys):
-            count = self.chunk_keys if store.tells_waits else min(self.chunk_keys, 4 * done + 2)
+        refused: list[bytes] = []
+        read_keys: list[bytes] = []
+        done = size = 0
+        while done < len(keys) and len(refused) <= len(values) and size <= AT_ONCE_BYTES_MAX:
+            count = self.chunk_keys
+            if self._cold_until_ms or not store.tells_waits:  # the first keys tell about the others
+                count = min(count, 4 * done + 2)
             chunk = keys[done : done + count]
-            read = self._at_once(store.get_many, chunk, len(chunk) * KEY_MS)
-            if read is not None:
-                values += read
-                size += self.weigh(read)
-            if len(values) < len(keys) and (
-                read is None or size > AT_ONCE_BYTES_MAX or (not store.tells_waits and self.is_cold)
-            ):
-                raise NotCachedError(keys)
+            done += count
+            if (read := self._at_once(store.get_many, chunk, len(chunk) * KEY_MS)) is None:
+                refused += chunk
+                continue
+            read_keys += chunk
+            values += read
+            size += self.weigh(read)
+            if self._cold_until_ms and not store.tells_waits:
+                break
+        if len(values) < len(keys):
+            missed = NotCachedError(refused + keys[done:])
+            missed.found = dict(zip(read_keys, values, strict=True))
+            raise missed
         return values
 
     def _at_once(self, read: Callable[..., T], wanted: object, expected_ms: float) -> T | None:

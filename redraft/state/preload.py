@@ -23,7 +23,7 @@ from redraft.commands.context import Context
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
 from redraft.engine.overlay import Member, OverlayEngine
-from redraft.engine.store_reader import NotCachedError
+from redraft.engine.store_reader import AT_ONCE_KEYS_MAX, AT_ONCE_WRITTEN_KEYS_MAX, NotCachedError
 from redraft.engine.value_record import collection_id
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.recent_writes import Precision, RecentWrites
@@ -56,6 +56,8 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
     keys reached.  The engine's reader must refuse waits, and `trim_cache` must follow their execution.
     """
     engine = cast("DurableEngine", keyspace.engine)
+    if seed is not None:
+        engine.reader.at_once_keys_max = AT_ONCE_WRITTEN_KEYS_MAX
     try:
         if others := engine.load_keys_of(requests, keys_max, seed is not None and _runs_in_c(keyspace)):
             survey = _Survey(keyspace, engine)
@@ -68,6 +70,8 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
         raise
     except Exception:  # as in `redraft.state.execute`, a bug must not stop every replica
         log.exception("looking for the keys of requests had an internal error:")
+    finally:
+        engine.reader.at_once_keys_max = AT_ONCE_KEYS_MAX
 
 
 def _runs_in_c(keyspace: Keyspace) -> bool:

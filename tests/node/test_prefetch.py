@@ -15,13 +15,14 @@ import pytest
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.interface import Cached
-from redraft.engine.store_reader import COLD_FACTOR, NotCachedError, StoreReader
+from redraft.engine.store_reader import CHUNK_KEYS_MAX, COLD_FACTOR, NotCachedError, StoreReader
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.requests.prefetcher import Prefetcher
+from redraft.node.requests.prefetcher import KEPT_MS, Prefetcher
 from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.storage.replica_storage import MemoryStorage
 from redraft.replica.apply import Applier
 from redraft.simulation.world.memory_store import MemoryStore
+from redraft.snapshot.worker import Worker
 from tests.node.cluster_in_memory import Cluster
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
@@ -353,3 +354,25 @@ def test_writes_go_between_the_entries_of_an_expiry(site: Site) -> None:
     write = site.cluster.ask(1, [b"SET", b"{b}", b"v"], write=True)
     assert site.cluster.catch(100, lambda: write.replies is not None)
     assert keyspace.key_count > 500
+
+
+def test_threads_get_only_what_the_page_cache_lacks() -> None:
+    """The rest of the batch is kept meanwhile, and not read again."""
+    keys, asked = [b"%03d" % number for number in range(200)], []
+
+    class PartlyCached(SlowStore):
+        def get_many(self, keys, *, wait=True):
+            asked.extend(keys)
+            return super().get_many(keys, wait=wait or b"100" not in keys)
+
+    reader = StoreReader(PartlyCached({key: key for key in keys}))
+    with closing(Worker(threaded=False)) as worker:
+        prefetcher = reader.fetcher = Prefetcher(worker, lambda: 1.0)
+        read = partial(reader.read_or_fetch, partial(reader.get_many, keys))
+        assert read() is None
+        while worker.step():
+            worker.take_done()
+    assert read() == keys
+    assert len(asked) - len(keys) == prefetcher.fetched == CHUNK_KEYS_MAX
+    prefetcher.tick(2 * KEPT_MS)
+    assert not prefetcher.bytes

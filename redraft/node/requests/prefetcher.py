@@ -90,6 +90,8 @@ class Prefetcher:
         prefetch.keys = sorted(set(missed.keys))  # neighbours share blocks
         prefetch.pages = deque(dict.fromkeys(missed.pages))
         self._held[prefetch] = None
+        if found := missed.found:
+            self._hold(prefetch, prefetch.reader.epoch, list(found), list(found.values()), [])
         self._start_jobs(prefetch)
         assert prefetch.jobs, "a miss names something"
 
@@ -146,22 +148,32 @@ class Prefetcher:
             then()
 
     def _keep(self, prefetch: Prefetch, job: _Job) -> None:
-        reader, keys = prefetch.reader, job.keys
-        rows = [row for interval in job.intervals for row in interval.rows]
+        count = len(job.keys) + len(job.pages)
         if job.waited_ms > SLOW_MS:
-            reader.note_wait(job.waited_ms / (len(keys) + len(job.pages)))
-        self.fetched += len(keys) + len(job.pages)
-        size = (len(keys) + len(rows) + len(job.pages)) * ENTRY_OVERHEAD_BYTES
+            prefetch.reader.note_wait(job.waited_ms / count)
+        self.fetched += count
+        self._hold(prefetch, job.epoch, job.keys, job.values, job.intervals)
+
+    def _hold(
+        self,
+        prefetch: Prefetch,
+        epoch: int,
+        keys: list[bytes],
+        values: list[bytes | None],
+        pages: list[Interval],
+    ) -> None:
+        rows = [row for page in pages for row in page.rows]
+        size = (len(keys) + len(rows) + len(pages)) * ENTRY_OVERHEAD_BYTES
         if keys:
-            size += sum(map(len, keys)) + reader.weigh(job.values)
+            size += sum(map(len, keys)) + prefetch.reader.weigh(values)
         else:
             size += sum([len(key) + len(value) for key, value in rows])
         if self.bytes + size > self.bytes_max:
             prefetch.tries = TRIES_MAX
             return
-        reader.keep(job.epoch, zip(keys, job.values, strict=True), job.intervals)
+        prefetch.reader.keep(epoch, zip(keys, values, strict=True), pages)
         prefetch.kept += keys
-        prefetch.intervals += job.intervals
+        prefetch.intervals += pages
         prefetch.bytes += size
         self.bytes += size
 
