@@ -35,8 +35,6 @@ SCRIPTS_SHARE = 0.7
 """Of the transactions, in a run with scripts."""
 SPLITS_SHARE = 0.3
 """Of the runs with faults: groups are split in place again and again."""
-ON_DISK_SHARE = 0.4
-"""Of the plain runs: most machines have an engine on disk."""
 ADAPTIVE_SHARE = 0.4
 """Of the runs in which several groups are on all nodes: the controller gathers and spreads their slots."""
 
@@ -63,6 +61,8 @@ SHARES = {
     Kind.LONG: 2,
 }
 """Of a hundred runs whose kind is drawn."""
+ON_DISK_SHARES = {Kind.PLAIN: 0.4, Kind.QUEUES: 0.2, Kind.TRANSACTIONS: 0.2, Kind.SCRIPTS: 0.2}
+"""Of the runs of a kind: most machines have an engine on disk."""
 
 
 @dataclass(frozen=True)
@@ -88,7 +88,7 @@ class RandomRun(Run):
         is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"]
         may_adapt = is_small and self.kind not in {Kind.BUSY, Kind.CACHES}
         adapts = may_adapt and random.Random(f"{seed} layout").random() < ADAPTIVE_SHARE
-        if self.kind is Kind.PLAIN and random.Random(f"{seed} engines").random() < ON_DISK_SHARE:
+        if random.Random(f"{seed} engines").random() < ON_DISK_SHARES.get(self.kind, 0):
             shape = replace(shape, disk_engines=0.8)
         super().__init__(
             seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
