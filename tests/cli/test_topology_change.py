@@ -9,11 +9,17 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+import msgspec
 import pytest
 import trio
+import trio.testing
 
+from redraft.base.address import Address
 from redraft.cli import topology_change
 from redraft.cli.main import run
+from redraft.cli.node import _on, pending_drain
+from redraft.cli.progress import Progress
+from redraft.cli.status_report import GroupRow, ReplicaRow, Report
 
 Answer = dict[str, Any] | bytes | None
 
@@ -211,3 +217,25 @@ def test_groups_are_created_dropped_and_listed(capsys: pytest.CaptureFixture[str
     said = capsys.readouterr().out
     assert said.startswith("group 4 created\ndropping group 4\n")
     assert "0-9" in said
+
+
+async def test_a_drain_shows_the_bytes_that_have_moved(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Of the node's groups only, with the share that a snapshot under way has brought."""
+    other = GroupRow(3, voters=[1, 2], stored_bytes=9000, reconfiguring=True)
+    waiting = GroupRow(2, voters=[1, 4], stored_bytes=3000)
+    moving = GroupRow(1, voters=[1, 2], replicas=[ReplicaRow(4)], stored_bytes=1000, reconfiguring=True)
+    sending = msgspec.structs.replace(moving, snapshot_sending={2: (50, 200)})
+    steps = iter(([], [moving, waiting, other], [sending, waiting, other], [waiting], []))
+    shown = []
+
+    async def fetch_report(*_arguments: object) -> Report:
+        return Report(groups=next(steps), epoch=int(trio.current_time() > 0))
+
+    monkeypatch.setattr(topology_change, "fetch_report", fetch_report)
+    monkeypatch.setattr(topology_change, "MERGE_S", 0)
+    monkeypatch.setattr(Progress, "update", lambda _self, *figures: shown.append(figures))
+    pending = partial(pending_drain, node_id=4)
+    await topology_change.wait_for_change(Address("127.0.0.1", 1), 1, pending, stall_s=9, concerns=_on(4))
+    assert shown == [(0, 4000), (250, 4000), (1000, 4000)]
