@@ -592,6 +592,16 @@ class DiskEngine(LayeredStore):
         """The store below, for its maintenance."""
         return self._store
 
+    @staticmethod
+    def stored_slots(view: StoreView, first: int) -> Iterator[tuple[int, Iterator[tuple[bytes, bytes]]]]:
+        """Yield the slots from one on that have keys in a view's checkpoint, each with keys and records."""
+        found = dict(view.range(STATE_KEY, prefix_end(STATE_KEY)))
+        state = msgspec.msgpack.decode(found[STATE_KEY], type=EngineState)
+        for slot in sorted(each for each in state.slot_sizes if each >= first):
+            prefix = prefix_of(state.slot_versions.get(slot, state.first_version), slot, 0)
+            stored = view.range(prefix, prefix_end(prefix))
+            yield slot, ((key[_PREFIX_BYTES + POSITION_BYTES :], record) for key, record in stored)
+
     @property
     def copies_by_links(self) -> bool:
         """See `DurableEngine.copies_by_links`."""

@@ -2,14 +2,15 @@
 
 So the counts of a keyspace can be divided by slots without reading a key.  The weights match the engine's
 contents, also in slots that are being imported.  They follow from the keys, and are not part of snapshots.  A
-checkpoint has them, unless release 0.2 wrote it or an older one: then they are not `known`.
+checkpoint has them, unless release 0.2 wrote it or an older one: then they are not `known`, and count
+only changes until `redraft.node.storage.weigher` has read the keys.
 """
 
 from __future__ import annotations
 
 import mmap
 import zlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from redraft.topology.slots import SLOTS
@@ -23,12 +24,18 @@ Weight = tuple[int, int]
 class SlotWeights:
     """Those of one keyspace."""
 
-    __slots__ = ("known", "numbers")
+    __slots__ = ("emptied", "known", "numbers")
 
     def __init__(self, *, known: bool = True) -> None:
         self.numbers = memoryview(mmap.mmap(-1, _BYTES, mmap.MAP_PRIVATE)).cast("q")
         """A `Weight` for each slot, one after the other.  Pages that are never written take no memory."""
         self.known = known
+        self.emptied: set[int] = set()
+        """Until they are known: the slots that were deleted, whose weights are right."""
+
+    def set_known(self) -> None:
+        """The weights of all slots are right."""
+        self.known, self.emptied = True, set()
 
     def add(self, slot: int, expiring: int, size: int) -> None:
         """Change the weight of a slot."""
@@ -44,8 +51,10 @@ class SlotWeights:
             size += numbers[2 * slot + 1]
         return expiring, size
 
-    def drop_slots(self, slots: Iterable[int]) -> None:
+    def drop_slots(self, slots: Collection[int]) -> None:
         """All keys of these slots were deleted."""
+        if not self.known:
+            self.emptied.update(slots)
         numbers = self.numbers
         for slot in slots:
             if numbers[2 * slot] or numbers[2 * slot + 1]:

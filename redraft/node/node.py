@@ -58,6 +58,7 @@ from redraft.node.storage.reloads import Reloads
 from redraft.node.storage.replica_loader import ReplicaLoader
 from redraft.node.storage.replica_storage import ReplicaStorage
 from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
+from redraft.node.storage.weigher import Weigher
 from redraft.replica.replica import Replica
 from redraft.snapshot.store import SnapshotStore
 from redraft.topology.map_builder import topology_group
@@ -144,6 +145,7 @@ class Node:
             archived_index=self.archiver.pinned_index,
         )
         self.hosted.before_release = self._before_release
+        self._weigher = Weigher(context, replicas, self.snapshots.checkpoints)
         self.reloads = Reloads(self.hosted, self.snapshots)
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
         self.prefetcher = Prefetcher(read_threads or store.worker, context.now_ms)
@@ -384,6 +386,7 @@ class Node:
         self.reloads.tick()
         self.context.pacer.tick(now_ms, self.replicas)
         self.snapshots.tick(now_ms)
+        self._weigher.tick(now_ms)
         self.memory.tick(now_ms)
         if now_ms - self._balanced_ms >= BALANCE_MS:
             self._balanced_ms = now_ms

@@ -7,9 +7,12 @@ from collections.abc import Callable
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.semantics import NEWEST, RELEASE_0_3
+from redraft.keyspace.keyspace import Keyspace
 from redraft.node.control.split_driver import SplitDriver
+from redraft.node.storage import weigher
 from redraft.raft.entry import EntryKind
+from redraft.replica import snapshot_conversion
 from redraft.replica.digest import DigestBuilder
 from redraft.state.splits import is_over, outgoing_of
 from redraft.topology.group_changes import MergeGroups, SplitGroup
@@ -246,3 +249,44 @@ def test_cancelled_split_leaves_an_empty_group(made: Make, monkeypatch: pytest.M
     put(cluster, CancelMigration(record.migration_id))
     check(cluster, 1, 2)
     assert not cluster.nodes[1].topology.records[2].slots
+
+
+@pytest.mark.parametrize("seed", seeds(1, 10))
+def test_store_of_an_older_release_is_weighed_while_it_is_written(
+    made: Make, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    """Its checkpoint has no weights.  The split waits for them, and the next start finds them."""
+    monkeypatch.setattr(weigher, "STEP_KEYS", 20)
+    cluster = filled(made, "rocksdb", seed=seed, size=1)
+    extra = [b"extra%d" % number for number in range(100)]
+    cluster.call(1, *[[b"SET", key, b"x"] for key in extra], write=True)
+
+    def restart() -> Keyspace:
+        snapshots = cluster.nodes[1].snapshots
+        snapshots.checkpoints.request(1)
+        assert cluster.run(WITHIN_MS, until=lambda: snapshots.idle)
+        cluster.crash(1)
+        return cluster.start(1).replicas[1].applier.keyspace
+
+    with monkeypatch.context() as old:
+        old.setattr(snapshot_conversion, "RELEASE_0_3", NEWEST + 1)
+        keyspace = restart()
+    assert not keyspace.weights.known
+    cluster.elect()
+    free = [key for key in extra if key_slot(key) not in map(key_slot, (*KEYS, LOW, HIGH))]
+    while not keyspace.weights.known:
+        key = cluster.rng.choice(free)
+        commands = (
+            [b"SET", key, b"x" * cluster.rng.randrange(5000)],
+            [b"EXPIRE", key, b"1000"],
+            [b"REDRAFT", b"SLOTS", b"%d" % key_slot(key), b"FLUSHALL"],
+        )
+        assert cluster.call(1, cluster.rng.choice(commands), write=True)[0][:1] in b"+:"
+        cluster.run(20)
+    assert all(keyspace.weights.of([slot]) == keyspace._weigh([slot]) for slot in range(16384))
+    cluster.call(1, *[[b"DEL", key] for key in extra], write=True)
+    assert restart().weights.known
+    cluster.elect()
+    put(cluster, SplitGroup(1))
+    check(cluster, 1, 2)
+    assert not copied(cluster)

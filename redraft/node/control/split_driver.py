@@ -229,8 +229,10 @@ class SplitDriver:
         if replica is None or replica.raft.is_uninitialized or self._context.checkpoints_fail:
             return None
         engine = replica.applier.keyspace.engine
-        if not divides_in_place(replica) or not is_durable(engine):
+        if not (is_durable(engine) and engine.copies_by_links):
             return divides_in_place(replica)
+        if not replica.applier.keyspace.weights.known:
+            return None  # until the weigher has read the keys
         last, durable_index, count = self._prepared.get(group, (0, 0, 0))
         if last != migration:
             durable_index, count = engine.durable_index, 0
