@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
+from typing import TypeVar
 
 import click
 import trio
@@ -16,18 +18,18 @@ from redraft.cli.status_report import MigrationRow, Report, fetch_report
 from redraft.cli.status_view import groups_table, stdout_console
 from redraft.cli.topology_change import ChangeRefusedError, submit, wait_for_change
 
+FC = TypeVar("FC", bound=Callable[..., object])
+
 
 @click.group()
 def group() -> None:
     """List, create, split, merge, drop or move groups."""
 
 
-nodes_option = click.option(
-    "--on",
-    default="",
-    metavar="ID,ID,...",
-    help="The nodes of the new group, the preferred leader first.  [default: those with the fewest groups]",
-)
+def nodes_option(default: str) -> Callable[[FC], FC]:
+    """Return the option that names the nodes of a new group."""
+    text = f"The nodes of the new group, the preferred leader first.  [default: {default}]"
+    return click.option("--on", default="", metavar="ID,ID,...", help=text)
 
 
 @group.command(name="list")
@@ -41,7 +43,7 @@ def list_groups(at: str, timeout_s: float) -> None:
 
 
 @group.command()
-@nodes_option
+@nodes_option("those with the fewest groups")
 @at_option
 @timeout_option(10.0)
 def create(on: str, at: str, timeout_s: float) -> None:
@@ -55,7 +57,7 @@ def create(on: str, at: str, timeout_s: float) -> None:
 @click.option(
     "--slots", "ranges", default="", metavar="SLOTS", help="The slots to move.  [default: half of them]"
 )
-@nodes_option
+@nodes_option("those of GROUP")
 @at_option
 @timeout_option(10.0)
 @wait_option("the slots have moved, and show the progress")
@@ -63,7 +65,8 @@ def create(on: str, at: str, timeout_s: float) -> None:
 def split(group_id: int, ranges: str, on: str, at: str, timeout_s: float, wait: bool, stall_s: float) -> None:
     """Move half of GROUP's slots to a new group.
 
-    Clients can use the slots meanwhile. With --slots, those are moved instead of half of them.
+    Clients can use the slots meanwhile. With --slots, those are moved instead of half of them. Each
+    replica divides its own data, so nothing is copied unless --on names other nodes, or a node has btree.
 
     \b
     redraft group split 2
@@ -79,6 +82,9 @@ def split(group_id: int, ranges: str, on: str, at: str, timeout_s: float, wait: 
         if created is None or not created.slots:
             raise ChangeRefusedError(f"The migration was cancelled: group {number} exists, but has no slots.")
         click.echo(f"group {number} owns its slots")
+        if created.reconfiguring:
+            pending = partial(_pending_move, group_id=number)
+            trio.run(partial(wait_for_change, address, 0, pending, stall_s=stall_s))
 
 
 @group.command()

@@ -14,13 +14,15 @@ from redraft.topology.records import Topology
 from redraft.topology.state import Command, Place, Refused, Remove, apply, topology_group_placement
 
 
-def objection(topology: Topology, command: Command, alive: Callable[[int], bool]) -> Refused | None:
+def objection(
+    topology: Topology, command: Command, alive: Callable[[int], bool], *, splits_in_place: bool = False
+) -> Refused | None:
     """Return why a command should not be proposed now, None if it may be.
 
     That includes what the state machine would refuse by this node's topology, so the operator gets that
     answer without a round through the log.
     """
-    after, answer = apply(topology, command, topology.epoch + 1)
+    after, answer = apply(topology, command, topology.epoch + 1, splits_in_place=splits_in_place)
     if isinstance(answer, Refused):
         return answer
     if isinstance(command, Place):

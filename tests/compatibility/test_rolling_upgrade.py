@@ -46,6 +46,10 @@ def test_rolling_upgrade_loses_nothing(release_code: Path, tmp_path: Path) -> No
         assert INSTALLED in logged
 
 
+def logs_of(cluster: MixedCluster) -> str:
+    return "".join(node.process.log.read_text(encoding="utf-8") for node in cluster.nodes)
+
+
 def test_all_nodes_up_and_back_and_up_for_good(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """From the previous release, without a client error; the last round switches to the new semantics.
 
@@ -65,10 +69,15 @@ def test_all_nodes_up_and_back_and_up_for_good(tmp_path: Path, monkeypatch: pyte
                     node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = str(delay_ms)
                     cluster.restart_with(node, today=today)
                     cluster.check_digests()
+                    if today and delay_ms > 1 and node is cluster.nodes[0]:  # beside the older release
+                        cluster.admin(node, "group", "split", "1").check_returncode()
+                        assert "in place" not in logs_of(cluster)
                 if today:
                     cluster.admin(node, "backup", str(tmp_path / f"backup-{delay_ms}")).check_returncode()
             switched = node.directory / "semantics"
             wait_until(lambda: int(switched.read_text()) == NEWEST, timeout_s=30, what="the cluster switches")
+            cluster.admin(node, "group", "split", "4").check_returncode()
+            assert "go to group 5 in place" in logs_of(cluster)
             load.progress(50)
         report("up, back and up", load.summary())
         assert [*load.judge(cluster.nodes), *load.judge_errors()] == []

@@ -141,7 +141,7 @@ _REDRAFT = (
     _manage("redraft|create-group", -2, _ADMIN, summary="Creates a group without slots",
             usage="[NODES node-id [node-id ...]]", no_multi=True),
     _manage("redraft|split-group", -3, _ADMIN,
-            summary="Migrates half of a group's slots, or the given ones, to a new group",
+            summary="Gives half of a group's slots, or the named ones, to a new group",
             usage="group-id [SLOTS slot-ranges] [NODES node-id [node-id ...]]", no_multi=True),
     _manage("redraft|merge-groups", 4, _ADMIN,
             summary="Migrates all slots of a group to another group, then drops it",

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.base.errors import DirectoryError
 from redraft.base.settings import SETTING_BY_NAME
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.startup.topology_cache import TopologyCache
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.topology.change_checks import objection
@@ -203,7 +204,10 @@ class TopologyFollower:
     def objection(self, command: Command) -> Refused | None:
         """Why a command should not be put to the topology group now; None when nothing speaks against it."""
         own, peers = self._context.node_id, self._links.by_peer
-        return objection(self.current, command, lambda node: node == own or node in peers)
+        in_place = self._context.semantics >= RELEASE_0_3
+        return objection(
+            self.current, command, lambda node: node == own or node in peers, splits_in_place=in_place
+        )
 
 
 def _nothing() -> None:
