@@ -334,7 +334,7 @@ class RocksDBStore:
 
     def view(self) -> RocksDBView:
         """See `DiskStore.view`."""
-        options = ReadOptions()
+        options: Any = ReadOptions()  # its type stub lacks the argument of `fill_cache`
         options.fill_cache(False)  # a view is read once, and would push out what clients use
         options.set_readahead_size(READAHEAD_BYTES)
         with _errors(self._path):
