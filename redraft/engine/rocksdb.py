@@ -240,7 +240,7 @@ class RocksDBStore:
         low, high, reverse, rows_max, is_bulk = request
         if rows:
             low, high = (low, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", high)
-        options = ReadOptions()
+        options: Any = ReadOptions()
         options.fill_cache(not is_bulk)
         return take_page(_rows(self._db.iter(options), low, high, reverse=reverse), rows_max, rows)
 
