@@ -96,7 +96,7 @@ class Splits:
     def _inject(self, process: Process, birth: Birth, step: str) -> None:
         kinds: dict[str, Callable[[], object]] = {
             "crash": partial(self._crash, process),
-            "crash_all": lambda: [self._crash(each) for each in self._context.cluster.processes],
+            "crash_all": self._crash_all,
             "isolate": partial(self._isolate, process),
             "pause": partial(process.run_in_turn, partial(self._pause, process)),
             "disk_full": self._machines.disk_full,
@@ -112,6 +112,10 @@ class Splits:
             self._context.cluster.fault_site = process.number
             process.loses_power = self._rng.random() < 0.5
             process.effects_until_crash = self._rng.randint(1, CRASH_EFFECTS_MAX)
+
+    def _crash_all(self) -> None:
+        for process in self._context.cluster.processes:
+            self._crash(process)
 
     def _isolate(self, process: Process) -> None:
         others = [number for number in self._context.cluster.machines if number != process.number]
