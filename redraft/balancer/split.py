@@ -66,7 +66,8 @@ def split_large(cluster: ClusterState) -> RuleResult:
     """Split the largest groups; urgent while some will be split in a moment, as the halves move better."""
     decisions: list[Decision] = []
     limits, size = cluster.thresholds, split_size(cluster)
-    room = min(limits.splits_at_once, limits.groups_max - len(cluster.groups))
+    under_way = len(cluster.facts.topology.migrations)
+    room = min(limits.splits_at_once - under_way, limits.groups_max - len(cluster.groups))
     whole: dict[str, list[int]] = {}
     soon = False
     for ratio, record, _measure in _groups_above(cluster, {BYTES: size}):

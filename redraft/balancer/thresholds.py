@@ -117,7 +117,7 @@ class Thresholds:
     """A group's size counts for a split once it has owned the same slots for this long."""
 
     splits_at_once: int = 4
-    """Splits by size in one plan."""
+    """Splits by size are begun while fewer splits and migrations than this are in progress."""
 
     split_requests: float = 50_000.0
     """A group with this many requests per second is split, if there are nodes with few groups: its leader is

@@ -15,7 +15,7 @@ from redraft.balancer.remaining import remaining
 from redraft.balancer.slot_choice import median_slot
 from redraft.balancer.thresholds import Thresholds
 from redraft.base.limits import GIB, MIB
-from redraft.topology.records import Gathering
+from redraft.topology.records import Gathering, MigrationRecord
 from redraft.topology.slots import SLOTS
 from redraft.topology.state import SetGathering
 from tests.balancer.simulated_cluster import SimulatedCluster, fewest_replica_moves, rotated, topology_of
@@ -115,6 +115,14 @@ def test_three_nodes_grow_to_five_lose_one_and_shrink_to_three(total: float) -> 
         assert unevenness(cluster, nodes) < 1.2
         assert remaining(ClusterState(cluster.facts(), cluster.thresholds)) == (0, 0)
     assert not cluster.bytes_moved
+
+
+def test_splits_under_way_postpone_others() -> None:
+    """They may be migrations of gigabytes."""
+    cluster = large(3, 200 * GIB, groups=12)
+    assert len(cluster.plan().decisions) == cluster.thresholds.splits_at_once
+    cluster.migrations[1] = (MigrationRecord(1, ((0, 9),), 1, 2), 0.0)
+    assert len(cluster.plan().decisions) == cluster.thresholds.splits_at_once - 1
 
 
 def test_many_nodes_repair_a_loss_together() -> None:

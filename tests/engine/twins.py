@@ -21,6 +21,7 @@ from redraft.engine.value_record import body_of, collection_id, string_body, wit
 from redraft.keyspace.keyspace import NO_SINGLE_SLOT, ExpiredKeyError, Keyspace
 from redraft.state.change_recorder import ChangeRecorder
 from redraft.state.execute import execute_batch
+from redraft.state.migration.write_history import observe
 from redraft.state.migration.write_tracker import WriteTracker
 from redraft.state.write_sets import KeyWrite, encode_write_set
 
@@ -237,9 +238,9 @@ def compare_commands(rng: Random, batches: int) -> None:
     tracked = rng.sample(SLOTS, rng.choice((0, 0, 0, 1, 3)))
     for keyspace in (native.keyspace, twin.keyspace):
         keyspace.changes = ChangeRecorder(keyspace) if classes is not None else None
-        keyspace.tracker = WriteTracker(keyspace) if tracked else None
-        for slot in tracked:
-            keyspace.tracker.track(slot)
+        if tracked:
+            observe(keyspace, 1, tracked, 0).tracker = tracker = WriteTracker(keyspace)
+            tracker.slots.update(tracked)
     now_ms, offset_ms = START_MS, rng.choice((0, -300))
     for index in range(batches):
         if index == viewed_at:
@@ -283,7 +284,7 @@ def compare_commands(rng: Random, batches: int) -> None:
 def observations(keyspace, *, with_lookups):
     """Return what WATCH, INFO and a migration see."""
     lookups = (keyspace.hits, keyspace.misses) if with_lookups else None
-    remaining = keyspace.tracker and keyspace.tracker.remaining
+    remaining = keyspace.tracker and keyspace.tracker.tracker.remaining
     counts = keyspace.counts, keyspace.expired_keys
     return lookups, remaining, counts, keyspace.modified, keyspace.recent_writes.dump()
 

@@ -13,6 +13,7 @@ from redraft.commands.context import Context
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.slot_ownership import SlotOwnership
 from redraft.node.control.migration_driver import Phase, SlotMigration
+from redraft.node.control.reconciler import Reconciler
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.state import execute
@@ -149,6 +150,12 @@ def migration_ids_reused() -> Iterator[None]:
 
     original = topology_state._change_migrations
     with replaced(topology_state, _change_migrations=change):
+        yield
+
+
+@mutation("a leader fills only a few new replicas at a time")
+def all_replicas_filled_at_once() -> Iterator[None]:
+    with replaced(Reconciler, _may_fill=lambda _reconciler, _record, _replica: True):
         yield
 
 

@@ -141,7 +141,7 @@ def copy_is_continued(stage: Stage) -> None:
     imports = stage.record(Match(ForwardBatch, sender=3, word=b"IMPORT"))
     _interrupt_a_copy(stage, lambda: None)
     sent = b"".join(getattr(message, "batch", b"") for _group, message in imports)
-    Checker.LONG_OPERATIONS.require(sent and b"\x92\xa1e" not in sent, "a slot was copied again")
+    Checker.LONG_OPERATIONS.require(bool(sent) and b"\x92\xa1e" not in sent, "a slot was copied again")
 
 
 @scenario(SLOW_COPY)

@@ -1,0 +1,83 @@
+"""Scenarios in which a cluster gains and loses nodes, and many replicas move while clients write."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from redraft.node.control import controller
+from redraft.simulation.runs.run import Shape
+from redraft.simulation.scenarios.stage import Stage, scenario
+from redraft.simulation.world.machine import Process
+from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.violations import Checker
+from redraft.topology.state import TOPOLOGY_GROUP, Drain, Remove
+
+GROUPS = 5
+CONTROLLED = {"controller": True, "controller_interval_ms": 100, "controller_dead_node_ms": 1000}
+
+
+class Moves:
+    """Counts the replicas that leaders fill, and checks the limit of each node."""
+
+    def __init__(self, stage: Stage) -> None:
+        self._stage = stage
+        self._filling: dict[int, set[tuple[int, int]]] = {}
+        """By leader: (group, learner)."""
+        self._made: set[tuple[int, int]] = set()
+        self._at_once = 0
+        stage.cluster.on_tick.append(self._ticked)
+
+    def _ticked(self, process: Process) -> None:
+        filling = self._filling[process.number] = {
+            (group, learner)
+            for group, replica in process.node.replicas.items()
+            if group != TOPOLOGY_GROUP and replica.leads
+            for learner in replica.raft.configuration.learners
+        }
+        Checker.LAYOUT.require(
+            len(filling) <= self._stage.cluster.config.controller_sends_per_node,
+            f"node {process.number} fills {len(filling)} replicas at once",
+        )
+        self._made |= filling
+        self._at_once = max(self._at_once, len(set().union(*self._filling.values())))
+
+    def expect(self, change: Callable[[], object], nodes: set[int], moves: int) -> None:
+        """After a change these nodes must come to have all replicas, evenly, by about so many moves."""
+        stage, self._made, self._at_once = self._stage, set(), 0
+        change()
+
+        def is_even() -> bool:
+            topology = stage.cluster.topology()
+            assert topology is not None
+            counts = Counter(voter for group in topology.groups for voter in group.voters)
+            is_settled = not any(group.reconfiguring for group in topology.groups)
+            return is_settled and counts.keys() == nodes and max(counts.values()) - min(counts.values()) <= 1
+
+        Checker.LAYOUT.require(stage.wait(30_000, is_even), f"replicas are not even on nodes {nodes}")
+        Checker.LAYOUT.require(len(self._made) <= moves + 1, f"{len(self._made)} moves instead of {moves}")
+        Checker.LAYOUT.require(self._at_once >= 2, f"only {self._at_once} replicas have moved at once")
+
+
+@scenario(Shape(groups=GROUPS, settings=CONTROLLED))
+def grow_repair_and_drain(stage: Stage) -> None:
+    """Three nodes become five, one is lost for good, and one is drained."""
+    moves, administration = Moves(stage), stage.administration
+    stage.clients.start(count=2, think_ms=100, pauses=False)
+
+    def join_two() -> None:
+        administration.join()
+        administration.join()
+
+    with replaced(controller, REPORT_MS=100.0):
+        moves.expect(join_two, {1, 2, 3, 4, 5}, 6)
+        moves.expect(lambda: stage.cluster.lose_machine(5), {1, 2, 3, 4}, 3)
+        administration.submit(Remove(5))
+        moves.expect(lambda: administration.submit(Drain(2, draining=True)), {1, 3, 4}, 4)
+
+
+@scenario(Shape(nodes=4, groups=12))
+def removal_moves_many_replicas(stage: Stage) -> None:
+    """All placements change at once, without a controller."""
+    stage.clients.start(count=2, think_ms=100, pauses=False)
+    Moves(stage).expect(lambda: stage.administration.submit(Remove(4)), {1, 2, 3}, 9)
