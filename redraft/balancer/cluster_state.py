@@ -165,6 +165,7 @@ class ClusterState:
         """By node."""
         self.leads: Counter[int] = Counter()
         """By node: the groups of which it is the preferred leader."""
+        self._partners: dict[int, Counter[int]] = {}
         self.hosted: dict[int, list[GroupRecord]] = {}
         """By node: its groups when the plan was begun."""
         for record in self.groups:
@@ -301,6 +302,14 @@ class ClusterState:
         """Return the nodes that can be given a replica to balance them, those with the least first."""
         ready = filter(self.can_receive, self.usable & self.unloaded)
         return sorted(ready, key=lambda node: (self.load[node], node))
+
+    def partners(self, node: int) -> Counter[int]:
+        """Return by node how many groups it shared with this one when the plan was begun."""
+        if node not in self._partners:
+            self._partners[node] = Counter(
+                voter for each in self.hosted.get(node, ()) for voter in each.voters
+            )
+        return self._partners[node]
 
     def has_majority(self, voters: Sequence[int]) -> bool:
         """Whether more than half of these voters are alive."""

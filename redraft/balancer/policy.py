@@ -9,10 +9,10 @@ The rules are tried by priority, and the plan has the decisions of the first one
     spread     give gathered slots back to all groups, when one leader is not enough
     gather     move the slots of a small cluster to one group
     follow     let the node that has the clients lead that group
+    split      split groups that are too busy for one leader, and give nodes without a group one to lead
     replicas   spread replicas evenly over the nodes
     leaders    spread preferred leaders evenly over the nodes, while no replica or slot is moving
     slots      move slots from groups with much data or load to groups with little
-    split      split groups that are too busy for one leader, and give nodes without a group one to lead
     merge      merge groups that have become nearly empty
 
 A group has one change at a time: a replica that moves, a migration of slots, or a split.  Replicas move at
@@ -81,9 +81,9 @@ _RULES: Final[tuple[tuple[DecisionKind, _Rule], ...]] = (
     (DecisionKind.SPREAD, spread),
     (DecisionKind.GATHER, gather),
     (DecisionKind.FOLLOW, follow),
+    (DecisionKind.SPLIT, split_for_leaders),
     (DecisionKind.REPLICAS, spread_replicas),
     (DecisionKind.LEADERS, spread_leaders),
     (DecisionKind.SLOTS, move_slots),
-    (DecisionKind.SPLIT, split_for_leaders),
     (DecisionKind.MERGE, merge),
 )

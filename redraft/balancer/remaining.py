@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from redraft.balancer.cluster_state import ClusterState
 from redraft.balancer.plan import DecisionKind
+from redraft.balancer.replica_balance import spread_replicas
 
 
 class Remaining(NamedTuple):
@@ -35,13 +36,15 @@ def remaining(cluster: ClusterState) -> Remaining:
     ]
     moves = cluster.receiving.total() + len(forced)
     size = sum(cluster.incoming_bytes.values()) + sum(cluster.sizes[group] for group in forced)
-    if cluster.usable and DecisionKind.REPLICAS not in off and not cluster.domains.has_localities:
+    if DecisionKind.REPLICAS in off or not cluster.usable:
+        return Remaining(moves, round(size))
+    if moves or spread_replicas(ClusterState(cluster.facts, cluster.thresholds)).decisions:
         loads = [round(cluster.load[node]) for node in cluster.usable]
         coming = round(sum(cluster.weights[group] for group in forced))
         mean = (sum(loads) + coming) / len(loads)
         surplus = sum(max(0, load - math.ceil(mean)) for load in loads)
         deficit = sum(max(0, math.floor(mean) - load) for load in loads) - coming
-        uneven = max(surplus, deficit)
+        uneven = max(0 if cluster.domains.has_localities else max(surplus, deficit), int(not moves))
         moves += uneven
         size += uneven * cluster.total_bytes / (sum(cluster.weights.values()) or 1)
     return Remaining(moves, round(size))

@@ -95,6 +95,8 @@ class ReplicaMove(NamedTuple):
     """Large replicas even the nodes out with the fewest moves."""
     leads: bool
     """The source is the group's preferred leader, and should stay it to keep leaders even."""
+    shared: int
+    """Nodes that share few groups repair each other's loss in parallel, and leave the rest even."""
     bytes: float
     group_id: int
     target: int
@@ -203,8 +205,9 @@ def _best_move(
             continue
         if cluster.can_move(record, source, target):
             keeps = record.voters[0] == source and cluster.leads[source] <= cluster.leads[target] + 1
-            size = cluster.sizes[record.group_id]
-            this = ReplicaMove(load[target], -round(weight), keeps, size, record.group_id, target)
+            size, partners = cluster.sizes[record.group_id], cluster.partners(target)
+            shared = sum([partners[voter] for voter in record.voters if voter != source])
+            this = ReplicaMove(load[target], -round(weight), keeps, shared, size, record.group_id, target)
             best = this if best is None else min(best, this)
     return best
 

@@ -4,7 +4,7 @@ A split leaves both groups on the nodes of the old one, and copies nothing.  Mov
 (`redraft.balancer.replica_balance`) then gives them other disks and cores.  A group is split
 
 - when it is larger than `split_size`, before anything but lost replicas is moved;
-- when it gets more requests than one leader can serve, while some node leads few groups;
+- when it gets more requests than one leader can serve, while there are few groups for each node;
 - when there are fewer groups than nodes, and half of it is worth another leader.
 
 It ends: each split by size leaves both groups a good part (`split_part`), so a slot that is too large by
@@ -89,22 +89,35 @@ def split_large(cluster: ClusterState) -> RuleResult:
 
 
 def split_for_leaders(cluster: ClusterState) -> RuleResult:
-    """Split a group that is too busy for one leader, or the largest one if a node has none to lead."""
-    limits = cluster.thresholds
-    able = cluster.unloaded.intersection(cluster.domains.best(cluster.usable, ()))
-    node = min(able, key=lambda node: (cluster.leads[node], node), default=0)
-    if not node or cluster.changes or len(cluster.groups) >= limits.groups_max:
+    """Split a group that is too busy for one leader, or the largest one if a node has none to lead.
+
+    Urgent like `split_large`: replicas that move before a split may have to move again after it.
+    """
+    limits, located = cluster.thresholds, cluster.domains.best(cluster.usable, ())
+    node = min(
+        cluster.unloaded.intersection(located), key=lambda node: (cluster.leads[node], node), default=0
+    )
+    if not node or len(cluster.groups) >= limits.groups_max or cluster.facts.topology.gathering.home:
         return RuleResult()
     found = []
-    if cluster.leads[node] < limits.groups_led_max and len(cluster.usable) > 1:
+    if len(cluster.groups) < limits.groups_led_max * len(located) and len(located) > 1:
         found += _groups_above(cluster, {REQUESTS: limits.split_requests})
-    if not cluster.leads[node] and len(cluster.groups) < len(cluster.usable):
+    if not cluster.leads[node] and len(cluster.groups) < len(located):
         least = (limits.least_bytes, limits.least_requests, limits.least_keys)
         found += _groups_above(cluster, {at: 2 * worth for at, worth in enumerate(least)})
+    if cluster.changes:
+        return RuleResult(
+            urgent=bool(found) and any(each.in_place for each in cluster.facts.topology.migrations)
+        )
     for _ratio, record, measure in found:
-        has = format_amount(weight_of(cluster.facts.groups[record.group_id])[measure], measure)
+        facts = cluster.facts.groups[record.group_id]
+        if not cluster.is_stable(record) or (measure == REQUESTS and not is_steady(cluster, record)):
+            continue
+        if facts.steady_ms < limits.sized_after_ms:
+            return RuleResult(urgent=True)
+        has = format_amount(weight_of(facts)[measure], measure)
         why = f"{has}, and node {node} is the preferred leader of {cluster.leads[node] or 'no'} groups"
-        if is_steady(cluster, record) and (decisions := _split(cluster, record, why)):
+        if decisions := _split(cluster, record, why):
             return RuleResult(decisions)
     return RuleResult()
 

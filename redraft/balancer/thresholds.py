@@ -124,7 +124,7 @@ class Thresholds:
     one process on one core."""
 
     groups_led_max: int = 4
-    """A node that is the preferred leader of this many groups is no reason for a split by requests."""
+    """Groups are split for their requests only while there are fewer than this many for each node."""
 
     groups_max: int = GROUPS_MAX
     """Groups are split only while there are fewer than this."""
