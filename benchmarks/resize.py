@@ -61,10 +61,10 @@ class Drill:
             self._step("grow to five", self._grow)
             self._step("lose one", self._lose)
             self._step("shrink to three", self._shrink)
-            self._step("compare digests", lambda: self._admin("digest"))
             seen = json.loads(load.communicate(b"\n")[0])
         for row in self.rows[1:]:
             row |= summary([took_ms for due, took_ms in seen["rows"] if row["began"] <= due <= row["ended"]])
+        self._step("compare digests, without load", lambda: self._admin("digest"))
         with connect(ports[0]) as client:
             missing = self._keys - client.dbsize()
         if seen["errors"] or seen["wrong"] or missing:

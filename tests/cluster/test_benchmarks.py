@@ -149,4 +149,4 @@ def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
     assert ended.returncode == 0, ended.stdout + ended.stderr
     rows = json.loads(out.read_text())["results"]
     assert [len(row["disk_bytes"]) for row in rows] == [3, 3, 5, 4, 3, 3]
-    assert all(row["requests"] for row in rows[1:])
+    assert all(row["requests"] for row in rows[1:-1])
