@@ -64,8 +64,8 @@ class NodeApi:
     def leader_time(self, group: int) -> tuple[int, int] | None:
         """Return a group's clock and its offset from Unix time if this node leads it, as far as it knows."""
         replica = self._node.replicas.get(group)
-        if replica is None or not (replica.leads and replica.raft.committed_in_term):
-            return None
+        if replica is None or not replica.leads or replica.clock is None:
+            return None  # a new leader has no clock until it has applied its own first entry
         applier = replica.applier
         return applier.begin_reads(self.heartbeat.group_clock_ms(replica)), applier.clock_offset_ms
 

@@ -290,3 +290,19 @@ def test_store_of_an_older_release_is_weighed_while_it_is_written(
     put(cluster, SplitGroup(1))
     check(cluster, 1, 2)
     assert not copied(cluster)
+
+
+def test_new_leader_that_waits_before_end_has_no_time_for_scripts(made: Make) -> None:
+    """It has committed in its term, but its state is old, and its clock has not begun."""
+    cluster = filled(made, "hash")
+    old = cluster.leader(1)
+    others = [node for number, node in cluster.nodes.items() if number != old]
+    for node in others:
+        node.hosted.may_end_split = lambda _parent, _child: False
+    put(cluster, SplitGroup(1))
+    comes_to(cluster, 1, 2)
+    cluster.crash(old)
+    assert cluster.run(
+        WITHIN_MS, until=lambda: any(each.replicas[1].raft.committed_in_term for each in others)
+    )
+    assert [node.api.leader_time(1) for node in others] == [None, None]
