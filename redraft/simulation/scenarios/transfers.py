@@ -18,7 +18,7 @@ SENDER, RECEIVER = 1, 3
 FAULTS = ("kill", "power cut", "full disk")
 SEEDS_PER_STEP = 2 * len(FAULTS)
 """The seeds of `fault_in_transfer_of_files`: each fault on each side, for one step after the other."""
-STEPS = 110
+STEPS = 200
 """A transfer has fewer effects on either side (`redraft.simulation.world.machine`)."""
 
 
@@ -130,7 +130,7 @@ def fault_in_transfer_of_files(stage: Stage) -> None:
         files.effect = fill_at_step
     else:
         process.effects_until_crash, process.loses_power = step + 1, fault == "power cut"
-    stage.wait(1200, lambda: not process.alive)
+    stage.wait(1500, lambda: not process.alive)
     process.effects_until_crash, files.capacity, files.effect = 0, BOUNDLESS, process.effect
     if not process.alive:
         stage.restart(number)
