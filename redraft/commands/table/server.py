@@ -152,7 +152,7 @@ _REDRAFT = (
             summary="Begins to shrink this node's LMDB files, and returns the progress as JSON"),
     _manage("redraft|recent-log", 2, _ADMIN,
             summary="Returns this node's last log messages, without users' data"),
-    _manage("redraft|digest", -2, "write admin noscript", usage="[group-id ...]",
+    _manage("redraft|digest", -2, "write admin noscript", usage="[group-id [group-id ...]]",
             summary="Makes every replica compute a digest of its state, for REDRAFT STATUS",
             handler=keyspace_commands.digest, no_multi=True),
     _manage("redraft|help", 2, _ALWAYS, summary="Lists the REDRAFT subcommands"),

@@ -83,6 +83,7 @@ def _is_token(word: str) -> bool:
 
 def _grouped(items: list[Argument]) -> Argument:
     """Combine several arguments into one."""
+    assert items, "a usage line repeats or groups nothing: redis-cli crashes on an empty block"
     if len(items) == 1:
         return items[0]
     return Argument("-".join(item.name for item in items[:2]), "block", parts=tuple(items))
