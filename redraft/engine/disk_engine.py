@@ -474,6 +474,7 @@ class DiskEngine(LayeredStore):
     def begin_checkpoint(self, checkpoint: bytes) -> None:
         """See `DurableEngine.begin_checkpoint`."""
         assert self._immutable is None
+        self.state.kinds = self._stored_kinds()
         immutable, self.memtable, self.tables = self.memtable, Memtable(), {}
         self._freeze_copies()
         self.install_super_version()
@@ -481,7 +482,6 @@ class DiskEngine(LayeredStore):
         sizes = self.sizes
         self.state.slot_sizes = dict(zip(compress(_ALL_SLOTS, sizes), filter(None, sizes), strict=True))
         self.state.expiry_bounds = self._expiry_queue.bounds
-        self.state.kinds = self._stored_kinds()
         self._immutable_reclaims = self.shrinkage.checkpoint_begins(sum(self.state.slot_sizes.values()))
         if self._immutable_reclaims:
             immutable.put(RECLAIM_KEY, b"", b"")
@@ -491,8 +491,8 @@ class DiskEngine(LayeredStore):
         self._immutable_tombstones, self._new_tombstones = self._new_tombstones, []
 
     def _stored_kinds(self) -> bytes:
-        """Return `EngineState.kinds`: this class leaves heads as they are, so they are no longer valid."""
-        return b""
+        """Return `EngineState.kinds`: this class writes no heads, so a written key ends them all."""
+        return b"" if self.tables else self.state.kinds
 
     def recover(self) -> None:
         """See `DurableEngine.recover`."""

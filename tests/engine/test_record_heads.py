@@ -164,6 +164,21 @@ def test_scan_lists_heads_while_a_slot_has_only_long_records() -> None:
             disk = reopened(disk, CachedDiskEngine)
 
 
+def test_heads_outlast_an_engine_that_only_deletes_slots() -> None:
+    """So the child of a split has them."""
+    store = CountingStore()
+    ctx = context_of(CachedDiskEngine(store))
+    run(ctx, 1000, [b"SET", KEYS[0], LONG], [b"SET", KEYS[-1], LONG])
+    ctx = reopened(ctx, DiskEngine)
+    ctx.keyspace.engine.delete_slots([key_slot(KEYS[-1])])
+    ctx = reopened(ctx, CachedDiskEngine)
+    ctx.keyspace.engine.collect_garbage()
+    assert len(list(store.range(HEADS, prefix_end(HEADS)))) == 1
+    store.long_reads = 0
+    assert run(ctx, 1000, [b"DEL", KEYS[0]], [b"DEL", KEYS[-1]]) == [b":1\r\n", b":0\r\n"]
+    assert not store.long_reads
+
+
 def test_records_of_a_snapshot_get_heads() -> None:
     store = CountingStore()
     engine = CachedDiskEngine(store)
