@@ -113,6 +113,8 @@ class Space(NamedTuple):
             return 1.0
         if self.garbage <= max(self.total // garbage_share, GARBAGE_BYTES_MIN):
             return 0.0
+        if not (self.blobs and self.blob_files):  # a compaction has ended while the numbers were read
+            return 0.0
         return min(max(1 / CLEANED_SHARE, CLEANED_BYTES_MIN / self.blobs, 1.5 / self.blob_files), 1.0)
 
 

@@ -135,6 +135,11 @@ def test_many_small_blob_files_are_merged() -> None:
     assert Space(tables=1 << 20, blobs=1 << 30, garbage=0, blob_files=100).share_to_clean(4) == 0
 
 
+def test_blob_files_may_come_and_go_while_their_numbers_are_read() -> None:
+    assert not Space(tables=1 << 20, blobs=1 << 30, garbage=1 << 30, blob_files=0).share_to_clean(4)
+    assert not Space(tables=1 << 20, blobs=0, garbage=1 << 30, blob_files=1).share_to_clean(4)
+
+
 def test_store_closes_while_it_is_compacted(tmp_path: Path) -> None:
     """It can be opened again at once, and has all that it had."""
     rng = random.Random(5)
