@@ -19,7 +19,7 @@ class WalOptions:
     """Size of the segment that is created at startup.  Later ones are created in the background."""
     reserve_bytes: int = MIB
     """Space kept for terms, votes and leadership transfers when the disk is full."""
-    bulk_sync_bytes: int = 256 << 10
+    bulk_sync_bytes: int = 64 << 10
     """While syncs are this large on average, new segments are not filled: that would double the writes."""
     cache_bytes: int = 64 * MIB
     """Memory for durable entries of all groups.  Older ones are read from disk."""
