@@ -282,6 +282,8 @@ class ReadSet:
                 engine.reader.read_now(partial(keyspace.load_keys, keys))
             except NotCachedError:
                 return True
+            finally:
+                engine.trim_cache()
         return False
 
     def _read(self, group: int, query: Query) -> Any:

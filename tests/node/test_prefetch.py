@@ -100,6 +100,8 @@ class Site(ServedCluster):
     def __init__(self, size=1, **settings):
         super().__init__(size, OnSlowStores, **settings)
         self.node = self.cluster.nodes[1]
+        if limit := settings.get("engine_memory_bytes"):
+            self.node.replicas[1].applier.keyspace.engine.limit_caches(limit)
 
     def checkpoint(self):
         """Move all writes to the stores, and empty the caches."""
@@ -250,9 +252,9 @@ def test_request_may_lack_more_than_can_be_kept() -> None:
         assert (client.call("MGET", *keys), SlowStore.waits) == (values, 0)
         site.node.prefetcher.bytes_max = 10_000
         assert client.call("MGET", *keys) == values
+        assert site.node.replicas[1].applier.keyspace.engine.cached_bytes()[Cached.KEYS] <= 64 * 1024
         assert client.call("DEL", *keys) == 3000
         assert site.node.prefetcher.bytes == 0
-        assert site.node.replicas[1].applier.keyspace.engine.cached_bytes()[Cached.KEYS] <= 64 * 1024
 
 
 def test_followers_fetch_before_an_entry_is_committed() -> None:
@@ -376,3 +378,38 @@ def test_threads_get_only_what_the_page_cache_lacks() -> None:
     assert len(asked) - len(keys) == prefetcher.fetched == CHUNK_KEYS_MAX
     prefetcher.tick(2 * KEPT_MS)
     assert not prefetcher.bytes
+
+
+def test_read_that_met_an_expired_key_does_not_wait_for_the_disk() -> None:
+    """After the key's removal it is a read like any other: KEYS is made in slices."""
+    with Site(active_expire=False) as site:
+        client = site.client()
+        keys = fill(client, 50)
+        client.call("SET", "{b}short-lived", "v", "PX", 10)
+        site.checkpoint()
+        assert sorted(client.call("KEYS", "*")) == sorted(keys)
+        assert not SlowStore.waits
+
+
+@pytest.mark.parametrize("kind", ["scan", "groups", "script"])
+def test_reads_alone_do_not_grow_the_cache_beyond_its_limit(monkeypatch, kind: str) -> None:
+    """The page cache has all, so no request waits for threads; and no entry is applied."""
+    for name in ("get_many", "read_page"):
+        read = getattr(SlowStore, name)
+        monkeypatch.setattr(SlowStore, name, lambda store, wanted, read=read, **_: read(store, wanted))
+    limit = 64 * 1024
+    with Site(engine_memory_bytes=limit) as site:
+        client = site.client()
+        keys = [f"{{b}}{number}" for number in range(100)]
+        client.call("MSET", *[word for key in keys for word in (key, "v" * 1000)])
+        site.checkpoint()
+        engine = site.node.replicas[1].applier.keyspace.engine
+        cursor = 0
+        for key in keys:
+            if kind == "scan":
+                cursor, _ = client.call("SCAN", cursor, "COUNT", 2, "TYPE", "string")
+            elif kind == "groups":
+                assert client.call("EXISTS", key, "{a}", "{c}") == 1
+            else:
+                assert client.call("EVAL_RO", "return redis.call('strlen', KEYS[1])", 1, key) == 1000
+        assert engine.cached_bytes()[Cached.KEYS] <= limit

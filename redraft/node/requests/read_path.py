@@ -493,9 +493,19 @@ class ReadPath:
         if batch.tries < LONG_READ_TRIES:
             self._execute_batch(replica, batch)
         else:
-            self.queue.expired.append((batch.requests[0], batch.clock_ms))
-            self.retry_expired(replica)
+            self._execute_in_one_go(replica, batch.requests[0], batch.clock_ms)
+        if self.queue.expired:
+            self._expiry.request(replica, self.queue.expired)
         self._work.touch(self._gateway)
+
+    def _execute_in_one_go(self, replica: Replica, request: Request, clock_ms: int) -> None:
+        try:
+            replies = replica.applier.read(request.data, [(request.count, request.proto)], clock_ms)
+        except ExpiredKeyError:
+            self.queue.expired.append((request, clock_ms))
+        else:
+            untouched = deliver((request,), replies, self._context.refused)
+            assert not untouched, "the first command is always executed"
 
     def answer_long(self, batch: ReadBatch, reply: bytes) -> None:
         """Deliver the reply of a long read; the commands behind it are submitted again."""
@@ -512,13 +522,7 @@ class ReadPath:
                 [request for request, _clock in queue.expired], self._context.request_clock.now_ms()
             )
         for request, clock_ms in queue.take_expired():
-            try:
-                replies = replica.applier.read(request.data, [(request.count, request.proto)], clock_ms)
-            except ExpiredKeyError:
-                queue.expired.append((request, clock_ms))
-            else:
-                untouched = deliver((request,), replies, self._context.refused)
-                assert not untouched, "the first command is always executed"
+            self._execute_batch(replica, ReadBatch(0, [request], clock_ms=clock_ms))
         if queue.expired:
             self._expiry.request(replica, queue.expired)
 

@@ -60,8 +60,7 @@ class ReadPrefetch:
                 raise
         finally:
             reader.refuses_waits = False
-            if is_long or prefetch is not None:
-                engine.trim_cache()
+            engine.trim_cache()  # handlers load keys too
 
     def executed(self, batch: ReadBatch) -> None:
         """A batch with a `prefetch` needs it no more."""
