@@ -217,7 +217,8 @@ def test_no_command_makes_a_node_wait_for_its_disk() -> None:
                     if replica.applier.keyspace.engine.on_disk:
                         replica.applier.keyspace.engine.reader.note_wait()
             for command in commands:
-                assert client.call(*command) == expected.call(*command), command
+                ordered = sorted if command[0] == "KEYS" else lambda reply: reply
+                assert ordered(client.call(*command)) == ordered(expected.call(*command)), command
             site.run(60)
             assert not SlowStore.waits, commands
 
@@ -265,6 +266,8 @@ def test_followers_fetch_before_an_entry_is_committed() -> None:
         client = site.client(leader)
         keys = fill(client, 3)
         site.checkpoint()
+        for node in cluster.nodes.values():
+            node.prefetcher.fetched = 0
         assert client.call("INCR", keys[0]) == 1
         site.run(60)
         followers = [node for number, node in cluster.nodes.items() if number != leader]
