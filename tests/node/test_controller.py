@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,11 +14,15 @@ from redraft.accel.scan import key_slot
 from redraft.balancer.cluster_state import ClusterFacts
 from redraft.balancer.thresholds import Thresholds
 from redraft.base.config import Config
+from redraft.commands import semantics
 from redraft.node.control.controller import thresholds_of
+from redraft.node.control.reconciler import Reconciler
+from redraft.replica.topology_applier import reason_of
 from redraft.topology.records import Topology
 from redraft.topology.slots import SLOTS
-from redraft.topology.state import TOPOLOGY_GROUP, Drain, Remove
-from tests.node.cluster_in_memory import Cluster
+from redraft.topology.state import TOPOLOGY_GROUP, Drain, Place, Remove
+from tests.node.cluster_in_memory import Cluster, Link
+from tests.node.test_engines import Mixed
 
 DEAD_MS = 3000
 ON: dict[str, Any] = {"controller": True, "controller_dead_node_ms": DEAD_MS}
@@ -309,3 +315,41 @@ def test_cluster_with_localities_survives_a_zone() -> None:
     cluster.crash(1)
     cluster.crash(2)
     assert cluster.run(5000, until=lambda: all(cluster.leader(group) for group in range(4)))
+
+
+def test_leader_with_more_learners_than_turns_still_replaces_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It has taken over a group with a learner; then both are placed elsewhere, and neither waits."""
+    cluster = Cluster(3, 2, settings={"controller_sends_per_node": 1})
+    cluster.elect()
+    slow, other = cluster.join(1), cluster.join(1)
+    caught_up = Reconciler._caught_up
+    monkeypatch.setattr(Reconciler, "_caught_up", lambda *args: args[2] != slow and caught_up(*args))
+
+    def has_learner(group: int, leader: int) -> bool:
+        replica = cluster.nodes[leader].replicas[group]
+        return replica.leads and replica.raft.configuration.learners == (slow,)
+
+    for group, voters in ((1, (1, 2, slow)), (2, (2, 1, slow)), (2, (1, 2, slow))):
+        assert reason_of(cluster.change(1, Place(group, voters, replacing=True))) is None
+        assert cluster.run(20_000, until=partial(has_learner, group, voters[0]))
+    for group in (1, 2):
+        cluster.change(1, Place(group, (1, 2, other), replacing=True))
+    assert cluster.run(20_000, until=lambda: not cluster.nodes[1].topology.reconfiguring)
+
+
+def test_sizes_on_disk_are_reported_as_by_older_nodes_until_the_switch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They report only what is unwritten: beside true sizes their groups would seem empty, and get slots."""
+    monkeypatch.setattr(Link, "semantics", semantics.RELEASE_0_2)
+    settings = ON | {"upgrade_delay_ms": 1000}
+    cluster = Mixed(settings=settings, path=tmp_path, engines=("btree",) * 3)
+    cluster.elect()
+    cluster.call(1, [b"SET", b"k", bytes(5000)], write=True)
+    keyspace = cluster.nodes[cluster.leader(1)].replicas[1].applier.keyspace
+    cluster.run(3000)
+    assert facts_of(cluster).groups[1].bytes == keyspace.used_bytes != keyspace.stored_bytes
+    monkeypatch.setattr(Link, "semantics", semantics.NEWEST)
+    assert cluster.run(10_000, until=lambda: facts_of(cluster).groups[1].bytes == keyspace.stored_bytes)
+    for number in list(cluster.nodes):
+        cluster.crash(number)

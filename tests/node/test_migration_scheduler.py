@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.node.control import migration_scheduler
 from redraft.node.control.migration_driver import FULL_MS, SlotMigration
 from redraft.node.runtime.health import Health
+from redraft.replica.topology_applier import TopologyRequest
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
@@ -183,3 +185,18 @@ def test_groups_forget_finished_migrations_below_the_oldest_open_one(
     assert closed(1)[0] <= 4
     owners = {slot for low, high in cluster.nodes[at].api.groups[1].slots for slot in (low, high)}
     assert first in owners
+
+
+def test_deposed_leader_may_hear_of_the_acceptance_before_it_hears_of_its_successor() -> None:
+    """As after a pause: it has a copy under way, which must not lose its history."""
+    cluster = Cluster(groups=2, seed=3)
+    cluster.elect()
+    cluster.call(1, [b"SET", KEY, b"v"], write=True)
+    node = cluster.nodes[cluster.leader(1)]
+    cluster.nodes[1].requests.submit(TopologyRequest(BeginMigration(SLOTS, 1, 2), lambda _reply: None))
+    assert cluster.catch(5000, lambda: [each["phase"] for each in node.migrations.status()] == ["copying"])
+    known = node.migrations._known_members
+    (record,) = known.topology.migrations
+    known.topology = replace(known.topology, migrations=(replace(record, accepted=True),))
+    node.migrations.tick(cluster.now + migration_scheduler.CHECK_MS)
+    assert node.migrations.status()[0]["keys"] == 1

@@ -102,11 +102,13 @@ class LoadReporter:
         if not replica.can_propose:
             return GroupReport(group, 0, reads=reads) if reads else None
         keyspace, configuration = replica.applier.keyspace, replica.raft.configuration
+        # Release 0.2 reports only the unwritten bytes of a group on disk, and sizes are compared.
+        size = keyspace.stored_bytes if self._context.semantics >= RELEASE_0_3 else keyspace.used_bytes
         return GroupReport(
             group,
             replica.raft.term,
             keyspace.key_count,
-            keyspace.stored_bytes,
+            size,
             round(load.writes_per_s, 1),
             reads,
             tuple(sorted({*configuration.voters, *configuration.outgoing})),

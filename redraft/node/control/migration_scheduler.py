@@ -116,13 +116,13 @@ class MigrationScheduler:
                     budget=self._budget,
                     prefetcher=self._prefetcher,
                 )
-        self._keep_histories(
-            [*(each.record for each in running.values() if each.is_copying), *records.values()]
-        )
+        # A deposed leader may still be copying when it hears of the acceptance.
+        copying = [each.record for each in running.values() if each.is_copying]
+        self._keep_histories([*copying, *(record for record in records.values() if not record.accepted)])
 
     def _keep_histories(self, records: Sequence[MigrationRecord]) -> None:
         """Let each replica observe the slots of the first of these migrations that is out of its group."""
-        first = {record.source: record for record in reversed(records) if not record.accepted}
+        first = {record.source: record for record in reversed(records)}
         for group in self._observed.difference(first).intersection(self._replicas):
             self._replicas[group].applier.keyspace.tracker = None
         self._observed = set(first).intersection(self._replicas)

@@ -159,7 +159,11 @@ class Reconciler:
         )
 
     def _may_fill(self, record: GroupRecord, replica: Replica) -> bool:
-        """Whether the next step may be taken; one that adds learners waits for its turn, and takes it."""
+        """Whether the next step may be taken; one that adds learners waits for its turn, and takes it.
+
+        A group with learners has its turn.  They may be more than the turns, taken over from other leaders:
+        groups that waited for each other to replace theirs would wait for ever.
+        """
         raft, config = replica.raft, self._context.config
         present = raft.configuration
         new = [each for each in record.voters if each not in present.voters and each not in present.learners]
@@ -170,7 +174,7 @@ class Reconciler:
         if not stays and led_ms < HAND_OVER_MS:
             return False
         turns = max(config.controller_sends_per_node, config.controller_restores_at_once)
-        if self._filling - self._count_filling(raft) >= turns:
+        if self._filling >= turns and not self._count_filling(raft):
             return False
         self._filling += sum(map(self._heartbeat.in_touch, new))
         return True
