@@ -12,7 +12,6 @@ from redraft.node.startup.bootstrap import initial_cluster_of, known_members_of
 from redraft.node.startup.data_directory import IDENTITY, DataDirectory, check_owner
 from redraft.node.storage.engine_conversion import find_checkpoints
 from redraft.node.storage.quorum_recovery import RecoveryPlan, examine, recover
-from redraft.snapshot.format import Header
 from redraft.snapshot.store import SnapshotStore
 from redraft.snapshot.worker import Worker
 from redraft.transport.handshake import BootstrapStage
@@ -67,8 +66,8 @@ def recover_command(path: Path, show: bool, lose_groups: bool, yes: bool) -> Non
     click.echo(f"node {found.node_id} is now cluster {cluster_id[:12]}: start it as before")
 
 
-def _checkpoints(directory: DataDirectory) -> dict[int, Header]:
-    """Return the headers of the checkpoints of disk engines, by group."""
+def _checkpoints(directory: DataDirectory) -> dict[int, bytes]:
+    """Return the checkpoints of disk engines, by group."""
     try:
         return find_checkpoints(directory.engine_path)
     except CorruptionError as error:

@@ -9,7 +9,8 @@ the state of the moment it was made, while apply goes on; `SnapshotLoader` fills
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Final
 
 from redraft.commands.semantics import RELEASE_0_3
@@ -208,7 +209,7 @@ def _load_modified(keyspace: Keyspace, indexes: ModifiedIndexes) -> None:
 
 def _parts(checkpoint: bytes) -> tuple[bytes, bytes]:
     """Return a checkpoint's weights, which may be missing, and the rest."""
-    if not checkpoint.startswith(_WEIGHED_MARK):
+    if not checkpoint_has_weights(checkpoint):
         return b"", checkpoint
     end = _WEIGHED.size + _WEIGHED.unpack_from(checkpoint)[1]
     return checkpoint[_WEIGHED.size : end], checkpoint[end:]
@@ -229,6 +230,22 @@ def checkpoint_header(checkpoint: bytes) -> Header:
     header = next(Decoder().feed(_parts(checkpoint)[1][_COUNTS.size :]))
     assert isinstance(header, Header)
     return header
+
+
+def checkpoint_has_weights(checkpoint: bytes) -> bool:
+    """Whether a checkpoint has the weights of its slots."""
+    return checkpoint.startswith(_WEIGHED_MARK)
+
+
+def checkpoint_ownership(checkpoint: bytes) -> SlotOwnership | None:
+    """See `stored_ownership`."""
+    return stored_ownership(_decode(checkpoint))
+
+
+def stored_ownership(items: Iterable[Item]) -> SlotOwnership | None:
+    """Return a state's slots and migrations, if it has taken part in one.  No keys are read."""
+    second = next(islice(items, 1, None), None)
+    return SlotOwnership.decode(second.state) if isinstance(second, OwnershipState) else None
 
 
 def encode_checkpoint(applier: Applier, group: int, term: int, configuration: bytes) -> bytes:

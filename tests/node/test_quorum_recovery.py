@@ -13,9 +13,11 @@ import pytest
 
 from redraft.base.address import Address
 from redraft.cli.main import INTERRUPTED, run
+from redraft.commands.semantics import OLDEST, RELEASE_0_3
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.registry import opener
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.slot_ownership import SlotOwnership
 from redraft.node.startup.bootstrap import Bootstrap, initial_cluster_of
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.storage.replica_loader import align_log
@@ -26,6 +28,7 @@ from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier, topology_request
 from redraft.snapshot.format import Header
+from redraft.topology.group_changes import SplitGroup
 from redraft.topology.state import Command, Join, Remove, apply
 from redraft.wal.group_log import GroupLog
 from redraft.wal.write_ahead_log import WriteAheadLog
@@ -75,10 +78,10 @@ def log_entries(path: Path, group: int, entries: Sequence[Entry], hard_state: Ha
     log.close()
 
 
-def on_topology(term: int, index: int, command: Command) -> Entry:
+def on_topology(term: int, index: int, command: Command, version: int = OLDEST) -> Entry:
     """An entry of the topology group."""
     part = encode_batch(1, 1, index, 1, True, [mark(1, 2)], [topology_request(command)])
-    return Entry(term, index, EntryKind.BATCHES, encode_payload(CLOCK_MS, 0, False, [part]))
+    return Entry(term, index, EntryKind.BATCHES, encode_payload(CLOCK_MS, 0, False, [part], version=version))
 
 
 def recovered(path: Path) -> tuple[WriteAheadLog, DataDirectory]:
@@ -202,11 +205,11 @@ def test_recover_refuses_a_directory_without_a_node(
     assert "has never been part of a cluster" in capsys.readouterr().err
 
 
-def checkpointed(path: Path, kind: str, index: int, term: int) -> None:
+def checkpointed(path: Path, kind: str, index: int, term: int, owned: SlotOwnership | None = None) -> None:
     """Create a checkpoint of group 1 as of an entry in an engine on disk."""
     engine = open_disk_engine(opener(kind)(path / "engine" / kind / "1" / "1"))
     applier = Applier(Keyspace(engine, [1], (0, 0, 0)), NoLog())
-    applier.applied_index = index
+    applier.applied_index, applier.keyspace.ownership = index, owned
     engine.put(1, b"k", b"$1\r\nv\r\n")
     engine.begin_checkpoint(encode_checkpoint(applier, 1, term, Configuration((1, 2, 3)).encode()))
     engine.write_checkpoint()
@@ -262,3 +265,31 @@ def test_recover_refuses_a_node_without_the_state_before_its_log(
     told = capsys.readouterr().err
     assert ("entries are missing" if lost == "removed" else "it is damaged") in told
     assert "Recover another node" in told
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_group_that_is_split_off_is_lost_if_its_parent_has_deleted_the_slots(
+    path: Path, has_ended: bool
+) -> None:
+    """The node has got a snapshot of the parent from after END, and none of the child."""
+    log_entries(path, 0, [Entry(3, 1, EntryKind.NOOP, b"")], HardState(3, 1))
+    log_entries(path, 0, [on_topology(3, 2, SplitGroup(1), RELEASE_0_3)], HardState(3, 1))
+    directory = DataDirectory.open(path)
+    first = initial_cluster_of(directory.identity).topology
+    topology, _answer = apply(first, SplitGroup(1), 2, splits_in_place=True)
+    directory.save_topology(topology)
+    directory.close()
+    (split,), ownership = topology.migrations, SlotOwnership([1])
+    if has_ended:
+        ownership.close(split.migration_id)
+    checkpointed(path, "rocksdb", 9, 4, ownership)
+    assert run(["recover", "--dir", str(path), "--yes"]) == has_ended
+    if has_ended:
+        assert run(["recover", "--dir", str(path), "--yes", "--lose-groups"]) == 0
+        log, directory = recovered(path)
+        applier = TopologyApplier(first, log.group(0))
+        applier.apply_slice(log.group(0).last_index, 1 << 20)
+        begun = applier.topology.groups[-1]
+        assert (begun.group_id, begun.initial_slots, begun.birth) == (4, split.slots, None)
+        log.close()
+        directory.close()

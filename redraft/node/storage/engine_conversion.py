@@ -22,7 +22,6 @@ from redraft.engine.registry import STORES, opener
 from redraft.node.storage.replica_storage import generations, remove_directory, remove_leftovers
 from redraft.node.storage.transfer_directories import INCOMING, OUTGOING
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
-from redraft.snapshot.format import Header
 from redraft.snapshot.store import SnapshotStore
 
 STEP_KEYS: Final = 5000
@@ -33,18 +32,18 @@ SUFFIX_DAMAGED: Final = ".damaged"
 log = logging.getLogger("redraft.node")
 
 
-def find_checkpoints(path: Path) -> dict[int, Header]:
-    """Return the header of the newest checkpoint of each group in the engines below `path`.
+def find_checkpoints(path: Path) -> dict[int, bytes]:
+    """Return the newest checkpoint of each group in the engines below `path`.
 
     Raises CorruptionError and OSError.
     """
-    found: dict[int, Header] = {}
+    found: dict[int, bytes] = {}
     for kind, group in _groups(path):
         for generation in reversed(generations(path / kind, group)):
-            header = _header(kind, generation)
-            if header is not None:
-                if group not in found or found[group].index < header.index:
-                    found[group] = header
+            checkpoint = _checkpoint(kind, generation)
+            if checkpoint is not None:
+                both = found.get(group, checkpoint), checkpoint
+                found[group] = max(both, key=lambda each: checkpoint_header(each).index)
                 break
     return found
 
@@ -57,14 +56,13 @@ def _groups(path: Path) -> Iterator[tuple[str, int]]:
             yield from ((kind, int(each.name)) for each in sorted(below.iterdir()) if each.name.isdecimal())
 
 
-def _header(kind: str, generation: Path) -> Header | None:
-    """Return the header of a generation's checkpoint, or None if it is incomplete."""
+def _checkpoint(kind: str, generation: Path) -> bytes | None:
+    """Return a generation's checkpoint, or None if it is incomplete."""
     why = damage_note(generation)
     if why:
         raise CorruptionError(why)
     with closing(opener(kind)(generation)) as store:
-        checkpoint = store.get(CHECKPOINT_KEY)
-    return checkpoint_header(checkpoint) if checkpoint is not None else None
+        return store.get(CHECKPOINT_KEY)
 
 
 def convert_engines(
@@ -105,7 +103,8 @@ def _convert_group(
 ) -> bool:
     """Convert a group's newest state to a snapshot.  Returns False if that was stopped."""
     for generation in reversed(generations(path, group)):
-        header = _header(kind, generation)
+        checkpoint = _checkpoint(kind, generation)
+        header = checkpoint_header(checkpoint) if checkpoint is not None else None
         if header is None:
             continue
         known = store.newest.get(group)

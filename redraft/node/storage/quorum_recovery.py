@@ -8,7 +8,7 @@ nodes of the old cluster, and those of another cluster that was recovered from t
 
 A group without a replica on this node is lost.  A new group with another id replaces it, because the log of
 the old one would start with the slots that it had initially, which may have been migrated since.
-A group that is being split off is not lost if its parent is here: the split goes on.
+A group that is being split off is not lost if its parent is here and still has its keys: the split goes on.
 
 Invariant: all logs are written before the new cluster id is saved.  Repeating it after a crash in between is
 harmless.
@@ -29,10 +29,11 @@ from redraft.node.storage.replica_loader import align_log
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.replica.request_batch import decode_header, encode_batch, encode_payload, mark
+from redraft.replica.snapshot_conversion import checkpoint_header, checkpoint_ownership, stored_ownership
 from redraft.replica.topology_applier import topology_request
-from redraft.snapshot.format import Header
 from redraft.snapshot.store import SnapshotStore
-from redraft.topology.records import Topology
+from redraft.topology.group_changes import SplitDecided
+from redraft.topology.records import MigrationRecord, Topology
 from redraft.topology.state import TOPOLOGY_GROUP, Recover
 from redraft.wal.group_log import GroupLog
 from redraft.wal.write_ahead_log import WriteAheadLog
@@ -53,6 +54,8 @@ class RecoveryPlan:
     missing_groups: tuple[int, ...]
     clock_ms: int
     """The clock of the topology group."""
+    ended_splits: tuple[int, ...]
+    """Those of the topology's splits in place whose parent has deleted the slots."""
 
 
 def examine(
@@ -61,7 +64,7 @@ def examine(
     topology: Topology,
     log: WriteAheadLog,
     store: SnapshotStore,
-    checkpoints: Mapping[int, Header],
+    checkpoints: Mapping[int, bytes],
 ) -> RecoveryPlan:
     """Check the data on disk, and align each log with the newest state, as at startup.
 
@@ -89,17 +92,29 @@ def examine(
         if each.group_id not in directory.dropped
         and (log.group(each.group_id).last_index or each.group_id in initial_groups)
     }
-    unborn = {each.target for each in topology.migrations if each.in_place and each.source in present}
+    splits = [each for each in topology.migrations if each.in_place and each.source in present]
+    ended = tuple(each.migration_id for each in splits if _has_ended(each, store, checkpoints))
+    unborn = {each.target for each in splits if each.migration_id not in ended}
     kept = present.keys() | unborn.difference(directory.dropped)
     missing = tuple(each.group_id for each in topology.groups if each.group_id not in kept)
     snapshot = store.newest.get(TOPOLOGY_GROUP)
     snapshot_ms = snapshot.header.clock_ms if snapshot is not None else 0
     clock_ms = max(snapshot_ms, _clock_ms(log.group(TOPOLOGY_GROUP)))
-    return RecoveryPlan(initial.node_id, initial.cluster_id, present, missing, clock_ms)
+    return RecoveryPlan(initial.node_id, initial.cluster_id, present, missing, clock_ms, ended)
+
+
+def _has_ended(split: MigrationRecord, store: SnapshotStore, checkpoints: Mapping[int, bytes]) -> bool:
+    """Whether the parent's state on disk is after a split's END; one that is only in the log would wait."""
+    snapshot, checkpoint = store.newest.get(split.source), checkpoints.get(split.source)
+    states = (
+        stored_ownership(store.items(snapshot)) if snapshot is not None else None,
+        checkpoint_ownership(checkpoint) if checkpoint is not None else None,
+    )
+    return any(each is not None and each.is_closed(split.migration_id) for each in states)
 
 
 def _rests_on_parent(
-    group: int, topology: Topology, store: SnapshotStore, checkpoints: Mapping[int, Header]
+    group: int, topology: Topology, store: SnapshotStore, checkpoints: Mapping[int, bytes]
 ) -> bool:
     """Whether a split has made a group whose first state is not on disk: the start makes that again."""
     record = topology.group(group)
@@ -107,9 +122,9 @@ def _rests_on_parent(
 
 
 def _align_log(
-    view: GroupLog, group: int, store: SnapshotStore, checkpoint: Header | None, directory: DataDirectory
+    view: GroupLog, group: int, store: SnapshotStore, checkpoint: bytes | None, directory: DataDirectory
 ) -> None:
-    states = [] if checkpoint is None else [checkpoint]
+    states = [] if checkpoint is None else [checkpoint_header(checkpoint)]
     if group in store.newest:
         states.append(store.newest[group].header)
     last_index = max((header.index for header in states), default=0)
@@ -151,8 +166,9 @@ def _take_over(view: GroupLog, group: int, plan: RecoveryPlan, incarnation: int)
     view.save(HardState(term, node_id))
     entries = [Entry(term, last_index + 1, EntryKind.CONFIGURATION, Configuration((node_id,)).encode())]
     if group == TOPOLOGY_GROUP:
-        commands = [topology_request(Recover(node_id, plan.missing_groups))]
-        batch = encode_batch(node_id, incarnation, 1, 1, True, [mark(1, 2)], commands)
+        commands = [topology_request(SplitDecided(each, in_place=True)) for each in plan.ended_splits]
+        commands.append(topology_request(Recover(node_id, plan.missing_groups)))
+        batch = encode_batch(node_id, incarnation, 1, 1, True, [mark(1, 2)] * len(commands), commands)
         payload = encode_payload(plan.clock_ms, 0, False, [batch])
         entries.append(Entry(term, last_index + 2, EntryKind.BATCHES, payload))
     view.append(entries)
