@@ -12,8 +12,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
+from redraft.engine.disk_engine import DiskEngine
 from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import DurableEngine
 from redraft.engine.value_record import collection_id
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.slot_ownership import ImportDecision, SlotOwnership, SplitPoint
@@ -45,7 +45,7 @@ def divide(parent: Applier, migration: int, child: Applier) -> None:
         target.finish_load()
 
 
-def divide_copy(engine: DurableEngine, migration: int, group: int, configuration: bytes) -> None:
+def divide_copy(engine: DiskEngine, migration: int, group: int, configuration: bytes) -> None:
     """Turn a copy of the parent's store into the child's, durably.  Runs in a worker; raises OSError."""
     parent, _header = open_checkpoint(engine, [], None)
     child = Applier(Keyspace(engine, (), (0, 0, 0)), None)
@@ -58,6 +58,8 @@ def divide_copy(engine: DurableEngine, migration: int, group: int, configuration
     engine.delete_slots(importing, even_if_empty=True)
     point = split_point(parent, migration)
     assert point is not None
+    # The child gives out the later ids again, and the engine takes only higher ones for new collections.
+    engine.state.last_collection = min(engine.state.last_collection, point.collections_made)
     engine.begin_checkpoint(encode_checkpoint(child, group, point.term, configuration))
     engine.recover()
     engine.write_checkpoint()

@@ -6,11 +6,17 @@ from collections.abc import Callable
 
 import pytest
 
+from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.commands.semantics import NEWEST, RELEASE_0_3
+from redraft.engine import disk_engine
+from redraft.engine.disk_store import prefix_end
+from redraft.engine.record_heads import HEADED_BYTES_MIN, HEADS, WITH_HEADS
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.control.divisions import Divisions
 from redraft.node.control.split_driver import SplitDriver
 from redraft.node.storage import weigher
+from redraft.node.storage.checkpoints import Checkpoints
 from redraft.raft.entry import EntryKind
 from redraft.replica import snapshot_conversion
 from redraft.replica.digest import DigestBuilder
@@ -262,9 +268,7 @@ def test_store_of_an_older_release_is_weighed_while_it_is_written(
     cluster.call(1, *[[b"SET", key, b"x"] for key in extra], write=True)
 
     def restart() -> Keyspace:
-        snapshots = cluster.nodes[1].snapshots
-        snapshots.checkpoints.request(1)
-        assert cluster.run(WITHIN_MS, until=lambda: snapshots.idle)
+        write_checkpoint(cluster, 1, 1)
         cluster.crash(1)
         return cluster.start(1).replicas[1].applier.keyspace
 
@@ -306,3 +310,62 @@ def test_new_leader_that_waits_before_end_has_no_time_for_scripts(made: Make) ->
         WITHIN_MS, until=lambda: any(each.replicas[1].raft.committed_in_term for each in others)
     )
     assert [node.api.leader_time(1) for node in others] == [None, None]
+
+
+def write_checkpoint(cluster: Cluster, number: int, group: int) -> None:
+    snapshots = cluster.nodes[number].snapshots
+    snapshots.checkpoints.request(group)
+    assert cluster.run(WITHIN_MS, until=lambda: snapshots.idle)
+
+
+def test_child_stores_a_lazy_copy_whose_id_its_parent_has_used_too(
+    made: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The parent's store was copied some entries after BEGIN."""
+    monkeypatch.setattr(disk_engine, "LAZY_COPY_BYTES_MIN", 0)
+    cluster = filled(made, "rocksdb", size=1)
+    with monkeypatch.context() as late:
+        late.setattr(Divisions, "_is_ready", lambda *_: False)
+        put(cluster, SplitGroup(1))
+        assert cluster.catch(WITHIN_MS, step_reached(cluster, 1, "begun"))
+        cluster.call(1, *[[b"SADD", b"%d" % each + LOW, *MEMBERS] for each in range(3)], write=True)
+    comes_to(cluster, 1, 2)
+    copy = b"copy" + HIGH
+    for command in ([b"SET", copy, b""], [b"COPY", b"set" + HIGH, copy, b"REPLACE"]):
+        cluster.call(1, command, write=True, group=2)
+        write_checkpoint(cluster, 1, 2)
+    (reply,) = cluster.call(1, [b"SMISMEMBER", copy, *MEMBERS], write=False, group=2)
+    assert reply.count(b":1") == len(MEMBERS)
+
+
+@pytest.mark.skipif(NATIVE is None, reason="only the engine with the cache in C writes heads")
+def test_child_keeps_the_heads_of_its_records(made: Make) -> None:
+    cluster = filled(made, "rocksdb", size=1)
+    cluster.call(1, *[[b"SET", b"long" + tag, bytes(HEADED_BYTES_MIN)] for tag in (LOW, HIGH)], write=True)
+    put(cluster, SplitGroup(1))
+    comes_to(cluster, 1, 2)
+    for group, tag in ((1, LOW), (2, HIGH)):
+        write_checkpoint(cluster, 1, group)
+        engine = cluster.nodes[1].replicas[group].applier.keyspace.engine
+        assert isinstance(engine, disk_engine.DiskEngine)
+        assert cluster.run(WITHIN_MS, until=lambda: not engine.has_garbage)  # noqa: B023
+        ((key, _head),) = engine.store.range(HEADS, prefix_end(HEADS))
+        assert key.endswith(b"long" + tag)
+        assert engine.state.kinds[key_slot(tag)] & WITH_HEADS
+
+
+def test_store_that_is_weighed_after_begin_is_divided_from_a_checkpoint_with_weights(
+    made: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The weigher's own checkpoint is after BEGIN too, and has none."""
+    cluster = filled(made, "rocksdb", size=1)
+    with monkeypatch.context() as old:
+        old.setattr(snapshot_conversion, "RELEASE_0_3", NEWEST + 1)
+        old.setattr(Divisions, "_is_ready", lambda *_: False)
+        put(cluster, SplitGroup(1))
+        assert cluster.catch(WITHIN_MS, step_reached(cluster, 1, "begun"))
+        write_checkpoint(cluster, 1, 1)
+        cluster.crash(1)
+    monkeypatch.setattr(Checkpoints, "begin_due", lambda _self: None)  # other groups come first
+    assert not cluster.start(1).replicas[1].applier.keyspace.weights.known
+    check(cluster, 1, 2)

@@ -29,6 +29,7 @@ from redraft.raft.entry import EntryKind
 from redraft.raft.log_view import matches_term
 from redraft.replica.division import divide, divide_copy, split_point
 from redraft.replica.request_batch import decode_split
+from redraft.replica.snapshot_conversion import checkpoint_has_weights
 from redraft.state.splits import is_over
 
 if TYPE_CHECKING:
@@ -214,7 +215,7 @@ class Divisions:
         if parent is None:
             return self.is_expected(birth.parent)
         keyspace = parent.applier.keyspace
-        if parent.raft.is_uninitialized or is_over(keyspace, birth.migration) or not keyspace.weights.known:
+        if parent.raft.is_uninitialized or is_over(keyspace, birth.migration):
             return False
         if child not in self._loader.stateless:
             return divides_in_place(parent) or not self._leaders.leader_of(child)
@@ -228,8 +229,10 @@ class Divisions:
         return entry.kind == EntryKind.SPLIT and decode_split(entry.data).child == child
 
     def _is_ready(self, parent: Replica, record: GroupRecord) -> bool:
-        """Whether nothing is about to replace either state, and an engine on disk has written BEGIN."""
+        """Whether nothing is about to replace either state, and a store has BEGIN and the slots' weights."""
         assert record.birth is not None
+        if not parent.applier.keyspace.weights.known:
+            return False
         own = self._context.node_id
         if parent.raft.configuration.sole_voter == own and record.initial_voters != (own,):
             return False  # after `redraft recover`: the topology is about to say the same
@@ -240,7 +243,9 @@ class Divisions:
             return False
         engine, point = parent.applier.keyspace.engine, split_point(parent.applier, record.birth.migration)
         assert point is not None
-        if is_durable(engine) and engine.durable_index < point.index:
+        if is_durable(engine) and not (
+            engine.durable_index >= point.index and checkpoint_has_weights(engine.checkpoint or b"")
+        ):
             if not engine.checkpointing:
                 self._snapshots.checkpoints.begin(parent)
             return False

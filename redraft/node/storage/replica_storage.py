@@ -314,7 +314,7 @@ class DiskStorage:
             files.remove_tree(copy)
             try:
                 store.copy_to(copy)
-                with closing(DiskEngine(self._open_store(copy))) as engine:
+                with closing(self._open_engine(copy)) as engine:
                     edit(engine)
                 files.move_tree(copy, path)
                 self._sync_parents(path.parent)
