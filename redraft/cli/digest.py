@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from math import inf
 
 import click
 import trio
@@ -71,17 +72,16 @@ def digest(at: str, timeout_s: float) -> None:
 async def _compare(address: Address, timeout_s: float) -> tuple[dict[int, int], Digests]:
     """Return the entry and the digests of each group."""
     comparison, answered_s = _Comparison(), dict[int, float]()
-    moved_s, before = trio.current_time(), (0, 0)
+    moved_s = trio.current_time()
     with Progress("digest") as progress:
         while True:
             reports = await _fetch_reports(address, answered_s)
             comparison.take(reports)
             if not comparison.unfinished:
                 return comparison.entries, comparison.digests
-            done, total = comparison.keys(reports)
-            progress.update(done, total)
-            if (done, len(comparison.digests)) != before:
-                moved_s, before = trio.current_time(), (done, len(comparison.digests))
+            progress.update(*comparison.keys(reports))
+            if comparison.has_moved(reports):
+                moved_s = trio.current_time()
             elif trio.current_time() - moved_s >= timeout_s:
                 groups = format_numbers([group.id for group in comparison.unfinished])
                 raise DigestError(
@@ -111,6 +111,9 @@ class _Comparison:
         self.unfinished: list[GroupRow] = []
         self._groups: list[GroupRow] = []
         self._sizes: dict[int, GroupRow] = {}
+        self._furthest: dict[int, dict[int, float]] = {}
+        """By group and node, the most keys that it has read in any attempt; infinite at the end."""
+        self._finished_count = 0
 
     def take(self, reports: list[Report]) -> None:
         """Note what the nodes have made; the first report names the groups and their voters."""
@@ -128,6 +131,8 @@ class _Comparison:
         made = {node: row.digest if row and row.digest_index == index else "" for node, row in rows.items()}
         # A replica that was loaded from a later snapshot, or has restarted, never makes this one.
         has_missed = any(row and row.digest_index < index <= row.applied_index for row in rows.values())
+        if has_missed:
+            self._furthest.pop(group, None)
         if BUSY in made.values() or has_missed:
             del self.requested[group]
             self._attempts[group] += 1
@@ -153,16 +158,34 @@ class _Comparison:
             sizes.update(dict.fromkeys(group.voters, self._sizes.get(group.id, group).stored_bytes))
         return due
 
+    def has_moved(self, reports: list[Report]) -> bool:
+        """Whether a replica has come further than before.  Clients' new keys and repeats do not count."""
+        has_moved, self._finished_count = len(self.digests) > self._finished_count, len(self.digests)
+        for report in reports:
+            reading = _keys_read(report)
+            for row in filter(self._is_under_way, report.groups):
+                read = inf if row.digest not in ("", BUSY) else reading.get(row.id, 0)
+                furthest = self._furthest.setdefault(row.id, {})
+                if read > furthest.get(report.node, 0):
+                    furthest[report.node], has_moved = read, True
+        return has_moved
+
+    def _is_under_way(self, row: GroupRow) -> bool:
+        return row.id not in self.digests and row.digest_index >= self.requested.get(row.id, inf)
+
     def keys(self, reports: list[Report]) -> tuple[int, int]:
         """Return how many keys all replicas have read, and have."""
         keys = {each.id: self._sizes.get(each.id, each).keys * len(each.voters) for each in self._groups}
         done = sum(count for group, count in keys.items() if group in self.digests)
         for report in reports:
-            reading = {each.group: each.done for each in report.operations if each.kind == "digest"}
-            for row in report.groups:
-                if row.id not in self.digests and row.digest_index >= self.requested.get(row.id, 1 << 63):
-                    done += row.keys if row.digest not in ("", BUSY) else reading.get(row.id, 0)
+            reading = _keys_read(report)
+            for row in filter(self._is_under_way, report.groups):
+                done += row.keys if row.digest not in ("", BUSY) else reading.get(row.id, 0)
         return done, sum(keys.values())
+
+
+def _keys_read(report: Report) -> dict[int, int]:
+    return {each.group: each.done for each in report.operations if each.kind == "digest"}
 
 
 async def _request_digests(address: Address, groups: list[int]) -> dict[int, int]:

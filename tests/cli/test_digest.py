@@ -107,3 +107,27 @@ async def test_digest_asks_again_when_a_replica_has_lost_its_digest(
         nursery.start_soon(restart)
         entries, _digests = await digest._compare(Address("127.0.0.1", 1), 300)
     assert entries == {1: 2}
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+async def test_digest_takes_neither_writes_nor_repeats_for_progress(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, is_busy: bool
+) -> None:
+    """Node 2 has a full disk: it applies nothing, or is busy soon after each request.  Clients add keys."""
+    nodes = Nodes(monkeypatch, groups=2, size=1000, rate=500)
+    nodes.rows[2].voters = [1, 2]
+    members = [NodeRow(id=number, address=f"127.0.0.1:{number}") for number in (1, 2)]
+    stuck = GroupRow(id=2, voters=[1, 2])
+
+    async def fetch_report(address: Address, _timeout_s: float) -> Report:
+        if address.port == 2:
+            if is_busy and nodes.rows[2].digest:
+                stuck.digest_index, stuck.digest = nodes.rows[2].digest_index, digest.BUSY
+            return Report(node=2, nodes=members, groups=[stuck])
+        nodes.rows[1].keys += not is_busy
+        report = await nodes.fetch_report()
+        return Report(node=1, nodes=members, groups=report.groups, operations=report.operations)
+
+    monkeypatch.setattr(digest, "fetch_report", fetch_report)
+    with trio.fail_after(60), pytest.raises(digest.DigestError, match="group 2 have made no progress"):
+        await digest._compare(Address("127.0.0.1", 1), 10)
