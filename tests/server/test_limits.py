@@ -342,6 +342,26 @@ def test_one_turn_reads_a_limited_amount_from_all_clients(
     assert site.front.counters.bytes_in - before == 300_000
 
 
+def test_a_client_that_a_turn_has_no_room_for_is_first_in_the_next(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It does not wait for the end of another client's long value."""
+    monkeypatch.setattr(request_reader, "CLIENTS_READ_BYTES_PER_TURN", 10_000)
+    monkeypatch.setattr(request_reader, "CLIENT_BULK_READ_BYTES", 10_001)
+    uploader, other = site.client(), site.client()
+    uploader.send(request("SET", "k", b"v" * 1_000_000)[:1000])
+    site.node.overloaded = True
+    site.tick()
+    uploader.send(b"v" * 80_000)
+    other.send(request("PING"))
+    site.node.overloaded = False
+    for _ in range(3):
+        site.reactor.wake()
+        site.reactor.cycle()
+    assert site.front.counters.bytes_in < 50_000
+    assert other.sock.recv(7) == b"+PONG\r\n"
+
+
 def test_idle_client_is_closed_after_timeout() -> None:
     """After `timeout` seconds without a command; a client with commands in flight is not idle."""
     with Site(timeout=5) as site:

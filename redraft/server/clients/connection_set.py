@@ -49,9 +49,11 @@ class ConnectionSet:
             self.reactor.wake()
 
     def take_turns(self) -> None:
-        """Let the connections go on that are scheduled by now."""
+        """Let the connections go on that are scheduled by now; after a pause, the rest are first."""
         self.reactor.wake()  # what they submit reaches the node in the next cycle
         for connection in list(self.scheduled):
+            if self.paused:
+                return
             del self.scheduled[connection]
             connection.advance()
 
