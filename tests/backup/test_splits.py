@@ -106,3 +106,18 @@ def test_a_split_that_is_recorded_while_the_instant_is_read(site, monkeypatch):
     site.run(300)
     site.ship()
     assert site.restored(None) == strings(site)
+
+
+def test_a_split_while_the_archive_fails_is_no_hole(site):
+    site.client().call("MSET", *(word for number in range(100) for word in (number, "")))
+    site.back_up()
+    site.ship()
+    for node in site.cluster.nodes.values():
+        node.archiver.failure = "No space left on device"
+    site.client().call("REDRAFT", "SPLIT-GROUP", 1)
+    finish_splits(site, 4)
+    site.client().call("MSET", *(word for number in range(50, 150) for word in (number, "later")))
+    site.run(300)
+    site.ship()
+    assert site.restored(None) == strings(site)
+    assert not any(node.archiver.holes for node in site.cluster.nodes.values())

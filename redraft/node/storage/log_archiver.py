@@ -100,7 +100,7 @@ class LogArchiver:
                 first = max(index + 1, replica.raft.log.first_index)
                 if first > end:
                     break
-                if first > index + 1 and (index or self.failure):
+                if first > max(index, replica.born_index) + 1 and (index or self.failure):
                     self._note_hole(group, index + 1)
                 entries = replica.raft.log.slice(first, end + 1, FRAME_BYTES)
                 index = entries[-1].index
@@ -114,7 +114,7 @@ class LogArchiver:
         if (
             (index := self.pinned_index(group)) is not None
             and self._lag_s() > RETRY_S
-            and index < replica.applier.applied_index
+            and max(index, replica.born_index) < replica.applier.applied_index
         ):
             self._note_hole(group, index + 1)
 
