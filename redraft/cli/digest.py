@@ -184,7 +184,7 @@ class _Comparison:
         return done, sum(keys.values())
 
 
-def _keys_read(report: Report) -> dict[int, int]:
+def _keys_read(report: Report) -> dict[int | None, int]:
     return {each.group: each.done for each in report.operations if each.kind == "digest"}
 
 
