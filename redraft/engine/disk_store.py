@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
@@ -216,6 +216,17 @@ class DiskStore(Protocol):
 
     def close(self) -> None:
         """Close the store."""
+
+
+class SentStore(DiskStore, Protocol):
+    """A store with a `file_format`."""
+
+    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
+        """Read all keys and values of a closed store of this format; yield the bytes of each short step.
+
+        Runs in a worker, and changes none of its files.  Raises StoreCorruptionError and OSError.  With
+        `is_own` the copy is of this store: only damage to the files that they share counts, as this store's.
+        """
 
 
 def prefix_end(prefix: bytes) -> bytes:

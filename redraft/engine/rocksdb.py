@@ -15,12 +15,13 @@ import contextlib
 import errno
 import functools
 import importlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
 from rocksdict import (
+    AccessType,
     BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
@@ -85,6 +86,12 @@ REFUSALS_MAX: Final = 256
 """Of the reads for one page; then it is read with the interpreter's lock, however long that takes."""
 AHEAD_BYTES_PER_ROW: Final = 128
 """What is read ahead for a page, after a refused read."""
+VERIFIED_ROWS: Final = 1000
+"""In one step of `verify_copy`: about a millisecond with the interpreter's lock."""
+VERIFIED_CACHE_BYTES: Final = 1 << 20
+"""`verify_copy` has its own cache: in the shared one a block of the original stands in for the copy's."""
+_END: Final = b"\xff" * 64
+"""After all keys."""
 
 _LIBRARY: Final = importlib.import_module("rocksdict.rocksdict")
 redirect_syncs(_LIBRARY)
@@ -117,7 +124,7 @@ def _library_version() -> str:
     return version("rocksdict")
 
 
-def _options(files_max: int = STORE_FILES_MIN) -> Options:
+def _options(files_max: int = STORE_FILES_MIN, cache: Cache = BLOCK_CACHE.cache) -> Options:
     options = Options(raw_mode=True)
     options.set_max_open_files(files_max)
     options.set_table_cache_num_shard_bits(0)  # each of more shards would keep a file open beyond that
@@ -135,7 +142,7 @@ def _options(files_max: int = STORE_FILES_MIN) -> Options:
     set_compaction_options(options)
     tables = BlockBasedOptions()
     tables.set_bloom_filter(FILTER_BITS, False)
-    tables.set_block_cache(BLOCK_CACHE.cache)
+    tables.set_block_cache(cache)
     # Indexes and filters grow with the data.  In parts of 4 KiB they are cached and evicted like data.
     tables.set_cache_index_and_filter_blocks(True)
     tables.set_index_type(BlockBasedIndexType.two_level_index_search())
@@ -224,25 +231,8 @@ class RocksDBStore:
 
     def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:
         """See `DiskStore.read_page`."""
-        rows: list[tuple[bytes, bytes]] = []
         with self._gate, _errors(self._path):
-            for _ in range(REFUSALS_MAX if self.tells_waits else 0):
-                try:
-                    return library_reads.without_waiting(self._fill_page, request, rows, may_open=wait)
-                except BlockingIOError:
-                    if not wait:
-                        raise
-                library_reads.wait_for_refused(request.rows_max * AHEAD_BYTES_PER_ROW)
-            return self._fill_page(request, rows)
-
-    def _fill_page(self, request: PageRequest, rows: list[tuple[bytes, bytes]]) -> Page:
-        """Read on after the rows that there are; an iterator that has met an error yields no more."""
-        low, high, reverse, rows_max, is_bulk = request
-        if rows:
-            low, high = (low, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", high)
-        options: Any = ReadOptions()
-        options.fill_cache(not is_bulk)
-        return take_page(_rows(self._db.iter(options), low, high, reverse=reverse), rows_max, rows)
+            return _read_page(self._db, request, wait=wait, tells_waits=self.tells_waits)
 
     def write(self, batch: Iterable[Write]) -> None:
         """See `DiskStore.write`."""
@@ -311,6 +301,31 @@ class RocksDBStore:
             unlocked_syncs(),
         ):
             Checkpoint(self._db).create_checkpoint(str(partial))
+
+    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
+        """See `SentStore.verify_copy`.  rocksdict has no call for it, but an iterator verifies each block."""
+        blamed, access = self._path if is_own else path, AccessType.read_only()
+        cache = Cache(VERIFIED_CACHE_BYTES)
+        try:
+            with _errors(path, of_copy=True):
+                db = Rdict(str(path), _options(cache=cache), {"default": _options(cache=cache)}, access)
+        except StoreCorruptionError as error:
+            if not is_own:
+                raise
+            if ".sst" in str(error) or ".blob" in str(error):
+                raise note_damage(blamed, str(error.__cause__)) from error
+            return
+        try:
+            low, is_last = b"", False
+            while not is_last:
+                request = PageRequest(low, _END, reverse=False, rows_max=VERIFIED_ROWS, is_bulk=True)
+                with _errors(blamed, of_copy=not is_own):
+                    rows, is_last = _read_page(db, request, wait=True, tells_waits=self.tells_waits)
+                low = rows[-1][0] + b"\0" if rows else low
+                yield sum(len(key) + len(value) for key, value in rows)
+        finally:
+            with contextlib.suppress(Exception):  # it tries to flush
+                db.close()
 
     def recover(self, room_bytes: int = 0) -> None:
         """See `DiskStore.recover`: RocksDB continues by itself."""
@@ -386,6 +401,28 @@ class RocksDBView:
         self._iterator = None
 
 
+def _read_page(db: Rdict, request: PageRequest, *, wait: bool, tells_waits: bool) -> Page:
+    rows: list[tuple[bytes, bytes]] = []
+    for _ in range(REFUSALS_MAX if tells_waits else 0):
+        try:
+            return library_reads.without_waiting(_fill_page, db, request, rows, may_open=wait)
+        except BlockingIOError:
+            if not wait:
+                raise
+        library_reads.wait_for_refused(request.rows_max * AHEAD_BYTES_PER_ROW)
+    return _fill_page(db, request, rows)
+
+
+def _fill_page(db: Rdict, request: PageRequest, rows: list[tuple[bytes, bytes]]) -> Page:
+    """Read on after the rows that there are; an iterator that has met an error yields no more."""
+    low, high, reverse, rows_max, is_bulk = request
+    if rows:
+        low, high = (low, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", high)
+    options: Any = ReadOptions()
+    options.fill_cache(not is_bulk)
+    return take_page(_rows(db.iter(options), low, high, reverse=reverse), rows_max, rows)
+
+
 def _range(
     create: Callable[[], Any], path: Path, low: bytes, high: bytes, *, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
@@ -414,8 +451,10 @@ def _rows(iterator: Any, low: bytes, high: bytes, *, reverse: bool) -> Iterator[
 class _errors:  # noqa: N801 - reads like a keyword
     """Translates RocksDB's exceptions to those of the store interface."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, of_copy: bool = False) -> None:
+        """With `of_copy` every other exception is damage too: such files must not stop the node."""
         self._path = path
+        self._of_copy = of_copy
 
     def __enter__(self) -> None:
         pass
@@ -430,3 +469,5 @@ class _errors:  # noqa: N801 - reads like a keyword
             raise OSError(errno.ENOSPC, text, str(self._path)) from error
         if "IO error" in text or "Shutdown in progress" in text or isinstance(error, DbClosedError):
             raise OSError(errno.EIO, text, str(self._path)) from error
+        if self._of_copy and isinstance(error, Exception):
+            raise note_damage(self._path, text) from error

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import random
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -14,7 +15,9 @@ import pytest
 
 from redraft.base.limits import KIB
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.engine.disk_store import StoreCorruptionError, damage_note
 from redraft.engine.rocksdb import RocksDBStore
+from redraft.engine.rocksdb_compaction import BLOB_BYTES_MIN
 from redraft.node.storage import (
     snapshot_receiver,
     snapshot_sender,
@@ -204,6 +207,106 @@ def test_damaged_chunk_of_a_file_is_sent_again(begin: Begin, caplog: pytest.LogC
     transfer.finish()
     assert "a checksum is wrong at offset" in caplog.text
     assert (transfer.formats, restarts(transfer.cluster)) == (["files"], 0)
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_start_opens_the_generation_with_the_latest_checkpoint(begin: Begin, is_late: bool) -> None:
+    """A snapshot may become a generation when the replica is already beyond it."""
+    transfer = begin()
+    cluster = transfer.cluster
+    transfer.finish()
+    cluster.crash(2)
+    (current,) = cluster.path.glob("2/*/1/*")
+    stale = shutil.copytree(current, cluster.path / "stale")
+    cluster.start(2)
+    cluster.elect()
+    (leader,) = (number for number, node in cluster.nodes.items() if node.replicas[1].leads)
+    cluster.call(leader, [b"SET", b"new", bytes(100_000)], write=True)
+    cluster.run(2000)
+    index = cluster.nodes[2].replicas[1].applier.keyspace.engine.durable_index
+    cluster.crash(2)
+    stale.rename(current.with_name(str(int(current.name) + (1 if is_late else -1))))
+    applier = cluster.start(2).replicas[1].applier
+    assert (applier.keyspace.engine.durable_index, applier.keyspace.key_count) == (index, KEYS + 1)
+    cluster.run(500)
+    assert list(current.parent.iterdir()) == [current]
+
+
+def flip_bit(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 3] ^= 4
+    with path.open("r+b") as file:
+        file.write(data)
+
+
+def largest(paths: Iterator[Path]) -> Path:
+    return max(paths, key=lambda path: path.stat().st_size)
+
+
+def test_kept_file_that_was_damaged_is_not_installed(begin: Begin, caplog: pytest.LogCaptureFixture) -> None:
+    transfer = begin()
+    cluster = transfer.cluster
+    transfer.run_until(0.8)
+    cluster.crash(2)
+    flip_bit(largest(cluster.path.glob("2/*/incoming/*/*.sst")))
+    cluster.start(2)
+    transfer.finish()
+    assert "can't be used" in caplog.text
+    assert transfer.formats == ["files", "stream"]
+    assert not list(cluster.path.glob("**/damaged"))
+
+
+def test_sender_with_a_damaged_table_stops_and_is_repaired(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It finds out without a stream, which may read the block from a cache, or not at all."""
+    read = snapshot_sources.StreamSource.read
+    monkeypatch.setattr(
+        snapshot_sources.StreamSource,
+        "read",
+        lambda source, *at: None if source.replica.group.group_id == 1 else read(source, *at),
+    )
+    settings = SETTINGS | {"snapshot_bytes_per_s": 0}
+    with closing(Mixed(path=tmp_path, engines=("rocksdb",), settings=settings)) as cluster:
+        cluster.elect()
+        cluster.change(1, Place(1, (1, 2, 3)))
+        rng = random.Random(1)
+        commands = [[b"SET", b"%d" % key, rng.randbytes(VALUE_BYTES)] for key in range(KEYS)]
+        cluster.call(1, *commands, write=True)
+        cluster.run(1000)
+        cluster.join(1)
+        cluster.run(3000)
+        (leader,) = (number for number in (1, 2, 3) if cluster.nodes[number].replicas[1].leads)
+        table = largest(tmp_path.glob(f"{leader}/*/1/*/*.sst"))
+        flip_bit(table)
+        cluster.change(1, Place(1, (1, 2, 3, 4)))
+        with pytest.raises(StoreCorruptionError):
+            cluster.run(5000)
+        assert damage_note(table.parent)
+        assert not cluster.nodes[4].replicas[1].applier.keyspace.key_count
+        cluster.crash(leader)
+        cluster.start(leader)
+        replicas = [node.replicas[1] for node in cluster.nodes.values()]
+        assert cluster.run(30_000, until=lambda: all(r.applier.keyspace.key_count == KEYS for r in replicas))
+        cluster.elect()
+        assert len(check_equal(cluster)) == KEYS
+
+
+@pytest.mark.parametrize("suffix", [".sst", ".blob"])
+@pytest.mark.parametrize("is_own", [False, True])
+def test_copy_of_a_store_is_verified(tmp_path: Path, suffix: str, is_own: bool) -> None:
+    rng, own, copy = random.Random(1), tmp_path / "own", tmp_path / "copy"
+    sizes = [50] * 3000 + [BLOB_BYTES_MIN] * 20
+    with closing(RocksDBStore(own)) as store:
+        store.bulk_load((b"%05d" % key, rng.randbytes(size)) for key, size in enumerate(sizes))
+        store.finish_bulk_load()
+        store.copy_to(copy)
+        assert sum(store.verify_copy(copy, is_own=is_own)) == sum(sizes) + 5 * len(sizes)
+        assert all(store.get(b"%05d" % key) for key in range(len(sizes)))  # now its blocks are cached
+        flip_bit(largest(copy.glob(f"*{suffix}")))
+        with pytest.raises(StoreCorruptionError):
+            sum(store.verify_copy(copy, is_own=is_own))
+    assert bool(damage_note(own)) == is_own
 
 
 def test_files_that_do_not_open_are_followed_by_the_common_format(

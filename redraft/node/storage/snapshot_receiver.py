@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.limits import MIB, SNAPSHOT_RECEIVES_MAX, SNAPSHOT_STALLED_MS
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.storage.snapshot_sinks import FilesSink, SnapshotSink, StreamSink, check_file_list
-from redraft.node.storage.snapshot_sources import file_format_of
+from redraft.node.storage.snapshot_sources import file_format_of, sent_store_of
 from redraft.node.storage.transfer_directories import KEEP_MS
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
@@ -95,7 +95,7 @@ class SnapshotReceiver:
         self._installing: dict[int, IncomingSnapshot] = {}
         self._retry_ms: dict[int, float] = {}
         self._refused: dict[int, tuple[int, SnapshotRefusal]] = {}
-        """By group: the last peer whose files did not open, in case it has not heard that."""
+        """By group: the last peer whose files were damaged, in case it has not heard that."""
 
     def progress(self, group: int) -> tuple[int, int] | None:
         """Return (bytes arrived, size), None when nothing is coming in."""
@@ -213,7 +213,7 @@ class SnapshotReceiver:
         if (error := sink.error) is not None:
             self.drop(group)
             self._failed(group, error)
-        elif sink.is_complete:
+        elif sink.is_complete and sink.verify(self._budget):
             self._installing[group] = self._incoming.pop(group)
             sink.finish(partial(self._install, incoming, sink))
         elif incoming.owes_reply and sink.is_ready and self._wants_more():
@@ -233,8 +233,9 @@ class SnapshotReceiver:
         group, offer, loader = incoming.replica.group, incoming.offer, self._loader
         try:
             if offer.store is not None:
+                store = sent_store_of(incoming.replica)
                 assert loader.incoming is not None
-                incoming.sink = FilesSink(group, incoming.peer, offer, loader, loader.incoming)
+                incoming.sink = FilesSink(group, incoming.peer, offer, loader, loader.incoming, store=store)
             else:
                 incoming.sink = StreamSink(group, offer, loader, self._store)
         except OSError as error:
@@ -260,7 +261,7 @@ class SnapshotReceiver:
                 self._failed(group, result)
             else:
                 log.error("group %d: the files that node %d sent can't be used: %s", group, peer, result)
-                self._refused[group] = peer, SnapshotRefusal(offer.transfer_id, "its files did not open")
+                self._refused[group] = peer, SnapshotRefusal(offer.transfer_id, "its files are damaged")
                 self._links.send(peer, group, self._refused[group][1])
             return
         applier, header = result

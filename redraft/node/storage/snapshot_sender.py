@@ -19,6 +19,7 @@ from redraft.base.limits import KIB, MIB, SNAPSHOT_SENDS_MAX, SNAPSHOT_STALLED_M
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
+from redraft.node.storage.snapshot_sources import FilesSource
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
 from redraft.raft.progress import Progress, ProgressState
 from redraft.snapshot.format import seal_file_chunk
@@ -177,7 +178,7 @@ class SnapshotSender:
         if transfer is not None and transfer.source and transfer.transfer_id == message.transfer_id:
             log.info("group %d: node %d gets the common format: %.200s", group, peer, message.why)
             transfer.takes_files = False
-            self._reset(transfer)
+            self._reset(transfer, is_suspect=transfer.sent > 0)
 
     def on_link_up(self, peer: int) -> None:
         """What was under way on the old link is lost, and the peer may run another release now."""
@@ -260,9 +261,13 @@ class SnapshotSender:
         transfer.begin_ms = self._context.now_ms() + (SILENCE_MS if transfer.begin_ms else 1)
         self._reset(transfer)
 
-    def _reset(self, transfer: SnapshotTransfer) -> None:
-        assert transfer.source is not None
-        transfer.source.close()
+    def _reset(self, transfer: SnapshotTransfer, *, is_suspect: bool = False) -> None:
+        source = transfer.source
+        assert source is not None
+        if is_suspect and isinstance(source, FilesSource) and not source.error:
+            source.verify_and_close()
+        else:
+            source.close()
         transfer.source = None
         transfer.term = transfer.acked = transfer.sent = 0
         transfer.asked_ms = 0.0

@@ -1,10 +1,11 @@
 """Where the bytes of a snapshot go while it arrives: into a staged state beside the replica's.
 
 - `StreamSink` checks and loads the common format.  Only an engine in memory also keeps it in a file.
-- `FilesSink` lets the worker write a store's files, and makes their directory a generation.
+- `FilesSink` lets the worker write and verify a store's files, and makes their directory a generation.
 
 Invariant: when `finish` reports a state, a restart finds that state: in a file, or in a generation with a
 checkpoint.  A store's file has its name only when it is complete and synced, so a later transfer may keep it.
+Files become a generation only after all of them were read back, for a restart would open it.
 """
 
 from __future__ import annotations
@@ -18,12 +19,15 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.limits import MIB
 from redraft.engine.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
 from redraft.engine.interface import DurableEngine, is_durable
+from redraft.node.storage.copy_check import CopyCheck
 from redraft.replica.snapshot_conversion import SnapshotLoader, encode_checkpoint
 from redraft.snapshot.format import Decoder, Header, SnapshotCorruptionError, unseal_file_chunk
 from redraft.snapshot.store import SUFFIX_NEW
 from redraft.snapshot.worker import Job, Lane
 
 if TYPE_CHECKING:
+    from redraft.engine.disk_store import SentStore
+    from redraft.node.runtime.pacer import Budget
     from redraft.node.storage.replica_loader import ReplicaLoader
     from redraft.node.storage.replica_storage import Staged
     from redraft.node.storage.transfer_directories import TransferDirectories
@@ -36,6 +40,8 @@ WRITE_BYTES: Final = 1 * MIB
 """Bytes of a store's file in one job of the worker."""
 SYNC_BYTES: Final = 8 * MIB
 """Bytes between two syncs; then they leave the page cache.  One large sync would delay those of the log."""
+VERIFIED_PER_PAID: Final = 4
+"""So many bytes that are read back cost the pacer as much as one that is received and written."""
 FILES_MAX: Final = 100_000
 _FILE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
@@ -64,6 +70,10 @@ class SnapshotSink:
 
     def take(self, offset: int, data: bytes) -> None:
         """Take a chunk if it has the next bytes; raises SnapshotCorruptionError and OSError."""
+        raise NotImplementedError
+
+    def verify(self, budget: Budget) -> bool:
+        """Go on reading the complete snapshot back, if it needs that; return whether that has ended."""
         raise NotImplementedError
 
     def finish(self, then: Staged) -> None:
@@ -117,6 +127,10 @@ class StreamSink(SnapshotSink):
             raise SnapshotCorruptionError(f"it is of entry {header.index}")
         if self.offset >= self._offer.transfer_id and not self.is_complete:  # the size, from older releases
             raise SnapshotCorruptionError(f"it ends at offset {self.offset}")
+
+    def verify(self, budget: Budget) -> bool:  # noqa: ARG002
+        """See `SnapshotSink.verify`: each block was verified as it arrived."""
+        return True
 
     def finish(self, then: Staged) -> None:
         """See `SnapshotSink.finish`."""
@@ -200,7 +214,10 @@ class FilesSink(SnapshotSink):
         offer: SnapshotOffer,
         loader: ReplicaLoader,
         directories: TransferDirectories,
+        *,
+        store: SentStore,
     ) -> None:
+        """`store` is any of the files' format."""
         super().__init__()
         assert offer.store is not None
         self._group = group
@@ -210,6 +227,8 @@ class FilesSink(SnapshotSink):
         self._files = directories.files
         self._listed = offer.store.files
         self._path = directories.claim(f"{group.group_id}-{peer}-{offer.store.store_id}")
+        steps = store.verify_copy(self._path, is_own=False)
+        self._check = CopyCheck(steps, self._path, directories, Lane.RECEIVING)
         self._number = self._start = 0
         """The file that is arriving, and its offset."""
         self._gathered: list[memoryview] = []
@@ -295,6 +314,18 @@ class FilesSink(SnapshotSink):
 
         self._directories.worker.submit(guarded, done, Lane.RECEIVING)
 
+    def verify(self, budget: Budget) -> bool:
+        """See `SnapshotSink.verify`.  The lane has written all files before the first step."""
+
+        def stepped(count: int) -> None:
+            budget.spend(count // VERIFIED_PER_PAID)
+            self.on_progress()
+
+        check = self._check
+        if not (check.is_busy or check.has_ended) and budget.available > 0:
+            check.step(stepped)
+        return check.has_ended
+
     def finish(self, then: Staged) -> None:
         """See `SnapshotSink.finish`."""
 
@@ -312,7 +343,7 @@ class FilesSink(SnapshotSink):
             then(result)
 
         def synced(error: OSError | None) -> None:
-            if (failure := self._error or error) is not None:
+            if (failure := self._error or self._check.failure or error) is not None:
                 then(failure)
             else:
                 self._loader.stage_files(self._group, self._path, staged)
@@ -324,6 +355,7 @@ class FilesSink(SnapshotSink):
     def abort(self) -> None:
         """See `SnapshotSink.abort`.  A sink of the same store that is made at once keeps the files."""
         self._is_aborted, self._gathered = True, []
+        self._check.close()
         self._directories.worker.submit(self._close, lambda _error: None, Lane.RECEIVING)
         self._directories.release(self._path.name)
         if self._is_staged:

@@ -15,17 +15,19 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 from itertools import accumulate, islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from redraft.base.limits import KIB, MIB, TICK_MS
 from redraft.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
+from redraft.engine.disk_store import StoreCorruptionError
 from redraft.engine.interface import is_durable
+from redraft.node.storage.copy_check import CopyCheck
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
 from redraft.snapshot.worker import Lane
 from redraft.transport.snapshot_messages import StoreFileList
 
 if TYPE_CHECKING:
-    from redraft.engine.disk_store import DiskStore
+    from redraft.engine.disk_store import DiskStore, SentStore
     from redraft.node.runtime.context import NodeContext
     from redraft.node.storage.transfer_directories import TransferDirectories
     from redraft.replica.replica import Replica
@@ -178,6 +180,7 @@ class FilesSource(SnapshotSource):
         self._pieces: dict[int, bytes] = {}
         """By offset."""
         self._reading: set[int] = set()
+        self._check: CopyCheck | None = None
 
     @property
     def has_begun(self) -> bool:
@@ -265,10 +268,29 @@ class FilesSource(SnapshotSource):
         read = partial(directories.files.read_uncached, path, length, offset)
         directories.worker.submit(lambda: found.append(read()), done, Lane.SENDING)
 
+    def verify_and_close(self) -> None:
+        """A follower has found the files damaged: if they are so here, the node stops as for any damage."""
+        path = self._directories.path / self._name
+        steps = sent_store_of(self.replica).verify_copy(path, is_own=True)
+        check = self._check = CopyCheck(steps, path, self._directories, Lane.SENDING)
+        self._pieces, self.on_ready = {}, _nothing
+
+        def stepped(_count: int) -> None:
+            if not check.has_ended:
+                check.step(stepped)
+                return
+            self.close()
+            if isinstance(check.failure, StoreCorruptionError):
+                raise check.failure
+
+        check.step(stepped)
+
     def close(self) -> None:
         """See `SnapshotSource.close`."""
         super().close()
         self._is_closed, self._pieces = True, {}
+        if self._check is not None:
+            self._check.close()
         if self._name and not self._is_copying:
             self._directories.release(self._name)
 
@@ -401,6 +423,13 @@ def file_format_of(replica: Replica) -> str:
     """Return the format of the files of a replica's store; "" if they can't be sent."""
     engine = replica.applier.keyspace.engine
     return engine.store.file_format if isinstance(engine, DiskEngine) else ""
+
+
+def sent_store_of(replica: Replica) -> SentStore:
+    """Return the store of a replica that has a format of files."""
+    engine = replica.applier.keyspace.engine
+    assert isinstance(engine, DiskEngine)
+    return cast("SentStore", engine.store)
 
 
 def _nothing() -> None:

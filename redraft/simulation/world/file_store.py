@@ -7,7 +7,7 @@ verified when the store is opened; then reads are served from memory.
 from __future__ import annotations
 
 from binascii import crc32
-from collections.abc import Iterable
+from collections.abc import Callable, Generator, Iterable
 from pathlib import Path
 
 import msgspec
@@ -27,12 +27,15 @@ _Tables = dict[str, int]
 class FileStore(MemoryStore):
     """Implements `redraft.engine.disk_store.DiskStore`."""
 
-    __slots__ = ("_files", "_number", "_path", "_tables", "file_format")
+    __slots__ = ("_files", "_number", "_open", "_path", "_tables", "file_format")
 
-    def __init__(self, files: SimulatedFileTree, path: Path, file_format: str) -> None:
-        """Raises StoreCorruptionError and OSError."""
+    def __init__(
+        self, files: SimulatedFileTree, path: Path, file_format: str, open_store: Callable[[Path], object]
+    ) -> None:
+        """`open_store` opens a copy.  Raises StoreCorruptionError and OSError."""
         super().__init__()
         self._files, self._path, self.file_format = files, path, file_format
+        self._open = open_store
         self._tables: _Tables = {}
         names = files.children(path)
         if MANIFEST in names:
@@ -101,6 +104,11 @@ class FileStore(MemoryStore):
             self._files.sync(fd)
         finally:
             self._files.close(fd)
+
+    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
+        """See `SentStore.verify_copy`."""
+        self._open(self._path if is_own else path)
+        yield 0
 
     def copy_to(self, path: Path) -> None:
         """See `DiskStore.copy_to`."""

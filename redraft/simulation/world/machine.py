@@ -342,7 +342,7 @@ class Process:
 
     def _open_store(self, path: Path) -> FileStore:
         try:
-            return FileStore(self.machine.files, path, self.machine.file_format)
+            return FileStore(self.machine.files, path, self.machine.file_format, self._open_store)
         except StoreCorruptionError as error:  # its files may have come from any machine
             is_expected = any(machine.corrupted for machine in self._cluster.machines.values())
             Checker.RECOVERY.require(is_expected, f"no disk was corrupted, but at node {self.number} {error}")
