@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import random
+import resource
 import subprocess
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -22,6 +24,10 @@ from tests.compatibility.digests import make_digests, wait_for_digests
 
 STEPS = ("was created", "in place", "was split off", "this node leads")
 """What a node logs at the steps of a split."""
+
+
+def has_divided(node: Node) -> bool:
+    return "was split off" in node.process.log.read_text(encoding="utf-8")
 
 
 def wait_for_step(cluster: Cluster, group: int, step: str) -> Node:
@@ -92,3 +98,47 @@ def test_recovered_node_finishes_a_split(directory: Path, engine: str, step: str
         with cluster.client(node) as client:
             assert set(client.keys()) == KEYS
         assert all(each["slots"] for each in status(cluster, node)["groups"])
+
+
+@pytest.mark.campaign
+def test_split_goes_on_when_the_disks_have_room_again(directory: Path) -> None:
+    """No file can grow to the size of a checkpoint for a while; the parent serves its own half."""
+    settings = {"REDRAFT_LOG_SEGMENT_BYTES": "4mb", "REDRAFT_SNAPSHOT_LOG_BYTES": "1gb"}
+    values = {b"{a}%d" % each: random.Random(each).randbytes(100_000) for each in range(100)}
+    with Cluster(directory, command=command_with(("rocksdb",), 1), settings=settings) as cluster:
+
+        def limit_files(size: int) -> None:
+            for node in cluster.nodes:
+                resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+
+        with cluster.client(0) as client:
+            for key, value in values.items():
+                client.set(key, value)
+            limit_files(5 << 20)
+            assert client.execute_command("REDRAFT", "SPLIT-GROUP", 1) == 2
+            wait_for_step(cluster, 1, "could not be written")
+            assert client.set("{b}", "served")
+            assert status(cluster, 0)["moves"]
+            limit_files(resource.RLIM_INFINITY)
+            until_no_moves(cluster, cluster.nodes[0])
+        for node in cluster.nodes:
+            wait_until(partial(has_divided, node), timeout_s=30, what="the division")
+            with cluster.client(node) as client:
+                assert client.mget("{b}", *values) == [b"served", *values.values()]
+
+
+@pytest.mark.campaign
+def test_node_is_rebuilt_during_a_split(directory: Path) -> None:
+    """It was the first one to divide."""
+    with Cluster(directory, command=command_with(("rocksdb",), 1), settings=SETTINGS) as cluster:
+        with cluster.client(0) as client:
+            write_all(client)
+            client.execute_command("REDRAFT", "SPLIT-GROUP", 1)
+        node = wait_for_step(cluster, 2, "was split off")
+        cluster.kill(node)
+        cluster.nodes.remove(node)
+        done = cluster.admin(cluster.nodes[0], "rebuild", "--dir", str(node.directory))
+        assert done.returncode == 0, done.stderr
+        cluster.join(cluster.nodes[0], node.port, directory=node.directory)
+        until_no_moves(cluster, cluster.nodes[0])
+        see_all(cluster)

@@ -9,10 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from redraft.commands.semantics import NEWEST
 from tests.campaign import first_then_slow
 from tests.cluster.harness import Cluster
+from tests.cluster.test_slot_migration import status, until_no_moves
+from tests.cluster.wait import wait_until
 from tests.compatibility import contents
-from tests.compatibility.digests import wait_for_digests
+from tests.compatibility.digests import groups, wait_for_digests
 from tests.compatibility.write_data_directories import (
     ARCHIVE,
     BACKUP,
@@ -58,6 +61,31 @@ def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) ->
         cluster.restart(node)
         with cluster.client(node, protocol=2) as client:
             assert contents.read(contents.raw(client)) == written
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["0.2-rocksdb-stopped", "rocksdb-stopped"])
+def test_store_of_the_release_is_split_in_place(name: str, tmp_path: Path) -> None:
+    """It does not know its bytes by slot until it has been read."""
+    settings = {"REDRAFT_UPGRADE_DELAY_MS": "1"}
+    cluster = Cluster(tmp_path, size=1, command=node_command("--engine", "rocksdb"), settings=settings)
+    (node,) = cluster.nodes
+    unpack(name, tmp_path)
+    (tmp_path / NODE).rename(node.directory)
+    expected = json.loads((tmp_path / EXPECTED).read_text(encoding="utf-8"))["contents"]
+    with cluster:
+        wait_until(lambda: status(cluster, node)["semantics"] == NEWEST, timeout_s=30, what="the switch")
+        with cluster.client(node, protocol=2) as client:
+            for group in groups(client).keys() - {"0"}:
+                client.execute_command("REDRAFT", "SPLIT-GROUP", group)
+            until_no_moves(cluster, node)
+        assert node.process.log.read_text(encoding="utf-8").count("was split off") == 3
+        cluster.kill(node)
+        cluster.restart(node)
+        with cluster.client(node, protocol=2) as client:
+            assert contents.read(contents.raw(client)) == expected
+            client.unlink(*client.keys())
+            assert not any(row["keys"] or row["stored_bytes"] for row in groups(client).values() if row["id"])
 
 
 @pytest.mark.slow
