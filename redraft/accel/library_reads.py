@@ -25,6 +25,8 @@ def redirect_reads(module: ModuleType) -> bool:
 
 def tells_waits(file: Path) -> bool:
     """Whether the file system of a file can refuse a read that would wait."""
+    if not hasattr(os, "RWF_NOWAIT"):  # a Python that was built with an old C library
+        return False
     with file.open("rb") as opened:
         try:
             os.preadv(opened.fileno(), [bytearray(1)], 0, os.RWF_NOWAIT)

@@ -80,7 +80,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "snapshot-without-modified-indexes": (disks.power_cut_after_snapshot, Checker.REPLICAS),
     "snapshot-ends-at-empty-chunk": (disks.restart_from_snapshot, Checker.LINEARIZABILITY),
     "snapshot-renamed-before-sync": (disks.power_cut_after_snapshot, Checker.RECOVERY),
-    "log-compacted-before-snapshot-is-durable": (disks.snapshot_is_not_saved, Checker.REPLICAS),
+    "log-compacted-before-snapshot-is-durable": (disks.snapshot_is_not_saved, Checker.RECOVERY),
     "received-file-not-synced": (transfers.power_cut_after_transfer_of_files, Checker.RECOVERY),
     "unfinished-file-kept": (transfers.power_cuts_in_transfer_of_files, Checker.RECOVERY),
     "chunk-of-file-unchecked": (transfers.damaged_chunk_of_a_file, Checker.RECOVERY),
