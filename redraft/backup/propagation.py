@@ -26,7 +26,8 @@ from redraft.commands.strings.uploads import UploadedValue, is_upload
 from redraft.commands.table.all_commands import find_row
 from redraft.engine.value_record import collection_id, deadline_of
 from redraft.keyspace.group_votes import Phase, TransactionId
-from redraft.keyspace.keyspace import Journal, Keyspace
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.observers import Journal
 from redraft.state.migration.migration_commands import ACCEPTED
 from redraft.topology.slots import SLOTS, decode_slots
 

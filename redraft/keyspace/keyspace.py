@@ -25,10 +25,9 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 from redraft.accel.words import slots_of_keys
-from redraft.base.changes import Author, KeyEvent
 from redraft.base.databases import MARK
 from redraft.base.entry_settings import DEFAULT_SETTINGS
 from redraft.base.limits import VISITED_MEMBERS_MAX
@@ -49,6 +48,7 @@ from redraft.engine.value_record import (
 )
 from redraft.keyspace.database_counts import DatabaseCounts
 from redraft.keyspace.group_votes import GroupVotes
+from redraft.keyspace.observers import ChangeObserver, Journal, MemberObserver, Reservations, WriteObserver
 from redraft.keyspace.recent_writes import Precision, RecentWrites
 from redraft.keyspace.slot_ownership import SlotOwnership
 from redraft.keyspace.slot_weights import SlotWeights, Weight
@@ -86,86 +86,6 @@ class ExpiredKeyError(Exception):
     def __init__(self, deadline_ms: int) -> None:
         super().__init__(f"a key expired at {deadline_ms}")
         self.deadline_ms = deadline_ms
-
-
-Journal = list[tuple[Any, Any, Any]]
-"""In the order of the writes: (slot, key, old record), (members, name, old value), or for members that were
-written together (members, list of names, list of old values or None if all are new).
-"""
-
-
-class WriteObserver(Protocol):
-    """Receives all changes while a slot migration copies keys: `WriteHistory`."""
-
-    @property
-    def slots(self) -> Collection[int]:
-        """Those whose changes it needs; commands in C do not report the others."""
-
-    def on_write(self, journal: Journal) -> None:
-        """Keys and members were written."""
-
-    def on_key_deleted(self, slot: int, key: bytes) -> None:
-        """A key was deleted."""
-
-    def on_collection_replaced(self, slot: int, number: int, size: int) -> None:
-        """A collection has new contents, of `size` members."""
-
-    def on_collection_dropped(self, slot: int, number: int) -> None:
-        """A collection was deleted."""
-
-    def on_slot_emptied(self, slot: int) -> None:
-        """All keys of a slot were deleted."""
-
-
-class MemberObserver(Protocol):
-    """Receives the changes of keys and members during a long read."""
-
-    @property
-    def slots(self) -> Collection[int]:
-        """Those whose changes it needs."""
-
-    def on_write(self, journal: Journal) -> None:
-        """Keys and members were written."""
-
-
-class ChangeObserver(Protocol):
-    """Records changed keys and their events: `redraft.state.change_recorder`."""
-
-    noted: list[KeyEvent]
-    missed: list[bytes] | None
-
-    def expect_writes(self, classes: str) -> None:
-        """Commands follow for which these classes of events are wanted."""
-
-    def on_commit(self, name: bytes, words: Sequence[bytes]) -> None:
-        """A command has written what is in the journal."""
-
-    def on_removed(self, event: bytes, key: bytes) -> None:
-        """A key has expired or was evicted."""
-
-    def on_flush(self) -> None:
-        """Any key may have changed."""
-
-    def take_events(self) -> list[KeyEvent]:
-        """Return the events so far, and forget the rest."""
-
-    def end_change(self, index: int, author: Author | None = None) -> None:
-        """The entry with this index has ended, or the request of an author."""
-
-
-class Reservations(Protocol):
-    """The keys whose elements are reserved for blocked clients: `redraft.commands.blocking.reserved_keys`."""
-
-    slots: frozenset[int]
-    conditions: Sequence[Any]
-
-    def __contains__(self, key: bytes) -> bool: ...
-
-    def is_met(self, condition: Any) -> bool:
-        """Whether there is something for a blocked client that waits for this."""
-
-    def holds_any(self, keys: Iterable[bytes]) -> bool:
-        """Whether one of these keys has something for a blocked client now."""
 
 
 class Keyspace:
@@ -563,16 +483,10 @@ class Keyspace:
         """Keep what a command has written, which no other command can see: WATCH does not count it."""
         if self.tracker is not None:
             self.tracker.on_write(self.journal)
-        if (
-            self.ownership is not None
-            and self.ownership.outgoing
-            and self.recent_writes.precision is Precision.KEY
-        ):
-            for (
-                target,
-                _key,
-                _old,
-            ) in self.journal:  # a migration that goes on must know that the slot changed
+        # A migration that is resumed must know that the slot has changed.
+        is_migrating = self.ownership is not None and self.ownership.outgoing
+        if is_migrating and self.recent_writes.precision is Precision.KEY:
+            for target, _key, _old in self.journal:
                 if type(target) is int:
                     self.open_modified()[target] = self.index
         self.journal.clear()

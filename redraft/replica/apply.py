@@ -21,7 +21,8 @@ from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKey
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.context import Context, Usage
 from redraft.engine.store_reader import NotCachedError
-from redraft.keyspace.keyspace import ChangeObserver, ExpiredKeyError, Keyspace
+from redraft.keyspace.keyspace import ExpiredKeyError, Keyspace
+from redraft.keyspace.observers import ChangeObserver
 from redraft.keyspace.slot_ownership import SplitPoint
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.log_view import LogView

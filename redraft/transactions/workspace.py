@@ -31,7 +31,8 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME
 from redraft.engine.native_overlay import NativeOverlay
 from redraft.engine.overlay import WRITE_BYTES, OverlayEngine
 from redraft.engine.value_record import collection_id, collection_size, payload
-from redraft.keyspace.keyspace import ChangeObserver, Keyspace
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.observers import ChangeObserver
 from redraft.keyspace.slot_weights import SlotWeights
 from redraft.scripting.interpreter import AbortError
 from redraft.state.change_recorder import ChangeRecorder

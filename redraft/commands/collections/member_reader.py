@@ -19,7 +19,7 @@ from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.engine.interface import Bounds
 from redraft.engine.value_record import collection_id
-from redraft.keyspace.keyspace import Journal
+from redraft.keyspace.observers import Journal
 
 Rows = tuple[list[bytes], list[bytes]]
 """Names in order, and their values."""
@@ -64,7 +64,7 @@ class MemberReader:
         self._keyspace.readers.remove(self)
 
     def on_write(self, journal: Journal) -> None:
-        """See `redraft.keyspace.keyspace.MemberObserver`."""
+        """See `redraft.keyspace.observers.MemberObserver`."""
         for target, name, old in journal:
             if type(target) is int or target.id != self._members.id or target.slot != self.slot:
                 continue
@@ -79,7 +79,7 @@ class MemberReader:
 
     @property
     def slots(self) -> tuple[int]:
-        """See `redraft.keyspace.keyspace.MemberObserver`."""
+        """See `redraft.keyspace.observers.MemberObserver`."""
         return (self.slot,)
 
     @property

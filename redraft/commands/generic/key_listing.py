@@ -19,7 +19,8 @@ from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.generic.database_commands import keys_in
 from redraft.commands.reply import array_head
 from redraft.engine.interface import POSITION_END, is_durable
-from redraft.keyspace.keyspace import Journal, Keyspace
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.observers import Journal
 from redraft.topology.slots import SLOTS
 
 KEYS_PER_SLOT: Final = 16
@@ -49,7 +50,7 @@ def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: byte
 
 
 class _Listing:
-    """Implements `redraft.keyspace.keyspace.MemberObserver`."""
+    """Implements `redraft.keyspace.observers.MemberObserver`."""
 
     __slots__ = ("_at", "_emptied", "_existed", "_keyspace", "_listed", "_owned", "_position", "slots")
 

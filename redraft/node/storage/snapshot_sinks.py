@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import errno
 import re
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -46,7 +47,7 @@ FILES_MAX: Final = 100_000
 _FILE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
 
-class SnapshotSink:
+class SnapshotSink(ABC):
     """One snapshot, as far as it has arrived."""
 
     def __init__(self) -> None:
@@ -59,30 +60,30 @@ class SnapshotSink:
         """Called when the worker has ended a job for it."""
 
     @property
+    @abstractmethod
     def unwritten_bytes(self) -> int:
         """How much waits for the worker."""
-        raise NotImplementedError
 
     @property
+    @abstractmethod
     def error(self) -> OSError | None:
         """Why the worker could not store it."""
-        raise NotImplementedError
 
+    @abstractmethod
     def take(self, offset: int, data: bytes) -> None:
         """Take a chunk if it has the next bytes; raises SnapshotCorruptionError and OSError."""
-        raise NotImplementedError
 
+    @abstractmethod
     def verify(self, budget: Budget) -> bool:
         """Go on reading the complete snapshot back, if it needs that; return whether that has ended."""
-        raise NotImplementedError
 
+    @abstractmethod
     def finish(self, then: Staged) -> None:
         """Make the complete snapshot durable."""
-        raise NotImplementedError
 
+    @abstractmethod
     def abort(self) -> None:
         """Discard it, instead of `finish` or after that has ended."""
-        raise NotImplementedError
 
 
 class StreamSink(SnapshotSink):

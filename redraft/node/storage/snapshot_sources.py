@@ -10,6 +10,7 @@ gives way.  Whoever reads a source keeps the log after `index`, and pays the pac
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -52,7 +53,7 @@ READS_AHEAD: Final = 4
 """A source of files has so many pieces of READ_BYTES in memory, or in the worker."""
 
 
-class SnapshotSource:
+class SnapshotSource(ABC):
     """The bytes of one snapshot.  It begins some time after it was opened; then it has a `header`."""
 
     def __init__(self, sources: SnapshotSources, replica: Replica, index_min: int) -> None:
@@ -74,15 +75,15 @@ class SnapshotSource:
         self.on_ready: Callable[[], None] = _nothing
         """Called when it has begun, and when the worker has read more."""
 
+    @abstractmethod
     def has(self, offset: int) -> bool:
         """Whether a reader can continue at an offset."""
-        raise NotImplementedError
 
+    @abstractmethod
     def read(self, offset: int, bytes_max: int) -> bytes | None:
         """Return bytes from an offset that it `has`: b"" at the end, None if there are none at present."""
-        raise NotImplementedError
 
-    def release(self, offset: int) -> None:
+    def release(self, offset: int) -> None:  # noqa: B027 - only a stream keeps bytes
         """The bytes below an offset have arrived."""
 
     def close(self) -> None:

@@ -13,7 +13,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from redraft.base.limits import MIB
-from redraft.keyspace.keyspace import Journal, Keyspace
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.observers import Journal
 from redraft.state.migration.write_tracker import WriteTracker
 
 HISTORY_BYTES_MAX: Final = 32 * MIB
@@ -27,7 +28,7 @@ _Change = tuple[int, int, Callable[..., None], tuple[Any, ...]]
 
 
 class WriteHistory:
-    """Implements `redraft.keyspace.keyspace.WriteObserver`."""
+    """Implements `redraft.keyspace.observers.WriteObserver`."""
 
     __slots__ = ("_bytes", "_changes", "_keyspace", "forgotten_index", "migration_id", "slots", "tracker")
 
