@@ -446,6 +446,11 @@ class Keyspace:
         last = max(self.modified, default=0)
         is_release_0_2 = precision is Precision.BUCKET
         self.recent_writes = RecentWrites(precision, self.index if last and is_release_0_2 else last)
+        if precision is Precision.KEY and self.ownership is not None:
+            # `commit_unseen` has marked nothing so far, and a migration may be resumed from before now.
+            for migration in self.ownership.outgoing.values():
+                for slot in migration.slots:
+                    self.open_modified()[slot] = self.index
 
     def has_changed(self, slot: int, key: bytes, index: int) -> bool:
         """Whether an entry after `index` has changed a key; `recent_writes` says when a yes may be wrong."""

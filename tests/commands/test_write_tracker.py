@@ -16,9 +16,14 @@ from redraft.engine.interface import Engine
 from redraft.engine.layered_store import SCAN_NAMES_MAX, SORT_NAMES_MAX
 from redraft.engine.ordered_map import UNORDERED_MAX
 from redraft.engine.python_hash_engine import PythonHashEngine
+from redraft.engine.value_record import STRING
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.recent_writes import Precision
+from redraft.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
 from redraft.state.migration.imported_keys import Operation, item_count, key_by_key
 from redraft.state.migration.slot_copier import READ_KEYS_MAX, STEP_SLOTS_MAX, Cursor, SlotCopier
-from redraft.state.migration.write_history import observe
+from redraft.state.migration.slot_copy import Progress, SlotCopy
+from redraft.state.migration.write_history import WriteHistory, observe
 from redraft.state.migration.write_tracker import MEMBER_BATCH_MAX, WriteTracker
 from redraft.topology.slots import SLOTS, ranges_of
 from tests.commands.executors import without_packing
@@ -319,3 +324,24 @@ def test_member_written_after_the_copy_is_sent_again(group: Group, monkeypatch: 
     assert len(values) == 20
     assert set(values) == {values[0]}
     assert b"new" in values[0]
+
+
+def test_resumed_copy_repeats_a_slot_with_an_unseen_write_from_before_the_switch() -> None:
+    """By the rules of 0.2 a part of an upload does not count as a change of its slot."""
+    keyspace = Keyspace(HashEngine(), [A])
+    keyspace.raise_precision(Precision.BUCKET)
+    ownership = SlotOwnership([A])
+    ownership.outgoing[1] = OutgoingMigration([A], target=2, attempt=1, index=1)
+    keyspace.set_ownership(ownership)
+    keyspace.index = 3
+    keyspace.put(A, b"{a}upload", bytes([STRING]) + b"part")
+    keyspace.commit_unseen()
+    keyspace.index = 4
+    keyspace.raise_precision(Precision.KEY)
+
+    def repeated_slots(copied_until: int) -> int:
+        history = WriteHistory(keyspace, 1, [A], applied_index=5)
+        return SlotCopy(keyspace, history, Progress(copied_until, Cursor([]), 0)).repeated_slots
+
+    assert repeated_slots(2) == 1
+    assert repeated_slots(4) == 0
