@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import os
 import random
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from threading import Semaphore
 
 import pytest
 
+from redraft.accel.library_reads import tells_waits
+from redraft.accel.native import NATIVE
 from redraft.engine import registry
 from redraft.engine.disk_store import DiskStore, PageRequest, damage_note
 
@@ -44,21 +48,30 @@ def test_store_reads_keys_and_pages_from_the_disk(kind: str, reverse: bool, tmp_
         assert store.get_many(keys) == list(map(ITEMS.get, keys))
 
 
-def test_store_refuses_reads_that_would_wait(tmp_path: Path) -> None:
-    """The refusal is no damage, and ends when another read has waited."""
-    with closing(filled("rocksdb", tmp_path)) as store:
-        if not store.tells_waits:
-            pytest.skip("needs the C extension, and a file system with RWF_NOWAIT")
+@pytest.fixture
+def on_disk() -> Iterator[Path]:
+    """A directory that is not in memory, as `tmp_path` may be."""
+    with TemporaryDirectory(dir="/var/tmp") as directory:
+        yield Path(directory)
+
+
+def test_store_refuses_reads_that_would_wait(on_disk: Path) -> None:
+    """The refusal is no damage, and ends when another read has waited.
+
+    Without the C extension, or on a file system that can't refuse, every read waits.
+    """
+    with closing(filled("rocksdb", on_disk)) as store:
+        assert store.tells_waits == (NATIVE is not None and tells_waits(on_disk / "CURRENT"))
         refusals = 0
         for key in list(ITEMS)[::100]:  # a fast disk may have answered before the kernel looks again
-            drop_page_cache(tmp_path)
+            drop_page_cache(on_disk)
             try:
                 assert store.get_many([key], wait=False) == [ITEMS[key]]
             except BlockingIOError:
                 refusals += 1
                 assert store.get_many([key]) == store.get_many([key], wait=False) == [ITEMS[key]]
-        assert refusals
-        assert not damage_note(tmp_path)
+        assert bool(refusals) == store.tells_waits
+        assert not damage_note(on_disk)
 
 
 @pytest.mark.parametrize("kind", registry.STORES)
