@@ -81,6 +81,8 @@ class GroupFacts(msgspec.Struct, frozen=True):
     """The first slot of the upper half of its data; 0 assumes that all its slots are equal."""
     upper_share: float = 0.0
     """The share of its data in the slots from there on."""
+    stalled: tuple[int, ...] = ()
+    """Nodes whose new replica has not caught up, and gets no further."""
 
 
 class ClusterFacts(msgspec.Struct, frozen=True):
@@ -203,7 +205,9 @@ class ClusterState:
 
     def _find_changes(self) -> None:
         self.sending: Counter[int] = Counter()
-        """By node: the new replicas that it fills."""
+        """By node: the new replicas that it fills, without those of groups that wait for a `stalled` node."""
+        self.stalled = {node for known in self.facts.groups.values() for node in known.stalled}
+        """Nodes on which a new replica gets no further."""
         self.receiving: Counter[int] = Counter()
         self.incoming_bytes: defaultdict[int, float] = defaultdict(float)
         for record in self.groups:
@@ -229,9 +233,10 @@ class ClusterState:
                 )
 
     def _count_transfers(self, group: int, present: Sequence[int], voters: Sequence[int]) -> None:
-        for node in voters:
-            if node not in present and node in self.alive:
-                self.sending[self._sender(present, voters)] += 1
+        new = [node for node in voters if node not in present]
+        for node in new:
+            if node in self.alive:
+                self.sending[self._sender(present, voters)] += self.stalled.isdisjoint(new)
                 self.receiving[node] += 1
                 self.incoming_bytes[node] += self.sizes[group]
 

@@ -1,7 +1,7 @@
 """The load report that every node sends to the leader of the topology group once a second.
 
     report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes]
-    group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share]
+    group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share, stalled]
     traffic = [commands, compound, cluster]
 
 Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
@@ -37,6 +37,8 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     """The first slot of the upper half of its data; 0 if that is not known."""
     upper_share: float = 0.0
     """The share of its data in the slots from there on."""
+    stalled: tuple[int, ...] = ()
+    """Nodes whose new replica has not caught up, and gets no further."""
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True):

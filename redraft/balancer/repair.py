@@ -83,11 +83,15 @@ def _lost_replicas(cluster: ClusterState) -> list[LostReplica]:
 def _target(cluster: ClusterState, lost: LostReplica, takers: set[int]) -> int:
     """Return the node with the least data in the best failure domains, 0 if the replica has to wait.
 
-    A node under load comes last.
+    A node under load comes last, but for those on which another replica gets no further.
     """
     record, limits = lost.record, cluster.thresholds
     best = cluster.domains.best(takers, set(record.voters) - {lost.dead})
-    for node in sorted(best, key=lambda node: (node not in cluster.unloaded, cluster.load[node], node)):
+
+    def rank(node: int) -> tuple[bool, bool, float, int]:
+        return node in cluster.stalled, node not in cluster.unloaded, cluster.load[node], node
+
+    for node in sorted(best, key=rank):
         if limits.restores_at_once:
             return node
         if cluster.receiving[node] < limits.receives_per_node:

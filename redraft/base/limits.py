@@ -150,7 +150,7 @@ ENGINE_MEMORY_BYTES_MIN: Final = 64 * KIB
 # Snapshots on their way between nodes.
 SNAPSHOT_SENDS_MAX: Final = 4  # that a node sends at once; more wait, except that of the topology group
 SNAPSHOT_RECEIVES_MAX: Final = 4  # likewise
-SNAPSHOT_STALLED_MS: Final = 10_000  # one whose peer has been silent for so long does not count
+SNAPSHOT_STALLED_MS: Final = 10_000  # one that has got no further for so long does not count
 
 # The node's main loop.
 TICK_MS: Final = 20  # the resolution of all timers of the node

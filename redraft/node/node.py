@@ -17,6 +17,7 @@ from redraft.node.blocking.blocked_keys import BlockedKeys
 from redraft.node.control.cluster_users import ClusterUsers
 from redraft.node.control.controller import Controller
 from redraft.node.control.divisions import Divisions
+from redraft.node.control.fills import Fills
 from redraft.node.control.group_lifecycle import GroupLifecycle
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.control.migration_scheduler import MigrationScheduler
@@ -241,6 +242,7 @@ class Node:
             submit=self.requests.submit,
             client=client,
         )
+        fills = Fills(heartbeat, self.snapshots.sender)
         self.reconciler = Reconciler(
             context,
             startup,
@@ -249,6 +251,7 @@ class Node:
             lifecycle=lifecycle,
             client=client,
             heartbeat=heartbeat,
+            fills=fills,
             work=work,
         )
         self.controller = Controller(
@@ -259,6 +262,7 @@ class Node:
             links=links,
             heartbeat=heartbeat,
             health=health,
+            fills=fills,
             submit=self.requests.submit,
             startup=startup,
         )

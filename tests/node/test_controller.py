@@ -15,6 +15,7 @@ from redraft.balancer.cluster_state import ClusterFacts
 from redraft.balancer.thresholds import Thresholds
 from redraft.base.config import Config
 from redraft.commands import semantics
+from redraft.node.control import fills
 from redraft.node.control.controller import thresholds_of
 from redraft.node.control.reconciler import Reconciler
 from redraft.replica.topology_applier import reason_of
@@ -335,6 +336,34 @@ def test_leader_with_more_learners_than_turns_still_replaces_them(monkeypatch: p
     for group in (1, 2):
         cluster.change(1, Place(group, (1, 2, other), replacing=True))
     assert cluster.run(20_000, until=lambda: not cluster.nodes[1].topology.reconfiguring)
+
+
+@pytest.mark.parametrize("is_restore", [False, True])
+def test_learners_on_a_full_disk_hold_up_no_others(monkeypatch: pytest.MonkeyPatch, is_restore: bool) -> None:
+    """They have both turns of the node that leads all groups, and end once there is room."""
+    monkeypatch.setattr(fills, "STALLED_MS", 1000)
+    cluster = Cluster(3, 3, settings={"controller_dead_node_ms": DEAD_MS})
+    cluster.elect()
+    full, other = cluster.join(1), cluster.join(1)
+    for group in (2, 3):
+        cluster.change(1, Place(group, (1, 2, 3)))
+    assert cluster.run(20_000, until=lambda: {cluster.leader(group) for group in (1, 2, 3)} == {1})
+    cluster.run(500)
+    files, leader = cluster.snapshot_files[full], cluster.nodes[1]
+    capacity, files.capacity = files.capacity, 0
+    for group in (1, 2):
+        cluster.change(1, Place(group, (1, 2, full)))
+    assert cluster.run(5000, until=lambda: leader.replicas[2].raft.configuration.learners == (full,))
+    if is_restore:
+        cluster.crash(3)
+        for node in cluster.nodes.values():
+            node.api.reconfigure(node.context.config.changed(controller=True))
+    else:
+        cluster.change(1, Place(3, (1, 2, other)))
+    assert cluster.run(20_000, until=lambda: other in leader.replicas[3].raft.configuration.voters)
+    assert {1, 2} <= set(leader.topology.reconfiguring)
+    files.capacity = capacity
+    assert cluster.run(20_000, until=lambda: {1, 2}.isdisjoint(leader.topology.reconfiguring))
 
 
 def test_sizes_on_disk_are_reported_as_by_older_nodes_until_the_switch(

@@ -171,6 +171,7 @@ class ClusterStats:
                 configuration=known[1].voters,
                 median_slot=known[1].median_slot,
                 upper_share=known[1].upper_share,
+                stalled=known[1].stalled,
             )
             for group_id in (record.group_id for record in topology.groups)
             if (known := leaders.get(group_id)) is not None

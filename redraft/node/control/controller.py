@@ -37,6 +37,7 @@ from redraft.transport.node_messages import NO_GROUP, LoadReport
 
 if TYPE_CHECKING:
     from redraft.base.config import Config
+    from redraft.node.control.fills import Fills
     from redraft.node.control.topology_follower import TopologyFollower
     from redraft.node.peers.group_leaders import GroupLeaders
     from redraft.node.peers.heartbeat import Heartbeat
@@ -100,6 +101,7 @@ class Controller:
         links: Links,
         heartbeat: Heartbeat,
         health: Health,
+        fills: Fills,
         submit: Callable[[Request], None],
         startup: StartupState,
     ) -> None:
@@ -110,7 +112,7 @@ class Controller:
         self._links = links
         self._submit = submit
         self._startup = startup
-        self._load = LoadReporter(context, replicas, health)
+        self._load = LoadReporter(context, replicas, health, fills)
         self._stats = ClusterStats(topology.known_members, heartbeat)
         self._reported_ms = self._planned_ms = self._warn_at_ms = 0.0
         self._unanswered = self._moving = 0

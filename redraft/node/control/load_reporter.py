@@ -21,6 +21,7 @@ from redraft.topology.slots import SlotRanges
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
+    from redraft.node.control.fills import Fills
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.health import Health
     from redraft.replica.apply import Applier
@@ -56,12 +57,17 @@ class _Median(NamedTuple):
 class LoadReporter:
     """One node's measurements."""
 
-    __slots__ = ("_context", "_cpu", "_cpu_ms", "_health", "_loads", "_measured_ms", "_medians", "_replicas")
+    __slots__ = (
+        "_context", "_cpu", "_cpu_ms", "_fills", "_health", "_loads", "_measured_ms", "_medians", "_replicas",
+    )  # fmt: skip
 
-    def __init__(self, context: NodeContext, replicas: Mapping[int, Replica], health: Health) -> None:
+    def __init__(
+        self, context: NodeContext, replicas: Mapping[int, Replica], health: Health, fills: Fills
+    ) -> None:
         self._context = context
         self._replicas = replicas
         self._health = health
+        self._fills = fills
         self._measured_ms, self._cpu_ms = context.now_ms(), context.clock.cpu_ms()
         self._cpu = 0.0
         self._loads: dict[int, ReplicaLoad] = {}
@@ -113,6 +119,7 @@ class LoadReporter:
             reads,
             tuple(sorted({*configuration.voters, *configuration.outgoing})),
             *self._median(replica, now_ms),
+            tuple(self._fills.stalled.get(group, ())),
         )
 
     def _median(self, replica: Replica, now_ms: float) -> tuple[int, float]:

@@ -6,7 +6,7 @@ have left every group.  Everything is looked at again and again, so nothing depe
 or one leader.
 
 A node fills only a few new replicas at a time (`controller_sends_per_node`), also when the removal of a node
-has changed hundreds of placements at once.
+has changed hundreds of placements at once (`fills`).
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from redraft.topology.state import (
 )
 
 if TYPE_CHECKING:
+    from redraft.node.control.fills import Fills
     from redraft.node.control.group_lifecycle import GroupLifecycle
     from redraft.node.control.topology_client import TopologyClient
     from redraft.node.control.topology_follower import TopologyFollower
@@ -69,7 +70,7 @@ class Reconciler:
         "_checked_ms",
         "_client",
         "_context",
-        "_filling",
+        "_fills",
         "_heartbeat",
         "_hosted",
         "_led_since_ms",
@@ -93,6 +94,7 @@ class Reconciler:
         lifecycle: GroupLifecycle,
         client: TopologyClient,
         heartbeat: Heartbeat,
+        fills: Fills,
         work: PendingWork,
     ) -> None:
         self._context = context
@@ -105,6 +107,7 @@ class Reconciler:
         self._lifecycle = lifecycle
         self._client = client
         self._heartbeat = heartbeat
+        self._fills = fills
         self._work = work
         self._reconciled_ms = self._checked_ms = 0.0
         self._checked: Topology | None = None
@@ -112,8 +115,6 @@ class Reconciler:
         self._rounds: dict[int, int] = {}
         """By group: the last entry when the present round began."""
         self._round_ms = 0.0
-        self._filling = 0
-        """The learners that this node is sending its groups to."""
         self._led_since_ms: dict[int, float] = {}
         """By group: since when it is being reconfigured, with this node as its leader."""
 
@@ -137,7 +138,7 @@ class Reconciler:
             self._end_sessions(replicas[TOPOLOGY_GROUP])
         records = self._topology.records
         moving = [replicas[group] for group in self._topology.reconfiguring if group in replicas]
-        self._filling = sum(self._count_filling(replica.raft) for replica in moving if replica.leads)
+        self._fills.review((each for each in moving if each.leads), self._caught_up, now_ms)
         self._led_since_ms = {
             each.group.group_id: self._led_since_ms.get(each.group.group_id, now_ms)
             for each in moving
@@ -149,9 +150,6 @@ class Reconciler:
         for group in sorted(due, key=lambda group: self._is_whole(replicas[group].raft)):
             self._reconcile(records[group], replicas[group])
 
-    def _count_filling(self, raft: Raft) -> int:
-        return sum(map(self._heartbeat.in_touch, raft.configuration.learners))
-
     def _is_whole(self, raft: Raft) -> bool:
         """Whether all voters of a group answer; the others get their new replicas first."""
         return all(
@@ -159,11 +157,7 @@ class Reconciler:
         )
 
     def _may_fill(self, record: GroupRecord, replica: Replica) -> bool:
-        """Whether the next step may be taken; one that adds learners waits for its turn, and takes it.
-
-        A group with learners has its turn.  They may be more than the turns, taken over from other leaders:
-        groups that waited for each other to replace theirs would wait for ever.
-        """
+        """Whether the next step may be taken; one that adds learners waits for its turn, and takes it."""
         raft, config = replica.raft, self._context.config
         present = raft.configuration
         new = [each for each in record.voters if each not in present.voters and each not in present.learners]
@@ -174,10 +168,7 @@ class Reconciler:
         if not stays and led_ms < HAND_OVER_MS:
             return False
         turns = max(config.controller_sends_per_node, config.controller_restores_at_once)
-        if self._filling >= turns and not self._count_filling(raft):
-            return False
-        self._filling += sum(map(self._heartbeat.in_touch, new))
-        return True
+        return self._fills.take_turn(replica, new, turns)
 
     def _announce(self, topology: Topology) -> None:
         """Put this node's addresses and locality into the topology where they have changed."""

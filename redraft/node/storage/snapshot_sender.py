@@ -59,8 +59,8 @@ class SnapshotTransfer:
     """One snapshot to one follower."""
 
     __slots__ = (
-        "acked", "asked_ms", "begin_ms", "group", "heard_ms", "peer", "probing", "replica", "sent", "source",
-        "takes_files", "term", "transfer_id",
+        "acked", "advanced_ms", "asked_ms", "begin_ms", "furthest", "group", "heard_ms", "peer", "probing",
+        "replica", "sent", "source", "takes_files", "term", "transfer_id",
     )  # fmt: skip
 
     def __init__(self, replica: Replica, peer: int) -> None:
@@ -77,6 +77,8 @@ class SnapshotTransfer:
         """It was asked, and has not answered."""
         self.acked = self.sent = 0
         self.heard_ms = self.asked_ms = 0.0
+        self.furthest, self.advanced_ms = 0, 0.0
+        """The most that the follower has had of this source, and since when: a full disk loses it again."""
         self.begin_ms = 0.0
         """It waits until then after a failure."""
 
@@ -169,6 +171,8 @@ class SnapshotSender:
         elif source.has(offset):  # else the reply is of an earlier transfer
             transfer.sent = offset if transfer.probing else max(transfer.sent, offset)
             transfer.acked, transfer.probing = offset, False
+            if offset > transfer.furthest:
+                transfer.furthest, transfer.advanced_ms = offset, transfer.heard_ms
             source.release(offset)
             self._send_chunks(transfer)
 
@@ -212,7 +216,7 @@ class SnapshotSender:
         if transfer.peer not in self._links.by_peer or now_ms < transfer.begin_ms:
             return False
         moving = sum(
-            each.source is not None and now_ms - each.heard_ms < SNAPSHOT_STALLED_MS
+            each.source is not None and now_ms - each.advanced_ms < SNAPSHOT_STALLED_MS
             for each in self._transfers.values()
         )
         return moving < SNAPSHOT_SENDS_MAX or transfer.group == TOPOLOGY_GROUP
@@ -226,7 +230,8 @@ class SnapshotSender:
         source = transfer.source = source or self._sources.open_stream(replica, follower.snapshot_index)
         source.on_ready = partial(self._advance, transfer)
         transfer.transfer_id = TRANSFER_ID_MIN + self._sources.new_id()
-        transfer.heard_ms = self._context.now_ms()
+        transfer.heard_ms = transfer.advanced_ms = self._context.now_ms()
+        transfer.furthest = 0
         self.begun(transfer.group, transfer.peer, source.index)
 
     def _may_send_files(self, peer: int) -> bool:
