@@ -3,6 +3,7 @@
     CreateGroup  adds a group without slots
     SplitGroup   adds a group and begins a migration of slots to it; in place, if all nodes know how
     SplitDecided the parent's log has begun a split in place, or has declined it: then the slots are copied
+    AdoptSplit   records a split in place that only the parent's log knows of (`redraft recover`)
     MergeGroups  begins a migration of all slots to another group, and marks the source as dropping
     DropGroup    marks a group without slots as dropping
     ForgetGroup  removes a dropping group that has no slots and no migration
@@ -52,6 +53,15 @@ class SplitDecided(msgspec.Struct, frozen=True, tag="split_decided"):
     in_place: bool
 
 
+class AdoptSplit(msgspec.Struct, frozen=True, tag="adopt_split"):
+    """Record a split under the ids in its parent's log, unless it is known.  From release 0.3 on."""
+
+    migration_id: int
+    slots: SlotRanges
+    parent: int
+    child: int
+
+
 class MergeGroups(msgspec.Struct, frozen=True, tag="merge_groups"):
     """Move all slots of a group to another one, then drop it.  Answer: the migration's id."""
 
@@ -71,7 +81,7 @@ class ForgetGroup(msgspec.Struct, frozen=True, tag="forget_group"):
     group_id: int
 
 
-GroupCommand = CreateGroup | SplitGroup | SplitDecided | MergeGroups | DropGroup | ForgetGroup
+GroupCommand = CreateGroup | SplitGroup | SplitDecided | AdoptSplit | MergeGroups | DropGroup | ForgetGroup
 
 
 class Groups(NamedTuple):
@@ -99,6 +109,8 @@ def apply_groups(
             return split if isinstance(split, str) or not in_place else (_in_place(split[0], index), split[1])
         case SplitDecided():
             return _decide(known, command), index
+        case AdoptSplit():
+            return _adopt(known, command, index)
         case MergeGroups():
             return _merge(known, command, index)
         case DropGroup():
@@ -181,6 +193,19 @@ def _in_place(known: Groups, index: int) -> Groups:
     )
     migrations = (*known.migrations[:-1], replace(migration, stored_in_place=True))
     return _with_group(known, born)._replace(migrations=migrations)
+
+
+def _adopt(known: Groups, command: AdoptSplit, index: int) -> tuple[Groups, int] | str:
+    parent = _group(known, command.parent)
+    if parent is None or command.child < known.next_id:
+        return known, index
+    created = _create(known._replace(next_id=command.child), parent.voters, index)
+    if isinstance(created, str):
+        return created
+    grown, begin = created[0], BeginMigration(command.slots, command.parent, command.child)
+    groups, migrations, refused = apply_migration(grown.groups, grown.migrations, begin, command.migration_id)
+    next_migration_id = max(known.next_migration_id, command.migration_id + 1)
+    return refused or (_in_place(Groups(groups, migrations, grown.next_id, next_migration_id), index), index)
 
 
 def _decide(known: Groups, command: SplitDecided) -> Groups:

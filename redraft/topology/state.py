@@ -27,6 +27,7 @@ from redraft.base.limits import NODES_MAX
 from redraft.topology.cluster_map import ClusterMap
 from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import (
+    AdoptSplit,
     CreateGroup,
     DropGroup,
     ForgetGroup,
@@ -191,6 +192,7 @@ Command = (
     | CreateGroup
     | SplitGroup
     | SplitDecided
+    | AdoptSplit
     | MergeGroups
     | DropGroup
     | ForgetGroup
@@ -289,7 +291,15 @@ def apply(
             return _recover(topology, command, index)
         case BeginMigration() | CancelMigration() | MigrationAccepted() | EndMigration():
             return _change_migrations(topology, command, index)
-        case CreateGroup() | SplitGroup() | SplitDecided() | MergeGroups() | DropGroup() | ForgetGroup():
+        case (
+            CreateGroup()
+            | SplitGroup()
+            | SplitDecided()
+            | AdoptSplit()
+            | MergeGroups()
+            | DropGroup()
+            | ForgetGroup()
+        ):
             return _change_groups(topology, command, index, splits_in_place)
         case ChangeUsers():
             return _change_users(topology, command, index)

@@ -9,6 +9,7 @@ nodes of the old cluster, and those of another cluster that was recovered from t
 A group without a replica on this node is lost.  A new group with another id replaces it, because the log of
 the old one would start with the slots that it had initially, which may have been migrated since.
 A group that is being split off is not lost if its parent is here and still has its keys: the split goes on.
+If only the parent knows of that split, the topology is told first: the slots are frozen for good.
 
 Invariant: all logs are written before the new cluster id is saved.  Repeating it after a crash in between is
 harmless.
@@ -17,23 +18,27 @@ harmless.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 import msgspec
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.limits import MIB
+from redraft.keyspace.slot_ownership import SlotOwnership
 from redraft.node.startup.bootstrap import InitialCluster
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.storage.replica_loader import align_log
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState
-from redraft.replica.request_batch import decode_header, encode_batch, encode_payload, mark
+from redraft.replica.request_batch import decode_header, decode_split, encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import checkpoint_header, checkpoint_ownership, stored_ownership
 from redraft.replica.topology_applier import topology_request
 from redraft.snapshot.store import SnapshotStore
-from redraft.topology.group_changes import SplitDecided
+from redraft.state.splits import Action
+from redraft.topology.group_changes import AdoptSplit, SplitDecided
 from redraft.topology.records import MigrationRecord, Topology
+from redraft.topology.slots import ranges_of
 from redraft.topology.state import TOPOLOGY_GROUP, Recover
 from redraft.wal.group_log import GroupLog
 from redraft.wal.write_ahead_log import WriteAheadLog
@@ -42,6 +47,8 @@ TIMED = (EntryKind.BATCHES, EntryKind.EXPIRE, EntryKind.CLOCK_OFFSET, EntryKind.
 """Entries that advance the group's clock."""
 LOG_BYTES_MAX = 1 << 30
 """Larger than the log of a topology group."""
+READ_BYTES = 4 * MIB
+"""Of the log of another group, at once."""
 
 
 @dataclass(frozen=True)
@@ -56,6 +63,8 @@ class RecoveryPlan:
     """The clock of the topology group."""
     ended_splits: tuple[int, ...]
     """Those of the topology's splits in place whose parent has deleted the slots."""
+    unknown_splits: tuple[AdoptSplit, ...]
+    """Splits in place that a parent has begun, and the topology may not have."""
 
 
 def examine(
@@ -71,11 +80,17 @@ def examine(
     `topology` is the newest one that the node has seen.  `checkpoints` are those of its engines, by group.
     Raises DirectoryError or CorruptionError if the node cannot become the cluster.
     """
+    begun: dict[tuple[int, int], AdoptSplit] = {}  # by child and entry; parents come before their children
     for group in (TOPOLOGY_GROUP, *(each.group_id for each in topology.groups)):
         if group in store.damaged:
             raise CorruptionError(f"{store.damaged[group]}. Recover another node of the cluster.")
-        if group not in directory.dropped and not _rests_on_parent(group, topology, store, checkpoints):
-            _align_log(log.group(group), group, store, checkpoints.get(group), directory)
+        if group in directory.dropped:
+            continue
+        view, has_state = log.group(group), group in store.newest or group in checkpoints
+        if has_state or (group, view.first_index - 1) not in begun:  # else the start divides its parent again
+            _align_log(view, group, store, checkpoints.get(group), directory)
+        for index, split in _open_splits(view, group, store, checkpoints):
+            begun[split.child, index] = split
     if log.group(TOPOLOGY_GROUP).last_index < topology.epoch and topology.epoch > 1:
         raise DirectoryError(
             f"The node in {directory.path} does not have the cluster's whole topology: recover another one."
@@ -100,25 +115,44 @@ def examine(
     snapshot = store.newest.get(TOPOLOGY_GROUP)
     snapshot_ms = snapshot.header.clock_ms if snapshot is not None else 0
     clock_ms = max(snapshot_ms, _clock_ms(log.group(TOPOLOGY_GROUP)))
-    return RecoveryPlan(initial.node_id, initial.cluster_id, present, missing, clock_ms, ended)
+    by_child = {child: begun[child, index] for child, index in sorted(begun)}
+    unknown = tuple(split for child, split in by_child.items() if child >= topology.next_group_id)
+    return RecoveryPlan(initial.node_id, initial.cluster_id, present, missing, clock_ms, ended, unknown)
 
 
 def _has_ended(split: MigrationRecord, store: SnapshotStore, checkpoints: Mapping[int, bytes]) -> bool:
     """Whether the parent's state on disk is after a split's END; one that is only in the log would wait."""
-    snapshot, checkpoint = store.newest.get(split.source), checkpoints.get(split.source)
-    states = (
-        stored_ownership(store.items(snapshot)) if snapshot is not None else None,
-        checkpoint_ownership(checkpoint) if checkpoint is not None else None,
-    )
-    return any(each is not None and each.is_closed(split.migration_id) for each in states)
+    _index, ownership = _newest_state(split.source, store, checkpoints)
+    return ownership is not None and ownership.is_closed(split.migration_id)
 
 
-def _rests_on_parent(
-    group: int, topology: Topology, store: SnapshotStore, checkpoints: Mapping[int, bytes]
-) -> bool:
-    """Whether a split has made a group whose first state is not on disk: the start makes that again."""
-    record = topology.group(group)
-    return record is not None and record.birth is not None and group not in {*store.newest, *checkpoints}
+def _newest_state(
+    group: int, store: SnapshotStore, checkpoints: Mapping[int, bytes]
+) -> tuple[int, SlotOwnership | None]:
+    """Return the last entry in a group's state on disk, and its slots as of then."""
+    snapshot, checkpoint = store.newest.get(group), checkpoints.get(group)
+    index = checkpoint_header(checkpoint).index if checkpoint is not None else 0
+    if snapshot is not None and snapshot.index > index:
+        return snapshot.index, stored_ownership(store.items(snapshot))
+    return index, checkpoint_ownership(checkpoint) if checkpoint is not None else None
+
+
+def _open_splits(
+    view: GroupLog, group: int, store: SnapshotStore, checkpoints: Mapping[int, bytes]
+) -> Iterator[tuple[int, AdoptSplit]]:
+    """Yield the splits that a group's state on disk has begun, or its log begins, each with its entry."""
+    index, ownership = _newest_state(group, store, checkpoints)
+    for migration, each in ownership.outgoing.items() if ownership is not None else ():
+        if each.split is not None:
+            yield each.split.index, AdoptSplit(migration, tuple(ranges_of(each.slots)), group, each.target)
+    index = max(index, view.first_index - 1)
+    while index < view.last_index:
+        for entry in view.slice(index + 1, view.last_index + 1, READ_BYTES):
+            index = entry.index
+            if entry.kind == EntryKind.SPLIT:
+                step = decode_split(entry.data)
+                if step.action is not Action.END:
+                    yield index, AdoptSplit(step.migration, step.slots, group, step.child)
 
 
 def _align_log(
@@ -166,7 +200,8 @@ def _take_over(view: GroupLog, group: int, plan: RecoveryPlan, incarnation: int)
     view.save(HardState(term, node_id))
     entries = [Entry(term, last_index + 1, EntryKind.CONFIGURATION, Configuration((node_id,)).encode())]
     if group == TOPOLOGY_GROUP:
-        commands = [topology_request(SplitDecided(each, in_place=True)) for each in plan.ended_splits]
+        commands = [topology_request(each) for each in plan.unknown_splits]
+        commands += [topology_request(SplitDecided(each, in_place=True)) for each in plan.ended_splits]
         commands.append(topology_request(Recover(node_id, plan.missing_groups)))
         batch = encode_batch(node_id, incarnation, 1, 1, True, [mark(1, 2)] * len(commands), commands)
         payload = encode_payload(plan.clock_ms, 0, False, [batch])
