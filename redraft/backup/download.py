@@ -42,6 +42,7 @@ from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.engine.disk_store import fsync_path
+from redraft.node.storage.snapshot_sources import NO_ROOM
 from redraft.snapshot.format import SnapshotCorruptionError
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transfer.client import Client, Endpoint, RefusedError, UnavailableError
@@ -58,6 +59,9 @@ FOLLOWED_BYTES_MIN: Final = 64 * KIB
 """A shorter reply means that the end of a log is near."""
 RESTARTS_MAX: Final = 3
 """How often a group is copied anew because its node has not kept what was needed."""
+GROWTHS_MAX: Final = 16
+"""How often besides because its store needed room.  Each time a B+ tree gets a map of several times the size,
+so a later copy ends however much clients write; the limit is for a disk that keeps filling up."""
 
 log = logging.getLogger("redraft.backup")
 
@@ -217,7 +221,8 @@ class _Download:
         """By node."""
         self._waiting: list[int] = []
         """Groups whose copy has not begun."""
-        self._restarts: Counter[int] = Counter()
+        self._restarts: Counter[tuple[int, bool]] = Counter()
+        """By group, and by whether its store needed room."""
         self._bytes = 0
         self._followed_at = time.monotonic()
         self._failing_since: float | None = None
@@ -394,8 +399,9 @@ class _Download:
 
     def _restart(self, group: int, why: str) -> NoReturn:
         self._discard(group)
-        self._restarts[group] += 1
-        if self._restarts[group] > RESTARTS_MAX:
+        has_grown = NO_ROOM in why
+        self._restarts[group, has_grown] += 1
+        if self._restarts[group, has_grown] > (GROWTHS_MAX if has_grown else RESTARTS_MAX):
             raise BackupError(why)
         log.warning("Group %d is copied anew. %s", group, why)
         raise UnavailableError(why)

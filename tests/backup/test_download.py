@@ -10,8 +10,9 @@ from redraft.backup import download, state
 from redraft.backup.manifest import MANIFEST, BackupError, read_manifest
 from redraft.backup.state import open_backup
 from redraft.base.errors import CorruptionError
+from redraft.engine import btree
 from redraft.engine.interface import Chunk
-from redraft.node.storage import backup_holds
+from redraft.node.storage import backup_holds, snapshot_sources
 from redraft.snapshot.format import Decoder
 from tests.backup.site import Site
 from tests.node.test_checkpoints import OnDisk
@@ -170,6 +171,29 @@ def test_a_stream_that_was_given_up_is_begun_anew(filled, caplog):
     filled.back_up()
     assert "Group 2 is copied anew" in caplog.text
     assert filled.restored() == KEYS
+
+
+def test_a_tree_may_outgrow_its_map_more_often_than_a_copy_may_fail(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(btree, "MAP_BYTES_MIN", 1 << 16)
+    monkeypatch.setattr(btree, "MAP_FACTOR", 2)
+    monkeypatch.setattr(snapshot_sources, "STEP_KEYS", 1)
+    monkeypatch.setattr(backup_holds, "READ_BYTES", 4000)
+    monkeypatch.setattr(download, "RESTARTS_MAX", 0)
+    kind = partial(OnDisk, path=tmp_path)
+    with Site(tmp_path, size=1, kind=kind, engine="btree", engine_memory_bytes=64 << 10) as site:
+        client, values = site.client(), {}
+
+        def write(numbers):
+            new = {f"{{b}}{number}": str(site.unix_ms) * 300 for number in numbers}
+            values.update(new)
+            assert client.call("MSET", *(word for pair in new.items() for word in pair)) == "OK"
+            site.run(60)
+
+        write(range(20))
+        site.before_call = lambda _node, words: words[0] == "BACKUP-READ" and write(range(20))
+        site.back_up()
+        assert "Group 1 is copied anew" in caplog.text
+        assert site.restored() == values
 
 
 def test_groups_on_other_nodes(tmp_path):

@@ -31,7 +31,7 @@ from redraft.node.storage.saves import Saves
 from redraft.node.storage.slice_size import SliceSize
 from redraft.node.storage.snapshot_receiver import SnapshotReceiver
 from redraft.node.storage.snapshot_sender import SnapshotSender
-from redraft.node.storage.snapshot_sources import SnapshotSources
+from redraft.node.storage.snapshot_sources import NO_ROOM, SnapshotSources
 from redraft.replica.snapshot_conversion import SnapshotBuilder
 
 if TYPE_CHECKING:
@@ -287,7 +287,7 @@ class SnapshotScheduler:
 
     def _checkpoint_failed(self, replica: Replica) -> None:
         """Writes come first: while a B+ tree is read, it can neither grow its map nor reuse its pages."""
-        self.sources.take_view(replica, "the engine had no room for new writes meanwhile")
+        self.sources.take_view(replica, NO_ROOM)
 
     def _begin(self, replica: Replica) -> None:
         assert self._writer is None

@@ -48,6 +48,8 @@ GIVE_WAY_MS: Final = 5000.0
 """The same if somebody waits for the view."""
 KEY_OVERHEAD_BYTES: Final = 8
 """In the common format."""
+NO_ROOM: Final = "the engine had no room for new writes meanwhile"
+"""Why a stream has given way to a checkpoint.  Backups look for these words."""
 READ_BYTES: Final = 1 * MIB
 READS_AHEAD: Final = 4
 """A source of files has so many pieces of READ_BYTES in memory, or in the worker."""
