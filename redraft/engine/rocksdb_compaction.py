@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import logging
 import shutil
 import threading
 from collections import deque
@@ -65,6 +66,8 @@ DELAY_STEP_S: Final = 0.05
 STALL_FILES: Final = 64
 """Files in level 0 at which RocksDB delays a bulk load, which keeps the interpreter's lock meanwhile."""
 _EVERYTHING: Final = (b"", b"\xff" * 16)
+
+log = logging.getLogger("redraft.node")
 
 
 def set_compaction_options(options: Options) -> None:
@@ -122,8 +125,8 @@ class Compactions:
     """One store's.  The thread that writes to the store calls the methods."""
 
     __slots__ = (
-        "_batches", "_closed", "_db", "_deleted", "_failed", "_is_queued", "_levels", "_path", "_reclaimed",
-        "_requested", "_running", "_state", "_steps", "changing",
+        "_batches", "_closed", "_db", "_deleted", "_failed", "_failure", "_is_queued", "_levels", "_path",
+        "_reclaimed", "_requested", "_running", "_state", "_steps", "changing",
     )  # fmt: skip
 
     def __init__(self, db: Any, path: Path) -> None:
@@ -137,6 +140,8 @@ class Compactions:
         self._state = threading.Lock()
         """Guards `_is_queued` and the counts of requests."""
         self._is_queued = self._failed = False
+        self._failure = ""
+        """The last unexpected error, which is logged once."""
         self._requested = self._reclaimed = 0
         self._deleted: list[KeyRange] = []
         """Where keys were deleted since space was last reclaimed.  If that is not known, it is everywhere."""
@@ -233,11 +238,22 @@ class Compactions:
         _THREAD.add(self)
 
     def step(self) -> bool:
-        """Make one compaction; return whether another may follow."""
+        """Make one compaction; return whether another may follow.  Never raises: all stores share the thread.
+
+        After an error the next write or `reclaim` begins again.
+        """
+        has_raised = False
         with self._running:
-            for _ in () if self._closed.is_set() else self._steps:
-                return True
+            try:
+                for _ in () if self._closed.is_set() else self._steps:
+                    return True
+            except BaseException as error:  # a panic of rocksdict is no Exception
+                has_raised = True
+                if repr(error) != self._failure and not self._closed.is_set():
+                    log.exception("%s: a compaction has failed, and is tried again", self._path)
+                self._failure = repr(error)
         with self._state:
+            self._failed |= has_raised and self._reclaimed != self._requested
             self._is_queued = False
         return False
 
@@ -272,8 +288,10 @@ class Compactions:
         if not share or _free_bytes(self._path) < needed:
             return False
         self._set(enable_blob_garbage_collection="true", blob_garbage_collection_age_cutoff=share)
-        self._compact(None, None, BottommostLevelCompaction.force_optimized())
-        self._set(enable_blob_garbage_collection="false")
+        try:
+            self._compact(None, None, BottommostLevelCompaction.force_optimized())
+        finally:
+            self._set(enable_blob_garbage_collection="false")
         return True
 
     def _compact(self, low: bytes | None, high: bytes | None, bottom: BottommostLevelCompaction) -> None:

@@ -130,6 +130,30 @@ def test_compaction_that_was_refused_is_reported_and_repeated(
     assert store._compactions.space.total < KEYS * 50
 
 
+@pytest.mark.parametrize("kind", [ValueError, BaseException])
+def test_unexpected_error_of_a_compaction_is_logged_once_and_ends_no_thread(
+    store: RocksDBStore,
+    queued: list[Compactions],
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    kind: type[BaseException],
+) -> None:
+    fill(store, 500, random.Random(8))
+    store.delete_ranges([(b"", END)])
+    with monkeypatch.context() as patch:
+        patch.setattr(Compactions, "_compact", Mock(side_effect=kind("surprise")))
+        for anew in (True, False):
+            assert not store.reclaim(anew=anew)
+            compact(queued)
+            with pytest.raises(OSError, match="compaction failed"):
+                store.reclaim(anew=False)
+    assert caplog.text.count("a compaction has failed") == 1
+    assert not store.reclaim(anew=False)
+    compact(queued)
+    assert store.reclaim(anew=False)
+    assert store._compactions.space.total < KEYS * 50
+
+
 def test_many_small_blob_files_are_merged() -> None:
     assert Space(tables=1 << 20, blobs=1 << 20, garbage=0, blob_files=100).share_to_clean(4) == 1
     assert Space(tables=1 << 20, blobs=1 << 30, garbage=0, blob_files=100).share_to_clean(4) == 0
