@@ -145,7 +145,8 @@ class Node:
             work=work,
             archived_index=self.archiver.pinned_index,
         )
-        self.hosted.before_release = self._before_release
+        self.hosted.before_release = self.snapshots.cancel
+        self.hosted.before_log_loss = self.archiver.before_log_loss
         self._weigher = Weigher(context, replicas, self.snapshots.checkpoints)
         self.reloads = Reloads(self.hosted, self.snapshots)
         self._steady_wall_clock = SteadyWallClock(startup.metadata)
@@ -301,10 +302,6 @@ class Node:
         self._was_thrifty = False
         """Whether spare replicas waited for the last tick."""
         self._beat_ms = self._expired_ms = self._balanced_ms = 0.0
-
-    def _before_release(self, replica: Replica) -> None:
-        self.snapshots.cancel(replica)
-        self.archiver.before_release(replica)
 
     # ---- inputs ----
 

@@ -67,13 +67,13 @@ class Replica:
         "await_unlock",
         "batches",
         "batches_bytes",
-        "born_index",
         "borrows",
         "clock",
         "group",
         "holds_writes",
         "known_leadership",
         "large_index",
+        "opened_log",
         "proposed",
         "quorum_checked",
         "raft",
@@ -102,8 +102,8 @@ class Replica:
         """Until then the core has nothing to do by itself, unless it takes an input."""
         self.synced = raft.last_index, raft.log.term(raft.last_index)
         """The index and term of the last entry on this node's disk."""
-        self.born_index = 0
-        """If a split has made it in this process, the entry of its first state: it has none up to there."""
+        self.opened_log = range(raft.log.first_index, raft.last_index + 1)
+        """The entries that it had when it was opened or took a snapshot: it never has earlier ones."""
         self.borrows = False
         """Whether a split has made it, and its first state is not on disk yet (`node.control.divisions`)."""
         self.holds_writes = False

@@ -202,3 +202,22 @@ def test_a_replica_that_goes_before_it_is_archived_is_reported(site):
     client.call("REDRAFT", "MOVE-GROUP", 1, 2, 3)
     assert site.cluster.run(10_000, until=lambda: 1 not in site.cluster.nodes[1].replicas)
     assert client.info("archive_holes") == "1"
+
+
+def test_a_replica_that_goes_before_the_archive_is_read_again_is_no_hole(site):
+    """The archive has all its entries from the process before."""
+    site.client().call("SET", "b", 1)
+    site.ship()
+    site.restart(3)
+    site.run(1000)
+    node = site.cluster.nodes[3]
+    replica = node.replicas[1]
+    assert replica.applier.applied_index == site.writers[3].recover()[1]
+    node.archiver.before_log_loss(replica)
+    assert not node.archiver.holes
+    site.client().call("SET", "b", 2)
+    site.run(100)
+    node.hosted.reload(replica)  # it keeps its log
+    assert not node.archiver.holes
+    node.archiver.before_log_loss(replica)
+    assert node.archiver.holes == 1

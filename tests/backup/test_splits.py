@@ -121,3 +121,17 @@ def test_a_split_while_the_archive_fails_is_no_hole(site):
     site.ship()
     assert site.restored(None) == strings(site)
     assert not any(node.archiver.holes for node in site.cluster.nodes.values())
+
+
+def test_a_restart_after_a_split_while_the_archive_fails_is_no_hole(site):
+    """The child's log begins after its first entry, and the new process has not seen why."""
+    site.ship()
+    site.client().call("REDRAFT", "SPLIT-GROUP", 1)
+    finish_splits(site, 4)
+    site.run(1000)
+    site.restart(3)
+    archiver = site.cluster.nodes[3].archiver
+    archiver.failure, archiver.positions = "No space left on device", site.writers[3].recover()
+    site.ship(3)
+    assert archiver.positions[4]
+    assert not archiver.holes

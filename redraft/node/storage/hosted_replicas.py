@@ -33,8 +33,8 @@ class HostedReplicas:
     """One node's; `replicas` has them by group."""
 
     __slots__ = (
-        "_failure", "_gateways", "_leaders", "_loader", "_log", "_metadata", "_work", "before_release",
-        "installed_count", "lends", "may_end_split", "replicas", "topology_installed",
+        "_failure", "_gateways", "_leaders", "_loader", "_log", "_metadata", "_work", "before_log_loss",
+        "before_release", "installed_count", "lends", "may_end_split", "replicas", "topology_installed",
     )  # fmt: skip
 
     def __init__(
@@ -60,6 +60,8 @@ class HostedReplicas:
         """How many snapshots took the place of a replica's state."""
         self.before_release: Callable[[Replica], None] = _ignore
         """Called with a replica whose state is about to be replaced or dropped: let go of it."""
+        self.before_log_loss: Callable[[Replica], None] = _ignore
+        """Called too if its log goes with that state."""
         self.topology_installed: Callable[[], None] = _nothing
         """Called when a snapshot took the place of the topology group's state."""
         self.lends: Callable[[int], bool] = lambda _group: False
@@ -153,7 +155,8 @@ class HostedReplicas:
         self._metadata.clear_dropped(group)  # from now on the replica answers for what it says
         replica.raft.restore(index, term, configuration)
         self.before_release(replica)
-        replica.applier = applier
+        self.before_log_loss(replica)
+        replica.applier, replica.opened_log = applier, range(index + 1, index + 1)
         self.watch(replica)
         self.installed_count += 1
         self._gateways[group].state_replaced()
@@ -214,6 +217,7 @@ class HostedReplicas:
         group = replica.group.group_id
         gateway = self._gateways[group]
         self.before_release(replica)
+        self.before_log_loss(replica)
         self._log.flush()
         del self.replicas[group]
         self._work.discard_replica(replica, gateway)

@@ -2,6 +2,9 @@
 
 Every replica does so, whoever leads: a fail-over needs no hand-over, and one node's files mend the holes in
 another's.  `LogArchiver` chooses the frames; `ship` has a thread write them, so a slow archive delays nobody.
+
+A *hole* is counted only where entries are known to be missing.  A group's archive may begin with any entry:
+its replica came from a split or a snapshot, or is older than the archive.
 """
 
 from __future__ import annotations
@@ -100,23 +103,23 @@ class LogArchiver:
                 first = max(index + 1, replica.raft.log.first_index)
                 if first > end:
                     break
-                if first > max(index, replica.born_index) + 1 and (index or self.failure):
-                    self._note_hole(group, index + 1)
+                if first > (wanted := index + 1 if index else replica.opened_log.start):
+                    self._note_hole(group, wanted)
                 entries = replica.raft.log.slice(first, end + 1, FRAME_BYTES)
                 index = entries[-1].index
                 yield Frame(Kind.ENTRIES, encode_entries(entries), group, first, index)
         if watermarks:
             yield Frame(Kind.WATERMARKS, msgspec.msgpack.encode(watermarks))
 
-    def before_release(self, replica: Replica) -> None:
+    def before_log_loss(self, replica: Replica) -> None:
         """A replica is about to lose its log."""
-        group = replica.group.group_id
-        if (
-            (index := self.pinned_index(group)) is not None
-            and self._lag_s() > RETRY_S
-            and max(index, replica.born_index) < replica.applier.applied_index
-        ):
-            self._note_hole(group, index + 1)
+        group, opened = replica.group.group_id, replica.opened_log
+        if (index := self.pinned_index(group)) is None or self._lag_s() <= RETRY_S:
+            return
+        # Until the archive has been read, it may have all that an earlier process had.
+        wanted = index + 1 if index else opened.start if self.positions else opened.stop
+        if wanted <= replica.applier.applied_index:
+            self._note_hole(group, wanted)
 
     def _note_hole(self, group: int, first: int) -> None:
         if self._hole_starts.get(group) != first:

@@ -282,7 +282,6 @@ class ReplicaLoader:
         self.stateless.discard(number)
         replica = self._replica(group, applier, configuration, waits=waits or bool(view.configurations()))
         replica.raft.log_was_written()
-        replica.born_index = point.index
         return replica
 
     # ---- a state beside the one that a replica has ----
