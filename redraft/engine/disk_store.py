@@ -221,6 +221,15 @@ class DiskStore(Protocol):
 class SentStore(DiskStore, Protocol):
     """A store with a `file_format`."""
 
+    def pause_compactions(self) -> None:
+        """A copy is about to be sent, and would keep the files that are replaced: avoid that for a while.
+
+        Runs in a worker, between writes.  The store ends the pause by itself before it falls behind.
+        """
+
+    def resume_compactions(self) -> None:
+        """Follows each `pause_compactions`, in the same way; the store may be closed by then."""
+
     def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
         """Read all keys and values of a closed store of this format; yield the bytes of each short step.
 

@@ -18,7 +18,7 @@ import importlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from rocksdict import (
     AccessType,
@@ -40,6 +40,7 @@ from redraft.accel import library_reads
 from redraft.accel.library_syncs import redirect_syncs, unlocked_syncs
 from redraft.base.read_gate import ReadGate
 from redraft.engine.disk_store import (
+    PAGE_BYTES_MAX,
     KeyRange,
     Page,
     PageRequest,
@@ -90,8 +91,10 @@ VERIFIED_ROWS: Final = 1000
 """In one step of `verify_copy`: about a millisecond with the interpreter's lock."""
 VERIFIED_CACHE_BYTES: Final = 1 << 20
 """`verify_copy` has its own cache: in the shared one a block of the original stands in for the copy's."""
-_END: Final = b"\xff" * 64
-"""After all keys."""
+VERIFIED_AHEAD_BYTES: Final = 1 << 20
+"""What `verify_copy` reads ahead in a file, so that the disk works while it verifies."""
+
+T = TypeVar("T")
 
 _LIBRARY: Final = importlib.import_module("rocksdict.rocksdict")
 redirect_syncs(_LIBRARY)
@@ -302,6 +305,15 @@ class RocksDBStore:
         ):
             Checkpoint(self._db).create_checkpoint(str(partial))
 
+    def pause_compactions(self) -> None:
+        """See `SentStore.pause_compactions`."""
+        with _errors(self._path):
+            self._compactions.pause()
+
+    def resume_compactions(self) -> None:
+        """See `SentStore.resume_compactions`."""
+        self._compactions.resume()
+
     def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
         """See `SentStore.verify_copy`.  rocksdict has no call for it, but an iterator verifies each block."""
         blamed, access = self._path if is_own else path, AccessType.read_only()
@@ -315,15 +327,15 @@ class RocksDBStore:
             if ".sst" in str(error) or ".blob" in str(error):
                 raise note_damage(blamed, str(error.__cause__)) from error
             return
+        scan = _Scan(db)
         try:
-            low, is_last = b"", False
+            is_last = False
             while not is_last:
-                request = PageRequest(low, _END, reverse=False, rows_max=VERIFIED_ROWS, is_bulk=True)
                 with _errors(blamed, of_copy=not is_own):
-                    rows, is_last = _read_page(db, request, wait=True, tells_waits=self.tells_waits)
-                low = rows[-1][0] + b"\0" if rows else low
-                yield sum(len(key) + len(value) for key, value in rows)
+                    is_last = _read_unlocked(scan.step, VERIFIED_AHEAD_BYTES, tells_waits=self.tells_waits)
+                yield scan.take_bytes()
         finally:
+            scan.close()
             with contextlib.suppress(Exception):  # it tries to flush
                 db.close()
 
@@ -401,16 +413,62 @@ class RocksDBView:
         self._iterator = None
 
 
+class _Scan:
+    """Reads all keys and values of a store, and keeps none."""
+
+    __slots__ = ("_bytes", "_db", "_iterator", "_last")
+
+    def __init__(self, db: Rdict) -> None:
+        self._db = db
+        self._iterator: Any = None
+        self._last: bytes | None = None
+        self._bytes = 0
+
+    def step(self) -> bool:
+        """Read on; return whether that was all.  After an error it goes on with a new iterator."""
+        iterator, self._iterator = self._iterator, None
+        if iterator is None:
+            options: Any = ReadOptions()
+            options.fill_cache(False)
+            iterator = self._db.iter(options)
+            iterator.seek(b"" if self._last is None else self._last + b"\0")
+        valid, key, value, advance = iterator.valid, iterator.key, iterator.value, iterator.next
+        for _ in range(VERIFIED_ROWS):
+            if not valid() or self._bytes >= PAGE_BYTES_MAX:
+                break
+            self._last = last = key()
+            self._bytes += len(last) + len(value())
+            advance()
+        if valid():
+            self._iterator = iterator
+            return False
+        iterator.status()
+        return True
+
+    def take_bytes(self) -> int:
+        """Return how much was read since the last call."""
+        count, self._bytes = self._bytes, 0
+        return count
+
+    def close(self) -> None:
+        """Release the store."""
+        self._iterator = None
+
+
 def _read_page(db: Rdict, request: PageRequest, *, wait: bool, tells_waits: bool) -> Page:
-    rows: list[tuple[bytes, bytes]] = []
+    fill = functools.partial(_fill_page, db, request, [])
+    if tells_waits and not wait:
+        return library_reads.without_waiting(fill)
+    return _read_unlocked(fill, request.rows_max * AHEAD_BYTES_PER_ROW, tells_waits=tells_waits)
+
+
+def _read_unlocked(read: Callable[[], T], ahead_bytes: int, *, tells_waits: bool) -> T:
+    """Call a function that goes on where it was refused; wait for the disk without the interpreter's lock."""
     for _ in range(REFUSALS_MAX if tells_waits else 0):
-        try:
-            return library_reads.without_waiting(_fill_page, db, request, rows, may_open=wait)
-        except BlockingIOError:
-            if not wait:
-                raise
-        library_reads.wait_for_refused(request.rows_max * AHEAD_BYTES_PER_ROW)
-    return _fill_page(db, request, rows)
+        with contextlib.suppress(BlockingIOError):
+            return library_reads.without_waiting(read, may_open=True)
+        library_reads.wait_for_refused(ahead_bytes)
+    return read()
 
 
 def _fill_page(db: Rdict, request: PageRequest, rows: list[tuple[bytes, bytes]]) -> Page:

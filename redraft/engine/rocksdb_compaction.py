@@ -63,6 +63,10 @@ PENDING_BATCHES_MAX: Final = 256
 DELAY_S: Final = 4.0
 """A write waits so long if the debt is twice its limit, and in proportion to any other excess."""
 DELAY_STEP_S: Final = 0.05
+PAUSED_WRITES_MAX: Final = 4
+"""A pause of RocksDB's own compactions ends after so many writes."""
+PAUSED_DEBT_MAX: Final = 0.5
+"""With more debt none begins, so pauses in a row never delay a write."""
 STALL_FILES: Final = 64
 """Files in level 0 at which RocksDB delays a bulk load, which keeps the interpreter's lock meanwhile."""
 _EVERYTHING: Final = (b"", b"\xff" * 16)
@@ -126,7 +130,7 @@ class Compactions:
 
     __slots__ = (
         "_batches", "_closed", "_db", "_deleted", "_failed", "_failure", "_is_queued", "_levels", "_path",
-        "_reclaimed", "_requested", "_running", "_state", "_steps", "changing",
+        "_paused_writes", "_pauses", "_reclaimed", "_requested", "_running", "_state", "_steps", "changing",
     )  # fmt: skip
 
     def __init__(self, db: Any, path: Path) -> None:
@@ -149,6 +153,9 @@ class Compactions:
         self._running = threading.Lock()
         """Held during a step."""
         self._closed = threading.Event()
+        self._pauses = 0
+        self._paused_writes: int | None = None
+        """Those since RocksDB's own compactions were switched off; None while they are on."""
 
     def _number(self, name: str) -> int:
         return int(self._db.property_value(f"rocksdb.{name}"))
@@ -182,6 +189,10 @@ class Compactions:
 
         The wait ends in any case, for compaction may be failing on a full disk, which the write then reports.
         """
+        if self._paused_writes is not None:
+            self._paused_writes += 1
+            if self._paused_writes > PAUSED_WRITES_MAX:
+                self._end_pause()
         waited_s = 0.0
         while waited_s < (self.debt - 1) * DELAY_S and not self._closed.wait(DELAY_STEP_S):
             waited_s += DELAY_STEP_S
@@ -212,6 +223,25 @@ class Compactions:
         # It fails if RocksDB can't write the options to a file, which is never read.  They apply anyway.
         with self.changing, unlocked_syncs(), contextlib.suppress(Exception):
             self._db.set_options({name: str(value) for name, value in options.items()})
+
+    # ---- while a copy is sent ----
+
+    def pause(self) -> None:
+        """See `SentStore.pause_compactions`."""
+        self._pauses += 1
+        if self._paused_writes is None and not self._closed.is_set() and self.debt <= PAUSED_DEBT_MAX:
+            self._paused_writes = 0
+            self._set(disable_auto_compactions="true")
+
+    def resume(self) -> None:
+        """See `SentStore.resume_compactions`."""
+        self._pauses -= 1
+        if not self._pauses and self._paused_writes is not None and not self._closed.is_set():
+            self._end_pause()
+
+    def _end_pause(self) -> None:
+        self._paused_writes = None
+        self._set(disable_auto_compactions="false")
 
     # ---- in the background ----
 

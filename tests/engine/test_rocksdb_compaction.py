@@ -14,7 +14,7 @@ from rocksdict import Options, Rdict
 
 from redraft.engine import rocksdb_compaction
 from redraft.engine.rocksdb import RocksDBStore
-from redraft.engine.rocksdb_compaction import LEVEL_0_FILES_MAX, Compactions, Space
+from redraft.engine.rocksdb_compaction import LEVEL_0_FILES_MAX, PAUSED_WRITES_MAX, Compactions, Space
 
 END = b"\xff"
 KEYS = 400
@@ -190,6 +190,40 @@ def test_writes_wait_longer_the_more_compaction_is_behind(store: RocksDBStore) -
     assert 0 < totals[-5] < totals[-1]
     store._db.compact_range(None, None)
     assert store._compactions.debt < 1
+
+
+def is_paused(path: Path) -> bool:
+    """Whether RocksDB has last noted that it makes no compactions by itself."""
+    return "disable_auto_compactions=true" in max(path.glob("OPTIONS-*")).read_text()
+
+
+def test_compactions_pause_until_the_last_copy_is_sent(store: RocksDBStore, tmp_path: Path) -> None:
+    """The copy does not inherit the pause, and a closed store needs no end of it."""
+    store.pause_compactions()
+    store.pause_compactions()
+    store.copy_to(tmp_path / "copy")
+    with closing(RocksDBStore(tmp_path / "copy")) as copy:
+        assert not is_paused(tmp_path / "copy")
+        copy.pause_compactions()
+    copy.resume_compactions()
+    store.resume_compactions()
+    assert is_paused(tmp_path / "store")
+    store.resume_compactions()
+    assert not is_paused(tmp_path / "store")
+
+
+def test_pauses_do_not_starve_compactions(
+    store: RocksDBStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One ends after a few writes, and none begins in a store that is behind."""
+    store.pause_compactions()
+    for _ in range(PAUSED_WRITES_MAX + 1):
+        assert is_paused(tmp_path / "store")
+        store.write([(b"k", b"v")])
+    assert not is_paused(tmp_path / "store")
+    monkeypatch.setattr(rocksdb_compaction, "LEVEL_0_FILES_MAX", PAUSED_WRITES_MAX)
+    store.pause_compactions()
+    assert not is_paused(tmp_path / "store")
 
 
 def test_store_of_an_earlier_release_gets_blob_files(tmp_path: Path, queued: list[Compactions]) -> None:

@@ -30,6 +30,7 @@ from redraft.raft.messages import InstallSnapshot
 from redraft.snapshot.file_tree import OsFileTree
 from redraft.topology.state import Place
 from redraft.transport.snapshot_messages import SnapshotOffer, StoreFileList
+from tests.engine.test_rocksdb_compaction import is_paused
 from tests.node.cluster_in_memory import Link
 from tests.node.test_engines import Mixed, check_equal
 from tests.node.test_long_operations import restarts, votes
@@ -193,6 +194,16 @@ def test_files_of_a_sender_that_is_gone_are_removed(
     assert list(cluster.path.glob("2/*/incoming/*/*.sst"))
     cluster.run(2000)
     assert not list(cluster.path.glob("2/*/incoming/*"))
+
+
+def test_sender_makes_no_compaction_until_the_transfer_ends(begin: Begin) -> None:
+    """The copy would keep the files that it replaces."""
+    transfer = begin()
+    (store,) = transfer.cluster.path.glob("1/*/1/*")
+    transfer.run_until(0.5)
+    assert is_paused(store)
+    transfer.finish()
+    assert not is_paused(store)
 
 
 def test_damaged_chunk_of_a_file_is_sent_again(begin: Begin, caplog: pytest.LogCaptureFixture) -> None:

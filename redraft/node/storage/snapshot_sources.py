@@ -184,6 +184,9 @@ class FilesSource(SnapshotSource):
         """By offset."""
         self._reading: set[int] = set()
         self._check: CopyCheck | None = None
+        self._sent_store = sent_store_of(replica)
+        # Before the checkpoint that it may need, which could set off a compaction.
+        directories.worker.submit(self._sent_store.pause_compactions, lambda _error: None)
 
     @property
     def has_begun(self) -> bool:
@@ -274,7 +277,7 @@ class FilesSource(SnapshotSource):
     def verify_and_close(self) -> None:
         """A follower has found the files damaged: if they are so here, the node stops as for any damage."""
         path = self._directories.path / self._name
-        steps = sent_store_of(self.replica).verify_copy(path, is_own=True)
+        steps = self._sent_store.verify_copy(path, is_own=True)
         check = self._check = CopyCheck(steps, path, self._directories, Lane.SENDING)
         self._pieces, self.on_ready = {}, _nothing
 
@@ -291,6 +294,8 @@ class FilesSource(SnapshotSource):
     def close(self) -> None:
         """See `SnapshotSource.close`."""
         super().close()
+        if not self._is_closed:
+            self._directories.worker.submit(self._sent_store.resume_compactions, lambda _error: None)
         self._is_closed, self._pieces = True, {}
         if self._check is not None:
             self._check.close()

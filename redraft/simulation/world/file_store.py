@@ -105,6 +105,12 @@ class FileStore(MemoryStore):
         finally:
             self._files.close(fd)
 
+    def pause_compactions(self) -> None:
+        """See `SentStore.pause_compactions`: this store goes on, as any may."""
+
+    def resume_compactions(self) -> None:
+        """See `SentStore.resume_compactions`."""
+
     def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
         """See `SentStore.verify_copy`."""
         self._open(self._path if is_own else path)
