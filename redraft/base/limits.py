@@ -63,7 +63,9 @@ VALUE_BYTES_MAX: Final = 512 * MIB  # Redis's own limit of one string
 # Reads of large collections: made in slices, between which the node does everything else.
 LONG_READ_MEMBERS: Final = 10_000  # a read that may visit more is made in slices
 LONG_READ_BYTES: Final = 4 * MIB  # likewise
-SLICE_MEMBERS: Final = 1024  # read in one slice: up to 4 ms
+LONG_READ_KEYS: Final = 1024  # likewise, if it would have to wait for a disk
+SLICE_KEYS: Final = 256  # read in one slice: up to 4 ms
+SLICE_MEMBERS: Final = 1024  # likewise
 SLICE_BYTES: Final = 4 * MIB  # likewise, about
 SLICES_MS: Final = 2.0  # in one turn, after which no further slice begins
 SLICES_PER_TURN: Final = 8  # at most

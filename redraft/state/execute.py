@@ -23,6 +23,7 @@ from redraft.base.errors import CorruptionError
 from redraft.base.limits import SMALL_REPLY_BYTES
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands import semantics, transaction
+from redraft.commands.collections.long_read import LongRead
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
 from redraft.commands.errors import (
@@ -186,7 +187,11 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         keyspace.undo_command()
         ctx.bugs.append(bug)
         return error(INTERNAL_ERROR)
-    if command.kind is CommandKind.READ and command.key_specs:
+    if (
+        command.kind is CommandKind.READ
+        and command.key_specs
+        and not (type(reply) is LongRead and reply.counts_lookups)
+    ):
         count_lookups(ctx, command, words)
     if keyspace.journal or (keyspace.changes is not None and keyspace.changes.noted):
         keyspace.commit_command(command.name, words)

@@ -19,6 +19,7 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.errors import RedraftError
 from redraft.base.limits import LONG_READ_MEMBERS
 from redraft.base.resp import CommandError, encode_request
+from redraft.commands.collections.key_reader import has_many_keys
 from redraft.commands.context import Context
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
@@ -61,7 +62,7 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
     try:
         if others := engine.load_keys_of(requests, keys_max, seed is not None and _runs_in_c(keyspace)):
             survey = _Survey(keyspace, engine)
-            survey.add(others)
+            survey.add(others, may_be_long=seed is None)
             survey.load_keys()
             if not survey.missed.keys:
                 survey.load_members(seed)
@@ -93,7 +94,8 @@ class _Survey:
         self._written: list[write_sets.KeyWrite] = []
         self.missed = NotCachedError()
 
-    def add(self, requests: bytes) -> None:
+    def add(self, requests: bytes, *, may_be_long: bool = False) -> None:
+        """With `may_be_long`, reads of many keys are left out: they load them in slices."""
         for request in requests_of(requests):
             number, words = request.number & (LOOSE - 1), request.words
             if request.number < 0:
@@ -104,6 +106,8 @@ class _Survey:
             elif number == _REDRAFT and len(words) > 3:
                 self._add_internal(words)
             elif (command := COMMANDS[number].resolve(words)).accepts(len(words)):
+                if may_be_long and command.per_key and has_many_keys(words):
+                    continue
                 keys = [words[at] for at in command.key_positions(words)]
                 self._keys += keys
                 self._commands.append((words, keys))

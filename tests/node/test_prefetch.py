@@ -12,7 +12,8 @@ from functools import partial
 
 import pytest
 
-from redraft.base.limits import EXPIRE_KEYS_ON_DISK
+from redraft.base.limits import EXPIRE_KEYS_ON_DISK, LONG_READ_KEYS, SLICE_KEYS
+from redraft.commands.strings.long_string import FLAT_BYTES_MAX
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.interface import Cached
 from redraft.engine.store_reader import CHUNK_KEYS_MAX, COLD_FACTOR, NotCachedError, StoreReader
@@ -416,3 +417,79 @@ def test_reads_alone_do_not_grow_the_cache_beyond_its_limit(monkeypatch, kind: s
             else:
                 assert client.call("EVAL_RO", "return redis.call('strlen', KEYS[1])", 1, key) == 1000
         assert engine.cached_bytes()[Cached.KEYS] <= limit
+
+
+MANY = LONG_READ_KEYS + 200
+LONG = "x" * (FLAT_BYTES_MAX + 1)
+
+
+def begin_slices(site: Site, client, *words) -> None:
+    """Send a read of many cold keys, and let its first slice wait for the threads."""
+    site.checkpoint()
+    site.cluster.stalled = True
+    client.post(*words)
+    site.run(60)
+    assert site.node.replicas[1].applier.keyspace.readers
+    assert site.cluster.jobs
+
+
+def write_meanwhile(site: Site, client, *commands) -> None:
+    """Execute commands, while the threads do not read for what waits already."""
+    held, site.cluster.jobs, site.cluster.stalled = site.cluster.jobs, [], False
+    for command in commands:
+        assert not isinstance(client.call(*command), Exception), command
+    site.cluster.jobs += held
+
+
+@pytest.mark.parametrize("name", ["MGET", "EXISTS"])
+def test_many_cold_keys_are_read_in_slices_as_of_one_moment(site: Site, name: str) -> None:
+    """Whatever is written meanwhile, in C or by handlers."""
+    reader, writer = site.client(), site.client()
+    keys = fill(writer, MANY)
+    writer.call("SET", keys[700], "text", "EX", 1000)
+    writer.call("HSET", "{b}hash", "field", 1)
+    writer.call("APPEND", "{b}long", "x")
+    writer.call("APPEND", "{b}long", LONG)
+    keys[900:900] = ["{b}missing", "{b}hash", "{b}long", keys[0], keys[-1]]
+    expected = writer.call(name, *keys)
+    keyspace = site.node.replicas[1].applier.keyspace
+    hits, misses = keyspace.hits, keyspace.misses
+    begin_slices(site, reader, name, *keys)
+    assert sum(len(job.__self__.keys) for job, _done in site.cluster.jobs) <= SLICE_KEYS
+    write_meanwhile(
+        site,
+        writer,
+        ("MSET", keys[0], "new", keys[-1], "new", "{b}missing", "new"),
+        ("DEL", keys[600], keys[601]),
+        ("INCR", keys[800]),
+        ("INCR", keys[800]),
+        ("RENAME", keys[801], keys[700]),
+        ("SET", "{b}hash", "new"),
+    )
+    assert reader.next() == expected
+    assert (keyspace.hits - hits, keyspace.misses - misses) == (len(keys) - 1, 1)
+    assert (keyspace.readers, site.node.prefetcher.bytes) == ([], 0)
+
+
+@pytest.mark.parametrize("change", ["flush", "long string"])
+def test_read_of_many_keys_starts_again_if_its_moment_is_gone(site: Site, change: str) -> None:
+    reader, writer = site.client(), site.client()
+    keys = fill(writer, MANY)
+    writer.call("APPEND", keys[-1], LONG)
+    begin_slices(site, reader, "MGET", *keys)
+    last = ("FLUSHALL",) if change == "flush" else ("SETRANGE", keys[-1], 0, "new")
+    write_meanwhile(site, writer, ("SET", keys[0], "new"), last)
+    assert reader.next() == writer.call("MGET", *keys)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_read_of_many_keys_shows_no_expired_one(is_removed: bool) -> None:
+    """Also if another command removes it meanwhile; and the node never waits for its disk."""
+    with Site(active_expire=False) as site:
+        reader, writer = site.client(), site.client()
+        keys = fill(writer, MANY)
+        writer.call("PEXPIRE", keys[300], 50)
+        begin_slices(site, reader, "MGET", *keys)
+        write_meanwhile(site, writer, *[("DEL", keys[300])] * is_removed)
+        assert reader.next() == [None if at == 300 else str(at) for at in range(MANY)]
+        assert not SlowStore.waits

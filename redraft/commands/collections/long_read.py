@@ -35,6 +35,8 @@ class LongRead(bytes):
     """In place of a reply that is still to be made; to those who do not know it, the command is postponed."""
 
     slices: Slices
+    counts_lookups = False
+    """Whether the slices count the hits and misses, as its keys are not at hand yet."""
 
     def __len__(self) -> int:
         return LONG_READ_LENGTH

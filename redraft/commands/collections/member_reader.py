@@ -14,6 +14,7 @@ from typing import Self
 
 from sortedcontainers import SortedDict
 
+from redraft.accel.scan import key_slot
 from redraft.base.limits import SLICE_BYTES, SLICE_MEMBERS
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
@@ -45,7 +46,7 @@ class MemberReader:
         with_values: bool = True,
     ) -> None:
         self._keyspace = ctx.keyspace
-        self.slot = ctx.slot_of(key)
+        self.slot = key_slot(key)  # in a later slice, `ctx.slot` is that of another command
         self._key = key
         self._members = collection.members
         self._rest: Bounds | None = bounds

@@ -5,6 +5,8 @@ from __future__ import annotations
 from redraft.base.databases import database_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
+from redraft.commands.collections.key_reader import KeyReader, has_many_keys, read_many_keys
+from redraft.commands.collections.long_read import Slices
 from redraft.commands.context import Context
 from redraft.commands.errors import DB_OUT_OF_RANGE, NO_SUCH_KEY, SAME_OBJECTS, SYNTAX
 from redraft.commands.generic.data_types import data_type_of
@@ -24,7 +26,19 @@ def delete(ctx: Context, args: list[bytes]) -> bytes:
 
 def exists(ctx: Context, args: list[bytes]) -> bytes:
     """EXISTS key [key ...] and TOUCH: the client's node records the use of keys."""
+    if has_many_keys(args) and (read := read_many_keys(ctx, args[1:], _count_keys)) is not None:
+        return read
     return integer(sum(ctx.keyspace.find(ctx.slot_of(key), key) is not None for key in args[1:]))
+
+
+def _count_keys(_ctx: Context, reader: KeyReader) -> Slices:
+    count = 0
+    with reader:
+        while not reader.finished:
+            yield
+            count += sum(record is not None for _slot, _key, record in reader.read())
+        reader.finish()
+    return integer(count)
 
 
 def type_(ctx: Context, args: list[bytes]) -> bytes:

@@ -1,7 +1,7 @@
 """Replies with many megabytes of strings: read in slices, and sent in pieces instead of being joined.
 
 Outside entries and transactions these are long reads (`redraft.commands.collections.long_read`) of the pieces
-of long strings.
+of long strings, or of many keys on disk.
 """
 
 from __future__ import annotations
@@ -10,12 +10,18 @@ from collections.abc import Generator, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple, cast
 
-from redraft.base.limits import LONG_READ_BYTES
+from redraft.base.limits import LONG_READ_BYTES, REPEATED_BYTES_MAX
 from redraft.base.long_reply import LongReply, pieces_of
+from redraft.base.resp import error
+from redraft.commands.collections.key_reader import KeyReader
 from redraft.commands.collections.long_read import Slices, long_read, reply_of
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
+from redraft.commands.errors import REPLY_TOO_LARGE
+from redraft.commands.reply import NIL, array_head
 from redraft.commands.strings.long_string import LongString, piece_bounds, piece_offset
+from redraft.commands.strings.string_value import string_of
+from redraft.engine.value_record import STRING
 
 
 class StringRange(NamedTuple):
@@ -35,6 +41,38 @@ def read_strings(ctx: Context, parts: Sequence[bytes | StringRange]) -> bytes:
     if not ranges:
         return ctx.join_reply(cast("Sequence[bytes]", parts))
     return ctx.join_reply(map(_read_now, parts))
+
+
+def read_values(ctx: Context, reader: KeyReader) -> Slices:
+    """Make the reply to MGET: first of the records, then of the pieces of long strings."""
+    nil, size = NIL[ctx.proto], 0
+    parts: list[bytes | StringRange] = [array_head(len(reader.keys))]
+    ranges: list[StringRange] = []
+    with reader:
+        while not reader.finished:
+            yield
+            replies: list[bytes] = []
+            for slot, key, record in reader.read():
+                if record is None or record[0] == STRING:
+                    replies.append(record or nil)
+                elif isinstance(string := string_of(ctx.keyspace, slot, key, record), LongString):
+                    ranges.append(StringRange(key, string, 0, len(string)))
+                    parts += (*_joined(replies), ranges[-1])
+                    size += sum(map(len, replies)) + len(string)
+                    replies.clear()
+                else:
+                    replies.append(string.reply() if string is not None else nil)
+            parts += _joined(replies)
+            if (size := size + sum(map(len, replies))) > REPEATED_BYTES_MAX:
+                return error(REPLY_TOO_LARGE)
+        for each in ranges:
+            reader.require_unwritten(each.key)
+        reader.finish()
+    return (yield from _slices(ctx, parts))
+
+
+def _joined(replies: list[bytes]) -> list[bytes]:
+    return cast("list[bytes]", pieces_of(replies))
 
 
 def _read_now(part: bytes | StringRange) -> bytes:

@@ -8,6 +8,7 @@ from redraft.base.limits import LONG_READ_BYTES, VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, long_double, semantics
 from redraft.commands.arguments import INT64_MAX, INT64_MIN
+from redraft.commands.collections.key_reader import has_many_keys, read_many_keys
 from redraft.commands.context import Context
 from redraft.commands.errors import (
     NOT_FINITE,
@@ -20,7 +21,7 @@ from redraft.commands.errors import (
 )
 from redraft.commands.reply import EMPTY_BULK, NIL, OK, ONE, ZERO, array, array_head, bulk, integer
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX, LongString
-from redraft.commands.strings.long_string_reads import StringRange, read_strings
+from redraft.commands.strings.long_string_reads import StringRange, read_strings, read_values
 from redraft.commands.strings.string_value import (
     StringValue,
     find_value,
@@ -305,6 +306,8 @@ def incrbyfloat(ctx: Context, args: list[bytes]) -> bytes:
 
 def mget(ctx: Context, args: list[bytes]) -> bytes:
     """MGET key [key ...]: null for keys of other types."""
+    if has_many_keys(args) and (read := read_many_keys(ctx, args[1:], read_values)) is not None:
+        return read
     nil = NIL[ctx.proto]
     keyspace = ctx.keyspace
     replies: list[bytes] = []

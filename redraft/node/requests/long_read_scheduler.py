@@ -20,6 +20,7 @@ from redraft.base.resp import error
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.errors import INTERNAL_ERROR
 from redraft.engine.interface import is_durable
+from redraft.keyspace.keyspace import ExpiredKeyError
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 
 if TYPE_CHECKING:
@@ -102,8 +103,11 @@ class LongReads:
         try:
             self._make_slice(current)
         except StopIteration as end:
-            self._current = None
+            self._end(current)
             path.answer_long(batch, end.value)
+        except ExpiredKeyError:
+            self._end(current)
+            path.expire_for_long(batch)
         except MembersGoneError:
             batch.tries += 1
             self._restart(current)
@@ -111,7 +115,7 @@ class LongReads:
             raise  # as from any command (`redraft.state.execute`)
         except Exception:  # a bug must not end the node
             log.exception("a long read had an internal error:")
-            self._current = None
+            self._end(current)
             path.answer_long(batch, error(INTERNAL_ERROR))
 
     def _make_slice(self, current: _Started) -> None:
@@ -136,9 +140,15 @@ class LongReads:
             prefetch = current.prefetch = Prefetch(reader)
         self._prefetcher.fetch(prefetch, missed, lambda: None)  # a turn follows, and `run` in it
 
+    def _end(self, current: _Started) -> None:
+        self._current = None
+        for prefetch in (current.previous, current.prefetch):
+            if prefetch is not None:
+                self._prefetcher.release(prefetch)
+
     def _restart(self, current: _Started) -> None:
         current.read.slices.close()
-        self._current = None
+        self._end(current)
         self._waiting.appendleft((current.path, current.batch))
 
     def has(self, path: ReadPath) -> bool:

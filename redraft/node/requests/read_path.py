@@ -514,6 +514,15 @@ class ReadPath:
         deliver_any(requests, replies, self._context.refused)
         self._work.touch(self._gateway)
 
+    def expire_for_long(self, batch: ReadBatch) -> None:
+        """A long read has met an expired key: it starts again when an entry has removed that."""
+        replica = self._gateway.replica
+        assert replica is not None, "without a replica reads are pending"
+        _restart_wait(batch.requests, self._context.request_clock.now_ms())
+        self._met_expired_key(batch, batch.requests)
+        self._expiry.request(replica, self.queue.expired)
+        self._work.touch(self._gateway)
+
     def retry_expired(self, replica: Replica) -> None:
         """Execute one by one the reads that met an expired key; those that still do wait for an entry."""
         queue = self.queue
