@@ -63,21 +63,29 @@ def _why_whole(cluster: ClusterState, record: GroupRecord, size: float) -> str:
 
 
 def split_large(cluster: ClusterState) -> RuleResult:
-    """Split the largest groups; urgent while some will be split in a moment, as the halves move better."""
+    """Split the largest groups; urgent while some will be split in a moment, as the halves move better.
+
+    A node divides one group after the other, so a second split there would only keep its slots frozen longer.
+    """
     decisions: list[Decision] = []
     limits, size = cluster.thresholds, split_size(cluster)
     under_way = len(cluster.facts.topology.migrations)
     room = min(limits.splits_at_once - under_way, limits.groups_max - len(cluster.groups))
     whole: dict[str, list[int]] = {}
+    parents = {each.source for each in cluster.facts.topology.migrations if each.in_place}
+    dividing = {node for record in cluster.groups if record.group_id in parents for node in record.voters}
     soon = False
     for ratio, record, _measure in _groups_above(cluster, {BYTES: size}):
         if why := _why_whole(cluster, record, size):
             whole.setdefault(why, []).append(record.group_id)
         elif cluster.facts.topology.gathering.home or not cluster.is_stable(record):
             continue
-        elif cluster.facts.groups[record.group_id].steady_ms < limits.sized_after_ms:
+        elif cluster.facts.groups[record.group_id].steady_ms < limits.sized_after_ms or not (
+            dividing.isdisjoint(record.voters)
+        ):
             soon = True
         elif len(decisions) < room and cluster.can_reconfigure(record):
+            dividing.update(record.voters)
             has = format_amount(cluster.sizes[record.group_id], BYTES)
             decisions += _split(cluster, record, f"{has}, {ratio:.2f} times the limit")
     held = [

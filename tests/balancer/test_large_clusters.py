@@ -119,10 +119,18 @@ def test_three_nodes_grow_to_five_lose_one_and_shrink_to_three(total: float) -> 
 
 def test_splits_under_way_postpone_others() -> None:
     """They may be migrations of gigabytes."""
-    cluster = large(3, 200 * GIB, groups=12)
+    cluster = large(30, 600 * GIB, on=30, groups=30)
     assert len(cluster.plan().decisions) == cluster.thresholds.splits_at_once
     cluster.migrations[1] = (MigrationRecord(1, ((0, 9),), 1, 2), 0.0)
     assert len(cluster.plan().decisions) == cluster.thresholds.splits_at_once - 1
+
+
+def test_node_divides_one_group_at_a_time() -> None:
+    """The slots of a second one would stay frozen until the first is done."""
+    cluster = large(3, 200 * GIB, groups=12)
+    assert len(cluster.plan().decisions) == 1
+    cluster.migrations[1] = (MigrationRecord(1, ((0, 9),), 1, 2, stored_in_place=True), 0.0)
+    assert not cluster.plan().decisions
 
 
 def test_many_nodes_repair_a_loss_together() -> None:
