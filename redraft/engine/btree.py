@@ -14,6 +14,7 @@ many groups, so the map grows with the tree: between writes, while there are no 
 from __future__ import annotations
 
 import errno
+import os
 import shutil
 import struct
 from collections.abc import Iterable, Iterator, Sequence
@@ -58,6 +59,9 @@ DELETED_KEYS_MAX: Final = 20_000
 DATA: Final = "data.mdb"
 NEW: Final = "new.mdb"
 """A new tree that is not durable yet, or a compact copy that is not in use yet."""
+LOCK: Final = "lock.mdb"
+LOCK_BYTES: Final = 128 + 64 * READERS_MAX
+"""LMDB's table of readers: a header, and a cache line for each."""
 SPARE_BYTES: Final = 16 << 20
 """What a compact copy must leave free on the disk."""
 UNSYNCED: Final = "unsynced"
@@ -85,7 +89,16 @@ class BTreeStore:
         if (path / UNSYNCED).exists() or not (path / DATA).exists():
             self._create()
         self.discard_copy()
+        self._allocate_lock()
         self._open()
+
+    def _allocate_lock(self) -> None:
+        """LMDB would map a sparse file and write to it: on a full disk that ends the process with SIGBUS."""
+        fd = os.open(self._path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        try:
+            os.posix_fallocate(fd, 0, max(LOCK_BYTES, os.fstat(fd).st_size))
+        finally:
+            os.close(fd)
 
     def _create(self) -> None:
         """Create an empty tree, in the place of one whose load was interrupted, if there is one.

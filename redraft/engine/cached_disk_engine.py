@@ -89,13 +89,12 @@ class CachedDiskEngine(DiskEngine):
         )
         self._kinds = bytearray(self.state.kinds or SLOTS)
         """By slot: whether it may have records with heads, and without."""
+        writes_heads = store.wants_heads
         if not self.state.kinds:
             for slot in self.state.slot_sizes:
                 self._kinds[slot] = WITHOUT_HEADS
-            if next(store.range(HEADS, prefix_end(HEADS)), None) is not None:
-                while not store.delete_ranges([(HEADS, prefix_end(HEADS))]):
-                    pass
-        self.table.use_heads(self._kinds, HEADED_BYTES_MIN if store.wants_heads else 0)
+            writes_heads &= _delete_heads(store)
+        self.table.use_heads(self._kinds, HEADED_BYTES_MIN if writes_heads else 0)
 
     # ---- called by the cache ----
 
@@ -412,6 +411,17 @@ class CachedDiskEngine(DiskEngine):
         super().bulk_load(batch)
         self.table.forget_heads(0)
         self._forget_absent()
+
+
+def _delete_heads(store: DiskStore) -> bool:
+    """Delete all heads; return False if some may be left, as on a full disk."""
+    if next(store.range(HEADS, prefix_end(HEADS)), None) is not None:
+        try:
+            while not store.delete_ranges([(HEADS, prefix_end(HEADS))]):
+                pass
+        except OSError:
+            return False
+    return True
 
 
 def _layer_of(memtable: Table | None, prefix: bytes) -> NativeLayer | None:

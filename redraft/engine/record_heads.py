@@ -10,8 +10,9 @@ Invariants: a head in the store is that of the record there; a record may lack o
 slot's *kinds* say whether it may have records with heads, and without, so a new key mostly costs one lookup.
 
 `CachedDiskEngine` writes heads (`native/engine/record_heads.c`); `DiskEngine` and the releases 0.1 and 0.2 do
-not.  Their checkpoints lack the kinds, and then all heads are deleted before one is used again.  `DiskEngine`
-keeps the kinds while it writes no key, as when it makes the child of a split.
+not.  Their checkpoints lack the kinds, and then all heads are deleted before one is used again.  An engine
+that can't delete them when it is opened neither reads nor writes heads.  `DiskEngine` keeps the kinds while
+it writes no key, as when it makes the child of a split.
 """
 
 from __future__ import annotations

@@ -93,6 +93,8 @@ VERIFIED_CACHE_BYTES: Final = 1 << 20
 """`verify_copy` has its own cache: in the shared one a block of the original stands in for the copy's."""
 VERIFIED_AHEAD_BYTES: Final = 1 << 20
 """What `verify_copy` reads ahead in a file, so that the disk works while it verifies."""
+_IO_ERRORS: Final = ("IO error", "Shutdown in progress", "(os error ")
+"""In RocksDB's messages, and in those of rocksdict about the file that it writes itself."""
 
 T = TypeVar("T")
 
@@ -525,7 +527,7 @@ class _errors:  # noqa: N801 - reads like a keyword
             raise note_damage(self._path, text) from error
         if "No space" in text:
             raise OSError(errno.ENOSPC, text, str(self._path)) from error
-        if "IO error" in text or "Shutdown in progress" in text or isinstance(error, DbClosedError):
+        if any(each in text for each in _IO_ERRORS) or isinstance(error, DbClosedError):
             raise OSError(errno.EIO, text, str(self._path)) from error
         if self._of_copy and isinstance(error, Exception):
             raise note_damage(self._path, text) from error

@@ -5,11 +5,13 @@ from __future__ import annotations
 import errno
 import os
 import random
+import resource
 import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NoReturn
 
@@ -302,6 +304,25 @@ def test_btree_reports_a_full_tree_as_a_full_disk(path: Path, monkeypatch: pytes
     assert list(store.range(b"", END)) == [*batch, (b"k", b"w")]
     store.close()
     assert not damage_note(path)
+
+
+def test_btree_maps_no_sparse_file_for_writing(path: Path) -> None:
+    """A write to a hole would be SIGBUS on a full disk."""
+    store = BTreeStore(path)
+    lock = (path / btree.LOCK).stat()
+    store.close()
+    assert lock.st_blocks * 512 >= lock.st_size == btree.LOCK_BYTES
+
+
+def test_store_that_cannot_write_when_it_is_opened_says_so(path: Path) -> None:
+    """rocksdict writes a file of its own first, and has other words for a failure than RocksDB."""
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    with pytest.raises(OSError, match="File too large"), ExitStack() as stack:  # noqa: PT012
+        stack.callback(resource.setrlimit, resource.RLIMIT_FSIZE, limits)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (1, limits[1]))
+        RocksDBStore(path)
+    assert not damage_note(path)
+    RocksDBStore(path).close()
 
 
 def test_btree_grows_before_it_is_full(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

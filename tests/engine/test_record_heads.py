@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 from random import Random
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -177,6 +179,22 @@ def test_heads_outlast_an_engine_that_only_deletes_slots() -> None:
     store.long_reads = 0
     assert run(ctx, 1000, [b"DEL", KEYS[0]], [b"DEL", KEYS[-1]]) == [b":1\r\n", b":0\r\n"]
     assert not store.long_reads
+
+
+def test_engine_that_cannot_delete_stale_heads_goes_without_heads() -> None:
+    """The disk is full when it is opened; the next start deletes them."""
+    store = MemoryStore()
+    disk, memory = context_of(CachedDiskEngine(store)), context_of(HashEngine())
+    full = OSError(errno.ENOSPC, "No space left on device")
+    for number, kind in enumerate((DiskEngine, CachedDiskEngine, CachedDiskEngine, CachedDiskEngine)):
+        commands = [[b"SET", key, LONG * (number + 1)] for key in KEYS[number:]]
+        assert run(disk, 1000, *commands) == run(memory, 1000, *commands)
+        assert disk.keyspace.counts == memory.keyspace.counts
+        with patch.object(MemoryStore, "delete_ranges", side_effect=full):
+            disk = reopened(disk, kind)
+        assert bool(disk.keyspace.engine.state.kinds) == (kind is DiskEngine)
+    reopened(disk, CachedDiskEngine)
+    assert not list(store.range(HEADS, prefix_end(HEADS)))
 
 
 def test_records_of_a_snapshot_get_heads() -> None:
