@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import redis
 
+from tests.cluster.harness import Cluster
 from tests.cluster.wait import wait_until
 
 DEADLINE_S = 30.0
@@ -42,3 +43,34 @@ def wait_for_digests(client: redis.Redis, wanted: dict[str, int]) -> Digests:
         return found if done else None
 
     return wait_until(made, timeout_s=DEADLINE_S, what=f"digests at the entries {wanted}")
+
+
+def check_digests(cluster: Cluster) -> None:
+    """Assert that all replicas of each group are equal; each node has one of each.
+
+    It asks again only when all nodes have answered: release 0.1 reports a late digest as that of the next.
+    """
+    while True:
+        with cluster.client(0) as client:
+            wanted = {str(group): index for group, index in client.execute_command("REDRAFT", "DIGEST")}
+        made = []
+        for node in cluster.nodes:
+            with cluster.client(node) as client:
+                made.append(wait_for_digests(client, wanted))
+        if not any(digest == BUSY for each in made for _index, digest in each.values()):
+            assert all(each == made[0] for each in made), made
+            return
+
+
+def wait_for_equal_counts(cluster: Cluster) -> None:
+    """While nobody writes: wait until each node has all keys of each group, and so needs no snapshot."""
+
+    def are_equal() -> bool:
+        cluster.check()
+        counts = []
+        for node in cluster.nodes:
+            with cluster.client(node) as client:
+                counts.append({group: row.get("keys") for group, row in groups(client).items()})
+        return None not in counts[0].values() and all(each == counts[0] for each in counts)
+
+    wait_until(are_equal, timeout_s=2 * DEADLINE_S, what="equal replicas", expected=(redis.RedisError,))

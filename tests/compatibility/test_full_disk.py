@@ -1,0 +1,76 @@
+"""A store that the previous release used last is opened on a real disk that has hardly any room."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from redraft.engine.cached_disk_engine import open_disk_engine
+from redraft.engine.disk_store import DiskStore, damage_note
+from redraft.engine.rocksdb import RocksDBStore
+from redraft.engine.value_record import string_body
+from tests.cluster.small_disk import UNITS, SmallDisk, small_disk
+from tests.compatibility import release
+from tests.engine.test_engines import write_checkpoint
+
+pytestmark = pytest.mark.campaign
+ROOM_MAX = 64
+WRITING = """
+import sys
+from pathlib import Path
+from redraft.engine.disk_engine import DiskEngine
+from redraft.engine.rocksdb import RocksDBStore
+from redraft.engine.value_record import string_body
+
+assert not hasattr(RocksDBStore, "copy_to"), "this is today's code"
+engine = DiskEngine(RocksDBStore(Path(sys.argv[1])))
+engine.put(1, b"k", string_body(b"earlier" * 1000))
+engine.begin_checkpoint(b"a checkpoint")
+engine.write_checkpoint()
+engine.finish_checkpoint()
+engine.close()
+"""
+
+
+def open_with_least_room(disk: SmallDisk, unit: str, path: Path) -> DiskStore:
+    """Return the store, and leave no room at all."""
+    for room in range(ROOM_MAX):
+        disk.fill(unit, room)
+        try:
+            store = RocksDBStore(path)
+        except OSError as error:
+            refusal = str(error)
+        else:
+            disk.fill(unit)
+            return store
+        assert "No space left on device" in refusal
+        assert not damage_note(path)
+    raise AssertionError(refusal)
+
+
+@pytest.mark.parametrize("unit", UNITS)
+@pytest.mark.parametrize("went_back", [False, True])
+def test_store_of_the_previous_release_needs_no_room_beyond_rocksdbs_own(
+    code_of: Callable[[str], Path], tmp_path: Path, went_back: bool, unit: str
+) -> None:
+    """One that went back has stale heads.  The attempts that find no room do it no harm."""
+    environment = {**os.environ, **release.settings(code_of("0.2")), "REDRAFT_PURE": "1"}
+    with small_disk(tmp_path / "disk") as disk:
+        path = disk.path / "store"
+        if went_back:
+            with closing(open_disk_engine(RocksDBStore(path))) as engine:
+                engine.put(1, b"k", string_body(b"today" * 1000))
+                write_checkpoint(engine)
+        subprocess.run([sys.executable, "-P", "-c", WRITING, str(path)], env=environment, check=True)
+        with closing(open_with_least_room(disk, unit, path)) as store:
+            assert open_disk_engine(store).get(1, b"k") == string_body(b"earlier" * 1000)
+        disk.make_room()
+        with closing(open_disk_engine(RocksDBStore(path))) as engine:
+            assert engine.put(1, b"k", string_body(b"again")) == string_body(b"earlier" * 1000)
+            write_checkpoint(engine)
