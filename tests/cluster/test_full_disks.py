@@ -8,7 +8,6 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
-from itertools import product
 from pathlib import Path
 
 import pytest
@@ -139,12 +138,16 @@ def check_whole(cluster: Cluster, disks: Sequence[SmallDisk], values: dict[bytes
 
 
 @pytest.mark.parametrize("unit", UNITS)
-def test_split_outlasts_a_full_disk_at_each_step(disks: list[SmallDisk], directory: Path, unit: str) -> None:
+@pytest.mark.parametrize("count", [3, 1], ids=["all", "one"])
+def test_split_outlasts_a_full_disk_at_each_step(
+    disks: list[SmallDisk], directory: Path, count: int, unit: str
+) -> None:
+    """If the others have divided, a node that can't gets the new group's files, on the same full disk."""
     with cluster_on(disks, directory, "rocksdb") as cluster:
-        values, struck = write_values(cluster), cluster.nodes
+        values, struck = write_values(cluster), cluster.nodes[-count:]
         with Workload(cluster, seed=SEED, clients_per_node=1) as load:
             load.progress(10)
-            for disk in disks:
+            for disk in disks[-count:]:
                 fill_at_each_step(disk, unit)
             split(cluster)
             until_split(cluster)
@@ -153,13 +156,15 @@ def test_split_outlasts_a_full_disk_at_each_step(disks: list[SmallDisk], directo
             for node in struck:
                 wait_for_pass(cluster, node, "worker delete_ranges rocksdb/1/N")
             load.progress(10)
-        assert steps("failed", *struck) >= DIVISION
+        failed = steps("failed", *struck)
+        assert failed >= DIVISION if count == 3 else any("rocksdb/2" in step for step in failed)
         assert not any("by a migration" in logged(node) for node in cluster.nodes)
         check_whole(cluster, disks, values)
         assert load.judge(cluster.nodes[-1:]) == []
 
 
-@pytest.mark.parametrize(("engine", "unit"), [*product(["hash", "btree"], UNITS), ("rocksdb", BLOCKS)])
+@pytest.mark.parametrize("unit", UNITS)
+@pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])
 def test_split_that_is_asked_for_on_full_disks_ends_when_they_have_room(
     disks: list[SmallDisk], directory: Path, engine: str, unit: str
 ) -> None:
@@ -180,7 +185,7 @@ def test_split_that_is_asked_for_on_full_disks_ends_when_they_have_room(
         check_whole(cluster, disks, values)
 
 
-@pytest.mark.parametrize("unit", [INODES])
+@pytest.mark.parametrize("unit", UNITS)
 def test_files_arrive_through_a_full_disk_at_each_step(
     disks: list[SmallDisk], directory: Path, unit: str
 ) -> None:
@@ -195,7 +200,8 @@ def test_files_arrive_through_a_full_disk_at_each_step(
         check_whole(cluster, disks, values)
 
 
-@pytest.mark.parametrize(("engine", "unit"), [*product(["btree"], UNITS), ("rocksdb", BLOCKS)])
+@pytest.mark.parametrize("unit", UNITS)
+@pytest.mark.parametrize("engine", ["btree", "rocksdb"])
 def test_common_format_arrives_through_full_disks_on_both_sides(
     disks: list[SmallDisk], directory: Path, engine: str, unit: str
 ) -> None:

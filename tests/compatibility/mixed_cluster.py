@@ -1,4 +1,4 @@
-"""A cluster in which each node runs either the first release or today's code.
+"""A cluster in which each node runs either an earlier release or today's code.
 
 `python -m tests.compatibility.mixed_cluster --minutes 5` upgrades and downgrades random nodes under load,
 after SIGTERM or kill -9, while slots migrate.  It checks all replies at the end.
@@ -16,23 +16,29 @@ from typing import Any
 import click
 
 from tests.cluster.harness import Cluster, Node, redraft_command, server_environment
+from tests.cluster.parameters import SEED
 from tests.cluster.test_slot_migration import begin_move, until_no_moves
 from tests.cluster.wait import wait_until
 from tests.cluster.workload import Workload
 from tests.compatibility import release
-from tests.compatibility.digests import BUSY, groups, make_digests, wait_for_digests
+from tests.compatibility.digests import check_digests, groups
 
 SETTINGS = {"REDRAFT_SNAPSHOT_LOG_BYTES": "64kb", "REDRAFT_LOG_TAIL_BYTES": "1kb"}
-FILL_KEYS, FILL_BYTES = 300, 500
+FILL_KEYS, FILL_BYTES_MAX = 300, 2000
 SNAPSHOT_S = 30.0
+SENT, INSTALLED = "has the snapshot of entry", "installed the snapshot of entry"
+"""The log messages of all releases about snapshots."""
 
 
 class MixedCluster(Cluster):
     """Three nodes, started with the release that is installed at `installed`."""
 
-    def __init__(self, directory: Path, installed: Path) -> None:
+    def __init__(self, directory: Path, installed: Path, engine: str = "hash") -> None:
         self.installed = installed
-        super().__init__(directory, command=_command, settings={**SETTINGS, **release.settings(installed)})
+        self._chance = random.Random(SEED)
+        self._filled: dict[str, bytes] = {}
+        settings = {**SETTINGS, "REDRAFT_ENGINE": engine, **release.settings(installed)}
+        super().__init__(directory, command=_command, settings=settings)
 
     def restart_with(self, node: Node, *, today: bool) -> None:
         """Start a stopped node again on its directory, with today's code or the release's."""
@@ -42,20 +48,41 @@ class MixedCluster(Cluster):
         mapped = Path(f"/proc/{node.process.pid}/maps").read_text(encoding="utf-8")
         assert (str(self.installed) in mapped) is not today, "the node runs other code than it should"
 
+    def switch(self, node: Node, *, today: bool, outrun: bool = False) -> bool:
+        """Restart a node with either code; return whether it needed a snapshot, as it must with `outrun`."""
+        held = self.last_indexes(node)
+        self.terminate(node)
+        if outrun:
+            self.outrun(node, held)
+        before = node.process.log.stat().st_size
+        self.restart_with(node, today=today)
+
+        def has_installed() -> bool:
+            return INSTALLED.encode() in node.process.log.read_bytes()[before:]
+
+        if outrun:
+            wait_until(has_installed, timeout_s=SNAPSHOT_S, what="a snapshot")
+        self.check_digests()
+        return has_installed()
+
+    def fill(self, at: Node) -> None:
+        """Overwrite some keys.  Half of the values are long enough for blob files and heads."""
+        chance = self._chance
+        with self.client(at) as client:
+            pipe = client.pipeline(transaction=False)
+            for number in range(FILL_KEYS):
+                value = self._filled[f"filled:{number}"] = chance.randbytes(chance.randrange(FILL_BYTES_MAX))
+                pipe.set(f"filled:{number}", value)
+            pipe.execute()
+
     def outrun(self, stopped: Node, held: dict[str, int]) -> None:
-        """Write until a stopped node needs a snapshot of each group; `held` has its last indexes."""
+        """Write until another node has cut each group's log beyond the indexes in `held`."""
         others = self.others(stopped)
 
         def outran() -> bool:
-            with self.client(others[0]) as client:
-                pipe = client.pipeline(transaction=False)
-                for number in range(FILL_KEYS):
-                    pipe.set(f"filled:{number}", "x" * FILL_BYTES)
-                pipe.execute()
-            return all(
-                any(self._groups(node)[group]["first_index"] > index + 1 for node in others)
-                for group, index in held.items()
-            )
+            self.fill(others[0])
+            rows = [self._groups(node) for node in others]
+            return all(any(each[group]["first_index"] > held[group] + 1 for each in rows) for group in held)
 
         wait_until(
             outran,
@@ -67,18 +94,19 @@ class MixedCluster(Cluster):
         """Return the last log index of each group on a node."""
         return {group: row["last_index"] for group, row in self._groups(node).items()}
 
+    def largest_group(self) -> int:
+        """Return the group with the most keys."""
+        rows = self._groups(self.nodes[0])
+        return int(max(rows, key=lambda group: rows[group]["keys"]))
+
     def check_digests(self) -> None:
-        """Assert that all replicas of each group are equal."""
-        while True:
-            with self.client(0) as client:
-                made = [make_digests(client)]
-            wanted = {group: int(index) for group, (index, _digest) in made[0].items()}
-            for node in self.nodes[1:]:
-                with self.client(node) as client:
-                    made.append(wait_for_digests(client, wanted))
-            if not any(digest == BUSY for each in made for _index, digest in each.values()):
-                assert all(each == made[0] for each in made), made
-                return
+        """Assert that all replicas of each group are equal, and have what `fill` wrote last."""
+        check_digests(self)
+        with self.client(0) as client:
+            pipe = client.pipeline(transaction=False)
+            for key in self._filled:
+                pipe.get(key)
+            assert pipe.execute() == list(self._filled.values())
 
     def _groups(self, node: Node) -> dict[str, dict[str, Any]]:
         with self.client(node) as client:

@@ -5,13 +5,15 @@ Today's code opens their data directories, applies their log entries and runs in
 
 from __future__ import annotations
 
+import functools
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 COMMITS = {"0.1": "3bb590a", "0.2": "365c81c"}
-COMMIT, *_, PREVIOUS = COMMITS.values()
+COMMIT = COMMITS["0.1"]
+*_, PREVIOUS = COMMITS
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = ("redraft", "native", "setup.py", "pyproject.toml", "README.md", "LICENSE")
 
@@ -34,6 +36,7 @@ def unpack(directory: Path, commit: str = COMMIT) -> Path:
     return directory
 
 
+@functools.cache
 def build(unpacked: Path) -> None:
     """Build the C extension in the unpacked code."""
     built = subprocess.run(
