@@ -230,11 +230,17 @@ def on_durable(state: State, index: int, term: int) -> None:
 
 
 def on_peer_reset(state: State, peer: int) -> None:
-    """There is a new link to this follower: messages in flight on the old one are lost."""
+    """There is a new link to this follower: messages in flight on the old one are lost.
+
+    One that has acknowledged nothing in this term is probed from the end of the log, as after the election.
+    From the start it would need a snapshot, although it may lack only a few entries.
+    """
     progress = state.progress[peer]
     progress.reachable = True
     if progress.state is not SNAPSHOT:
         progress.become_probe()
+        if not progress.match_index:
+            progress.next_index = state.log.last_index + 1
     state.replicate_due = True
 
 

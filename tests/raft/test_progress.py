@@ -140,6 +140,20 @@ def test_link_reset_resends_unacknowledged_entries() -> None:
     assert indexes(to(raft, 2)) == [[3, 4]]
 
 
+def test_follower_that_missed_the_election_needs_no_snapshot() -> None:
+    """It has acknowledged nothing in this term, but has all that the leader has compacted."""
+    raft = leader_of(1, 1, 1, 1)
+    sent(raft)
+    assert isinstance(raft.log, MemoryLog)
+    raft.peer_lost(2)
+    ack(raft, 5, peer=3)
+    raft.log.compact(3)
+    raft.peer_reset(2)
+    assert [probe.prev_log_index for probe in to(raft, 2)] == [5]
+    raft.step(2, AppendReply(raft.term, False, 5, 4, 1), 2001.0)
+    assert indexes(to(raft, 2)) == [[5]]
+
+
 def test_compacted_entries_are_replaced_by_a_snapshot() -> None:
     """The follower needs compacted entries: the driver gets a request, and nothing else is sent."""
     raft = leader_of(1, 1, 1, 1)
