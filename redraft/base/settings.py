@@ -813,6 +813,7 @@ class Settings(KeyspaceSettings):
         clients ([snapshots](snapshots.md#the-rate)).""",
         low=64 * KIB,
         zero_is_off=True,
+        live=True,
     )
 
     tls_port: int = setting(

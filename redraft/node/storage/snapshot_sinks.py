@@ -41,8 +41,6 @@ WRITE_BYTES: Final = 1 * MIB
 """Bytes of a store's file in one job of the worker."""
 SYNC_BYTES: Final = 8 * MIB
 """Bytes between two syncs; then they leave the page cache.  One large sync would delay those of the log."""
-VERIFIED_PER_PAID: Final = 4
-"""So many bytes that are read back cost the pacer as much as one that is received and written."""
 FILES_MAX: Final = 100_000
 _FILE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
@@ -319,7 +317,7 @@ class FilesSink(SnapshotSink):
         """See `SnapshotSink.verify`.  The lane has written all files before the first step."""
 
         def stepped(count: int) -> None:
-            budget.spend(count // VERIFIED_PER_PAID)
+            budget.spend(count)
             self.on_progress()
 
         check = self._check
