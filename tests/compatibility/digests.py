@@ -50,6 +50,7 @@ def check_digests(cluster: Cluster) -> None:
 
     It asks again only when all nodes have answered: release 0.1 reports a late digest as that of the next.
     """
+    compared: set[str] = set()
     while True:
         with cluster.client(0) as client:
             wanted = {str(group): index for group, index in client.execute_command("REDRAFT", "DIGEST")}
@@ -57,8 +58,12 @@ def check_digests(cluster: Cluster) -> None:
         for node in cluster.nodes:
             with cluster.client(node) as client:
                 made.append(wait_for_digests(client, wanted))
-        if not any(digest == BUSY for each in made for _index, digest in each.values()):
-            assert all(each == made[0] for each in made), made
+        for group in wanted:
+            digests = {each[group][1] for each in made}
+            assert len(digests - {BUSY}) <= 1, made
+            if BUSY not in digests:
+                compared.add(group)
+        if compared >= wanted.keys():
             return
 
 

@@ -10,6 +10,7 @@ import random
 import tempfile
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -33,12 +34,12 @@ SENT, INSTALLED = "has the snapshot of entry", "installed the snapshot of entry"
 class MixedCluster(Cluster):
     """Three nodes, started with the release that is installed at `installed`."""
 
-    def __init__(self, directory: Path, installed: Path, engine: str = "hash") -> None:
+    def __init__(self, directory: Path, installed: Path, engine: str = "hash", groups: int = 3) -> None:
         self.installed = installed
         self._chance = random.Random(SEED)
         self._filled: dict[str, bytes] = {}
         settings = {**SETTINGS, "REDRAFT_ENGINE": engine, **release.settings(installed)}
-        super().__init__(directory, command=_command, settings=settings)
+        super().__init__(directory, command=partial(_command, groups), settings=settings)
 
     def restart_with(self, node: Node, *, today: bool) -> None:
         """Start a stopped node again on its directory, with today's code or the release's."""
@@ -113,8 +114,8 @@ class MixedCluster(Cluster):
             return groups(client)
 
 
-def _command(number: int, ports: Sequence[int], directory: Path) -> list[str]:
-    python, *arguments = redraft_command("--groups", "3")(number, ports, directory)
+def _command(groups: int, number: int, ports: Sequence[int], directory: Path) -> list[str]:
+    python, *arguments = redraft_command("--groups", str(groups))(number, ports, directory)
     return [python, "-P", *arguments]
 
 

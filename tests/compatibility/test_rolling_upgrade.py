@@ -83,13 +83,16 @@ def test_rolling_upgrade_loses_nothing(release_code: Path, tmp_path: Path, engin
 def test_store_goes_back_and_forth_without_a_snapshot(
     code_of: Callable[[str], Path], tmp_path: Path, number: str, engine: str
 ) -> None:
-    """Each release goes on with the files that the other has loaded a snapshot into, or written to."""
+    """Each release goes on with the files that the other has loaded a snapshot into, or written to.
+
+    The node leads nothing: those releases send a snapshot to any follower that has missed their election.
+    """
     release.build(code_of(number))
-    cluster = MixedCluster(tmp_path, code_of(number), engine)
+    cluster = MixedCluster(tmp_path, code_of(number), engine, groups=1)
     for node in cluster.nodes:
         node.process.environment["REDRAFT_LOG_TAIL_BYTES"] = "128kb"  # enough for a restart
     with cluster:
-        node, other, _ = cluster.nodes
+        _, other, node = cluster.nodes
         cluster.switch(node, today=True, outrun=True)
         for today in (False, True, False):
             cluster.outrun(other, cluster.last_indexes(node))  # the node writes checkpoints
