@@ -46,10 +46,7 @@ def wait_for_digests(client: redis.Redis, wanted: dict[str, int]) -> Digests:
 
 
 def check_digests(cluster: Cluster) -> None:
-    """Assert that all replicas of each group are equal; each node has one of each.
-
-    It asks again only when all nodes have answered: release 0.1 reports a late digest as that of the next.
-    """
+    """Assert that all replicas of each group are equal; each node has one of each."""
     compared: set[str] = set()
     while True:
         with cluster.client(0) as client:

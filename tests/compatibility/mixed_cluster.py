@@ -36,6 +36,7 @@ class MixedCluster(Cluster):
 
     def __init__(self, directory: Path, installed: Path, engine: str = "hash", groups: int = 3) -> None:
         self.installed = installed
+        self.compares_digests = True
         self._chance = random.Random(SEED)
         self._filled: dict[str, bytes] = {}
         settings = {**SETTINGS, "REDRAFT_ENGINE": engine, **release.settings(installed)}
@@ -102,7 +103,8 @@ class MixedCluster(Cluster):
 
     def check_digests(self) -> None:
         """Assert that all replicas of each group are equal, and have what `fill` wrote last."""
-        check_digests(self)
+        if self.compares_digests:
+            check_digests(self)
         with self.client(0) as client:
             pipe = client.pipeline(transaction=False)
             for key in self._filled:

@@ -51,6 +51,7 @@ def test_rolling_upgrade_loses_nothing(release_code: Path, tmp_path: Path, engin
     release.build(release_code)
     chance = random.Random(SEED)
     cluster = MixedCluster(tmp_path, release_code, engine)
+    cluster.compares_digests = engine == "hash"  # on disk that release's digests are wrong under writes
     first, second, third = cluster.nodes
     with cluster:
         with Workload(cluster, seed=SEED, clients_per_node=1) as load:
@@ -72,6 +73,7 @@ def test_rolling_upgrade_loses_nothing(release_code: Path, tmp_path: Path, engin
         report("rolling upgrade", load.summary())
         assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
         wait_for_equal_counts(cluster)
+        cluster.compares_digests = True
         cluster.check_digests()
         logged = third.process.log.read_text(encoding="utf-8")
         assert SENT in logged
