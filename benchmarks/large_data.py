@@ -97,8 +97,8 @@ def fill(process: Process, port: int, data: Data) -> Rows:
     }
 
 
-def read_uniformly(process: Process, port: int, data: Data) -> Rows:
-    """GET random keys, whose files are in the page cache."""
+def read_uniformly(process: Process, port: int, directory: Path, data: Data) -> Rows:
+    """GET random keys: with all files in the page cache, and beginning with none."""
 
     def read() -> None:
         with (
@@ -114,14 +114,17 @@ def read_uniformly(process: Process, port: int, data: Data) -> Rows:
                     ):
                         raise LoadError(f"{key(each)!r} has a wrong value.")
 
-    before = cpu_s(process)
-    with ThreadPoolExecutor(CONNECTIONS) as pool:
-        for reader in [pool.submit(read) for _ in range(CONNECTIONS)]:
-            reader.result()
+    def cpu_us(prepare: Callable[[Path], None]) -> float:
+        prepare(directory)
+        before = cpu_s(process)
+        with ThreadPoolExecutor(CONNECTIONS) as pool:
+            for reader in [pool.submit(read) for _ in range(CONNECTIONS)]:
+                reader.result()
+        return (cpu_s(process) - before) / (CONNECTIONS * GET_PIPELINES * PIPELINE) * 1e6
+
     return {
-        "CPU for a uniform GET, us": (cpu_s(process) - before)
-        / (CONNECTIONS * GET_PIPELINES * PIPELINE)
-        * 1e6,
+        "CPU for a GET from the page cache, us": cpu_us(machine.fill_page_cache),
+        "CPU for a GET from the disk, us": cpu_us(machine.drop_page_cache),
         "peak memory so far, MB": machine.peak_resident_bytes(process.pid) / 1e6,
     }
 
@@ -213,7 +216,7 @@ def measure_redraft(parent: Path, data: Data, memory: int, checkout: Path | None
         Cluster(Path(directory), size=1, groups=1, settings=settings) as cluster,
     ):
         old = cluster.nodes[0]
-        rows = fill(old.process, old.port, data) | read_uniformly(old.process, old.port, data)
+        rows = fill(old.process, old.port, data) | read_uniformly(old.process, old.port, old.directory, data)
         cluster.terminate(old)
         cluster.restart(old)
         rows |= read_cold(old.port, old.directory, data)
@@ -235,7 +238,7 @@ def measure_kvrocks(parent: Path, data: Data, memory: int) -> Rows:
     flags = ("--rocksdb.block_cache_size", str(64 + memory))
     with Kvrocks(parent, flags) as old, Kvrocks(parent, flags) as new, connect(new.port(0)) as replica:
         (process,), port = old.processes, old.port(0)
-        rows = fill(process, port, data) | read_uniformly(process, port, data)
+        rows = fill(process, port, data) | read_uniformly(process, port, old.directory, data)
         process.stop()
         old.again()
         rows |= read_cold(port, old.directory, data)

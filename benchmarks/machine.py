@@ -79,6 +79,14 @@ def disk_bytes(directory: Path) -> int:
     return sum(sizes.values())
 
 
+def fill_page_cache(directory: Path) -> None:
+    """Read all files below a directory: some machines evict idle pages although they have free memory."""
+    for path in directory.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
+            while file.read(MEBIBYTE):
+                pass
+
+
 def drop_page_cache(directory: Path) -> None:
     """Make the next reads of the files below a directory come from the disk."""
     for folder, _, names in os.walk(directory):
