@@ -33,7 +33,7 @@ def test_new_cluster_uses_the_newest_version_at_once() -> None:
 
 
 def test_clients_of_a_new_node_wait_for_the_version(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Rather than get an error for what works a moment later; but not for long if there is an old member."""
+    """Rather than get an error for what works a moment later; but not if there is an old member."""
     cluster = Cluster()
     assert all(node.api.overloaded for node in cluster.nodes.values())
     cluster.elect()
@@ -45,7 +45,7 @@ def test_clients_of_a_new_node_wait_for_the_version(monkeypatch: pytest.MonkeyPa
     assert joined.api.semantics == semantics.NEWEST
     monkeypatch.setattr(Link, "semantics", semantics.OLDEST)
     cluster = Cluster()
-    cluster.run(LEARNING_MS + 100)
+    cluster.run(LEARNING_MS // 10)
     assert versions(cluster) == {semantics.OLDEST}
     assert not any(node.api.overloaded for node in cluster.nodes.values())
 

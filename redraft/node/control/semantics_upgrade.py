@@ -77,12 +77,13 @@ class SemanticsUpgrade:
         """Whether this is a new node that has probably not heard yet of the version which the cluster uses.
 
         Its clients' first commands may need it.  Later the node knows the version from its last start.
+        Beside a peer of an older release, the cluster uses that release's version at most.
         """
-        context = self._context
+        context, links = self._context, self._links
         return (
             self._is_new_node
-            and context.semantics < self.newest
             and context.now_ms() - context.started_ms < LEARNING_MS
+            and context.semantics < min([self.newest, *map(links.semantics, links.by_peer)])
         )
 
     def tick(self, now_ms: float) -> None:
