@@ -14,7 +14,6 @@ many groups, so the map grows with the tree: between writes, while there are no 
 from __future__ import annotations
 
 import errno
-import os
 import shutil
 import struct
 from collections.abc import Iterable, Iterator, Sequence
@@ -34,6 +33,7 @@ from redraft.engine.disk_store import (
     Page,
     PageRequest,
     Write,
+    allocate_file,
     fsync_path,
     new_directory,
     note_damage,
@@ -89,16 +89,9 @@ class BTreeStore:
         if (path / UNSYNCED).exists() or not (path / DATA).exists():
             self._create()
         self.discard_copy()
-        self._allocate_lock()
+        # LMDB would map a sparse file and write to it: on a full disk that is SIGBUS.
+        allocate_file(self._path / LOCK, LOCK_BYTES)
         self._open()
-
-    def _allocate_lock(self) -> None:
-        """LMDB would map a sparse file and write to it: on a full disk that ends the process with SIGBUS."""
-        fd = os.open(self._path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
-        try:
-            os.posix_fallocate(fd, 0, max(LOCK_BYTES, os.fstat(fd).st_size))
-        finally:
-            os.close(fd)
 
     def _create(self) -> None:
         """Create an empty tree, in the place of one whose load was interrupted, if there is one.

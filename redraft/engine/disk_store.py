@@ -102,6 +102,15 @@ def new_directory(path: Path) -> Iterator[Path]:
         shutil.rmtree(beside, ignore_errors=True)
 
 
+def allocate_file(path: Path, bytes_min: int) -> None:
+    """Create a file if it is missing, and give it disk space for its size, at least `bytes_min`."""
+    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    try:
+        os.posix_fallocate(fd, 0, max(bytes_min, os.fstat(fd).st_size))
+    finally:
+        os.close(fd)
+
+
 def fsync_path(path: Path) -> None:
     """Make a file's data or a directory's entries durable."""
     fd = os.open(path, os.O_RDONLY)
