@@ -4,4 +4,4 @@
 when the package was imported before pytest started: PYTEST_DONT_REWRITE.
 """
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"

@@ -17,8 +17,9 @@ from typing import Final
 RELEASE_0_1: Final = 1
 RELEASE_0_2: Final = 5
 RELEASE_0_3: Final = 6
+RELEASE_0_4: Final = 7
 
-RELEASED: Final = (RELEASE_0_1, RELEASE_0_2, RELEASE_0_3)
+RELEASED: Final = (RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4)
 """All versions.  No release has used the numbers in between."""
 OLDEST: Final = RELEASED[0]
 NEWEST: Final = RELEASED[-1]
