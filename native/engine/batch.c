@@ -51,6 +51,7 @@ static PyObject *call_function(batch *b, const request *r, const value *v) {
 static void begin_command(batch *b) {
     if (b->table->cache) cache_evict_keys(b->table);
     emptied(&b->expired);
+    b->member_size = 0;
 }
 
 static PyObject *end_command(batch *b, PyObject *reply) {
@@ -63,9 +64,9 @@ static PyObject *run_command(batch *b, const request *r) {
     const command *c = r->command;
     value v;
     if (!(*c->types ? find_typed(b, r->keys[0], c->types, &v) : find_value(b, r->keys[0], &v))) return DECLINED;
-    int64_t visits_left = b->changes.visits_left;
+    int64_t steps_left = b->changes.steps_left;
     PyObject *reply = end_command(b, call_function(b, r, &v));
-    if (reply == DECLINED) b->changes.visits_left = visits_left;
+    if (reply == DECLINED) b->changes.steps_left = steps_left;
     else if (!c->writes) count_lookups(b, r, &v);
     return reply;
 }
@@ -116,7 +117,7 @@ static bool runs_do_not_match(void) {
     return false;
 }
 
-/* Execute requests until their replies have used up `left`. */
+/* Execute requests until their replies have used up `left`, or the batch its steps. */
 static bool execute_runs(batch *b, slice data, PyObject *runs, PyObject *replies, int64_t *left, Py_ssize_t *stop) {
     window w;
     const char *done = data.data;
@@ -143,7 +144,9 @@ static bool execute_runs(batch *b, slice data, PyObject *runs, PyObject *replies
             Py_ssize_t size = PyBytes_CheckExact(reply) ? Py_SIZE(reply) : PyObject_Size(reply);
             append_object(replies, reply);
             if (size < 0) return false;
-            if ((uint64_t)size > b->limits.small_reply_bytes && (*left -= size) < 0) return true;
+            if ((uint64_t)size > b->limits.small_reply_bytes) *left -= size;
+            if (*left >= 0 && is_batch_spent(b)) *left = -1;
+            if (*left < 0) return !PyErr_Occurred();
         }
     }
     return !next_request(&w) || runs_do_not_match();

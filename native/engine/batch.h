@@ -14,7 +14,8 @@
 
 /* Python decides these: `Limits` in redraft/state/execute_native.py has the same fields. */
 typedef struct {
-    uint64_t small_reply_bytes, large_reply_bytes, member_bytes, read_members, read_bytes;
+    uint64_t small_reply_bytes, large_reply_bytes, member_bytes;
+    uint64_t loaded_member_bytes, free_growth_bytes, short_transaction, read_members, read_bytes;
     uint64_t random_window, random_small_members, search_members, packed_members, packed_bytes;
     uint64_t hash_fields, hash_bytes, set_members, set_bytes, set_integers;
     uint64_t zset_members, zset_bytes, list_elements, list_bytes;
@@ -32,10 +33,10 @@ typedef struct {
     PyObject *observed, *resume, *handler;
     bool checks_slots;
 
-    /* Copies of the attributes of Context and Keyspace.  They are written back before a handler runs. */
-    PyObject *context, *keyspace;
+    /* Copies of the attributes of Context, Keyspace and Budget.  They are written back before a handler runs. */
+    PyObject *context, *keyspace, *budget;
     bool is_loaded, may_write;
-    int64_t now_ms, clock_offset_ms, index, visits_left;
+    int64_t now_ms, clock_offset_ms, index, steps_left, bytes_left, batch_end;
     PyObject *modified, *slot_expiring, *slot_bytes; /* SlotNumbers; the last two are those of `SlotWeights` */
     PyObject *recent_writes; /* the KeyIndexes of the current generation */
     PyObject *changed_keys; /* the list of a ChangeRecorder, or NULL */
@@ -44,12 +45,13 @@ typedef struct {
     PyObject *random; /* NULL until it is needed */
     uint64_t random_state;
     struct {
-        int64_t key_count, expiring_count, data_bytes, visits_left, hits, misses, expired_keys;
+        int64_t key_count, expiring_count, data_bytes, steps_left, hits, misses, expired_keys;
     } changes;
 
     /* For the command that is being executed. */
     slice command;          /* the one whose events it has, in lower case */
     const hashed_key *keys; /* all of its keys */
+    uint64_t member_size;   /* the average of the last collection that it has opened */
     buffer expired;         /* a `hashed_key` for each expired key that it has met */
     buffer record, name, reply, offsets;
 } batch;
@@ -96,8 +98,10 @@ bool is_guarded(const batch *b, int slot);
 bool is_observed(const batch *b, int slot);
 uint64_t new_collection_id(batch *b);
 uint64_t random_below(batch *b, uint64_t bound);
-/* Count members that the command visits, as `Keyspace.visit` does; false if they are too many. */
+/* Count members that the command visits, as `Collection.visit` does; false if the budget may refuse them. */
 bool visit(batch *b, uint64_t members);
+/* Whether the batch has used up its steps; also true after an exception. */
+bool is_batch_spent(batch *b);
 
 /* keyspace.c */
 /*

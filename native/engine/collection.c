@@ -24,6 +24,7 @@ collection open_collection(batch *b, const value *v, char type) {
         c.header = read_header(v->body);
         c.extra = skip(v->body, HEADER_BYTES);
         c.members = members_of(b, v);
+        if (c.header.size) b->member_size = c.header.bytes / c.header.size;
     }
     if (v->deadline_ms && large_type(v->type) == 'v') leave_out_deadlines(&c);
     return c;

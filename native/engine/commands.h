@@ -10,7 +10,9 @@
 
 #include "batch.h"
 
-enum { READS, WRITES, MANY = WORDS_MAX };
+enum { MANY = WORDS_MAX };
+/* BUILDS is for a write whose cost in the command table says so (redraft/commands/costs.py). */
+enum effect { READS, WRITES, BUILDS };
 
 /* The keys begin with the second word, except that of XREAD and XREADGROUP: these get all words after the name. */
 enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
@@ -44,7 +46,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(decrby, WRITES, ONE, 1, 1, STRINGS)                     \
     ROW(incrbyfloat, WRITES, ONE, 1, 1, STRINGS)                \
     ROW(append, WRITES, ONE, 1, 1, STRINGS)                     \
-    ROW(setbit, WRITES, ONE, 2, 2, STRINGS)                     \
+    ROW(setbit, BUILDS, ONE, 2, 2, STRINGS)                     \
     ROW(getbit, READS, ONE, 1, 1, STRINGS)                      \
     ROW(pfadd, WRITES, ONE, 0, MANY, STRINGS)                   \
     ROW(del, WRITES, ALL, 0, MANY, ANY)                         \

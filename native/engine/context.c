@@ -4,10 +4,10 @@
 
 #define ATTRIBUTES(EACH)                                                                                  \
     EACH(keyspace) EACH(write) EACH(now_ms) EACH(clock_offset_ms) EACH(random) EACH(state) EACH(index)    \
-    EACH(visits_left) EACH(modified) EACH(recent_writes) EACH(key_count) EACH(expiring_count)              \
+    EACH(steps_left) EACH(modified) EACH(recent_writes) EACH(key_count) EACH(expiring_count)              \
     EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses) EACH(writes)      \
     EACH(guarded) EACH(current) EACH(expiring) EACH(expired_keys) EACH(counts_expired) EACH(collections_made) \
-    EACH(weights) EACH(sizes)
+    EACH(weights) EACH(sizes) EACH(budget) EACH(bytes_left) EACH(batch_end)
 
 #define FIELD(name) PyObject *name;
 static struct {
@@ -72,13 +72,31 @@ static bool load_for_writes(batch *b) {
            get_by_slot(b->keyspace, names.modified, &b->modified) && get_weights(b) && get_recent_writes(b);
 }
 
+static bool load_budget(batch *b, PyObject *keyspace) {
+    return (b->budget = PyObject_GetAttr(keyspace, names.budget)) &&
+           get_integer(b->budget, names.steps_left, &b->steps_left) &&
+           get_integer(b->budget, names.bytes_left, &b->bytes_left) &&
+           get_integer(b->budget, names.batch_end, &b->batch_end);
+}
+
+bool is_batch_spent(batch *b) {
+    if (!b->is_loaded) { /* a handler has run */
+        PyObject *keyspace = PyObject_GetAttr(b->context, names.keyspace);
+        bool ok = keyspace && load_budget(b, keyspace);
+        Py_XDECREF(keyspace);
+        Py_CLEAR(b->budget);
+        if (!ok) return true;
+    }
+    return b->steps_left + b->changes.steps_left < b->batch_end;
+}
+
 bool load_context(batch *b) {
     int64_t write;
     b->is_loaded = true;
     b->keyspace = PyObject_GetAttr(b->context, names.keyspace);
     if (!b->keyspace || !get_integer(b->context, names.write, &write) ||
         !get_integer(b->context, names.now_ms, &b->now_ms) ||
-        !get_integer(b->keyspace, names.visits_left, &b->visits_left) ||
+        !load_budget(b, b->keyspace) ||
         !(b->guarded = PyObject_GetAttr(b->keyspace, names.guarded))) {
         return false;
     }
@@ -103,7 +121,7 @@ bool save_context(batch *b) {
     bool ok = !PyErr_Occurred() && add_integer(b->keyspace, names.key_count, b->changes.key_count) &&
               add_integer(b->keyspace, names.expiring_count, b->changes.expiring_count) &&
               add_integer(b->keyspace, names.data_bytes, b->changes.data_bytes) &&
-              add_integer(b->keyspace, names.visits_left, b->changes.visits_left) &&
+              add_integer(b->budget, names.steps_left, b->changes.steps_left) &&
               add_integer(b->keyspace, names.hits, b->changes.hits) &&
               add_integer(b->keyspace, names.misses, b->changes.misses) && save_expired_keys(b) &&
               (!b->random || set_attribute(b->random, names.state, PyLong_FromUnsignedLongLong(b->random_state)));
@@ -117,6 +135,7 @@ bool save_context(batch *b) {
     Py_CLEAR(b->writes);
     Py_CLEAR(b->guarded);
     Py_CLEAR(b->random);
+    Py_CLEAR(b->budget);
     Py_CLEAR(b->keyspace);
     return ok;
 }
@@ -184,7 +203,9 @@ uint64_t random_below(batch *b, uint64_t bound) {
 }
 
 bool visit(batch *b, uint64_t members) {
-    if ((int64_t)members > b->visits_left + b->changes.visits_left) return false;
-    b->changes.visits_left -= (int64_t)members;
+    uint64_t loaded_bytes = members * (b->limits.loaded_member_bytes + 2 * b->member_size);
+    if (members > 1 && (int64_t)loaded_bytes > b->bytes_left) return false;
+    if ((int64_t)members > b->steps_left + b->changes.steps_left) return false;
+    b->changes.steps_left -= (int64_t)members;
     return true;
 }

@@ -56,8 +56,8 @@ static PyObject *execute_at(overlay *o, const request *r, PyObject *proto, PyObj
     b->proto = (int)PyLong_AsLong(proto);
     b->now_ms = PyLong_AsLongLong(PyTuple_GetItem(clock, 0));
     b->clock_offset_ms = PyLong_AsLongLong(PyTuple_GetItem(clock, 1));
-    b->visits_left = o->visits_max;
-    b->changes.visits_left = 0;
+    b->steps_left = o->visits_max;
+    b->changes.steps_left = 0;
     if (PyErr_Occurred()) return NULL;
     o->is_busy = true;
     PyObject *reply = execute_command(b, r);

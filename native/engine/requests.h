@@ -10,7 +10,7 @@ enum { WINDOW = 32 };
 typedef struct {
     slice name;
     command_function *function;
-    bool writes;
+    enum effect writes;
     enum key_layout keys;
     int count_min, count_max;
     const char *types;

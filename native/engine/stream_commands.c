@@ -93,7 +93,7 @@ bool add_entries(const stream *s, entries found, bool is_reverse) {
 
 /* ---- deleting: it visits one entry, so commands make sure beforehand that they may ---- */
 
-static bool may_visit_one(const batch *b) { return b->visits_left + b->changes.visits_left > 0; }
+static bool may_visit_one(const batch *b) { return b->steps_left + b->changes.steps_left > 0; }
 
 static void update_first_id(stream *s) {
     entries found = find_entries(s, MIN_ID, MAX_ID, least(s->length, 1), false);

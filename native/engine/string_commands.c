@@ -180,6 +180,7 @@ COMMAND(setbit) {
     char mask;
     bool sets = equal(args[1], LITERAL("1"));
     if (!parse_bit_offset(args[0], &at, &mask) || (!sets && !equal(args[1], LITERAL("0")))) return DECLINED;
+    if (at > string.size + b->limits.free_growth_bytes / 2) return DECLINED; /* the budget has to count the gap */
     char old = at < string.size ? string.data[at] : 0, new = (char)(sets ? old | mask : old & ~mask);
     bool changes = at >= string.size || new != old || v->type != 'r';
     return !changes || overwrite(b, v, string, at, (slice){&new, 1}) ? integer_reply(b, (old & mask) != 0) : DECLINED;

@@ -2,7 +2,8 @@
  * Transactions, whose format is in redraft/commands/transaction.py.
  *
  * C takes an EXEC of one segment if it has all of its commands, and if the slots of the watched keys have not
- * changed.  When one of the commands declines, or the reply gets large, Python executes the rest.
+ * changed.  When one of the commands declines, or the reply gets large, Python executes the rest.  It gets all of
+ * a transaction that the budget may not admit: one that is long, or may build something (redraft/state/rehearsal.py).
  */
 #include "requests.h"
 
@@ -21,11 +22,13 @@ static bool are_unchanged(batch *b, const request *r) {
 }
 
 /* Check all requests, and go back to the first. */
-static bool are_in_c(const batch *b, window *w, slice requests, int64_t count) {
+static bool are_in_c(const batch *b, window *w, slice requests, int64_t count, bool *is_light) {
+    *is_light = (uint64_t)count <= b->limits.short_transaction;
     open_window(w, b->table, requests);
     for (int64_t i = 0; i < count; i++) {
         const request *r = next_request(w);
         if (!r || !r->command || (b->checks_slots && has_key_in(b, r, is_guarded))) return false;
+        if (r->command->writes == BUILDS) *is_light = false;
     }
     if (w->rest.size || w->next < w->count) return false;
     if (w->count < count) open_window(w, b->table, requests);
@@ -37,9 +40,10 @@ PyObject *execute_transaction(batch *b, const request *r) {
     const slice *words = r->words;
     int64_t count, proto, done = 0, counted_bytes = 0;
     window w;
+    bool is_light;
     if (r->word_count < WATCHED_AT || r->word_count % 2 == 0 || !equal(words[1], LITERAL("1")) ||
         !parse_count(words[COUNT_AT], &count) || !parse_integer(words[PROTO_AT], &proto) || proto < 2 || proto > 3 ||
-        !are_unchanged(b, r) || !are_in_c(b, &w, words[REQUESTS_AT], count)) {
+        !are_unchanged(b, r) || !are_in_c(b, &w, words[REQUESTS_AT], count, &is_light)) {
         return DECLINED;
     }
     int outer_proto = b->proto;
@@ -47,7 +51,7 @@ PyObject *execute_transaction(batch *b, const request *r) {
     buffer out = {0};
     append_line(&out, '*', count);
     b->proto = (int)proto;
-    for (; done < count && out.size <= b->limits.large_reply_bytes; done++) {
+    for (; is_light && done < count && out.size <= b->limits.large_reply_bytes; done++) {
         const request *each = next_request(&w);
         PyObject *reply = execute_command(b, each);
         if (reply == DECLINED) break;

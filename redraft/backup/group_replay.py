@@ -8,13 +8,13 @@ from typing import Final
 from redraft.accel.payload import encode_string
 from redraft.base.databases import database_of, name_of
 from redraft.base.resp import encode_request
-from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
 from redraft.commands.generic.dump_restore import payload_of
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.strings.uploads import is_upload
 from redraft.engine.interface import is_durable
 from redraft.engine.value_record import STRINGS, body_of, deadline_of, payload
+from redraft.keyspace.budget import Budget
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import decode_clock_offset, decode_header
@@ -90,7 +90,7 @@ class GroupReplay:
     def records(self, slots: Iterable[int], unix_ms: int) -> Iterator[KeyRecord]:
         """Yield the keys of some slots that have not expired at a time."""
         keyspace, context = self.keyspace, self._context(0, write=False)
-        keyspace.now_ms, keyspace.writing, keyspace.visits_left = 0, False, INT64_MAX
+        keyspace.now_ms, keyspace.writing, keyspace.budget = 0, False, Budget()
         for slot in filter(keyspace.engine.slot_size, slots):
             context.slot = slot
             for key, record in keyspace.engine.items(slot):

@@ -17,7 +17,6 @@ import hiredis
 
 from redraft.backup.key_differences import commands_for
 from redraft.base.databases import database_of, name_of, split_database
-from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Command, CommandKind, Executed, Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import KeyDifference
@@ -25,6 +24,7 @@ from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import UploadedValue, is_upload
 from redraft.commands.table.all_commands import find_row
 from redraft.engine.value_record import collection_id, deadline_of, has_expiring_fields
+from redraft.keyspace.budget import Budget
 from redraft.keyspace.group_votes import Phase, TransactionId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.observers import Journal
@@ -149,13 +149,13 @@ class Propagation:
     def _reading(self, ctx: Context) -> Iterator[None]:
         """Within it, `_reader` finds expired keys too, and takes nothing from the entry's limits."""
         keyspace = self._keyspace
-        before = keyspace.now_ms, keyspace.writing, keyspace.visits_left
-        keyspace.now_ms, keyspace.writing, keyspace.visits_left = -1, False, INT64_MAX
+        before = keyspace.now_ms, keyspace.writing, keyspace.budget
+        keyspace.now_ms, keyspace.writing, keyspace.budget = -1, False, Budget()
         self._reader.clock_offset_ms = ctx.clock_offset_ms
         try:
             yield
         finally:
-            keyspace.now_ms, keyspace.writing, keyspace.visits_left = before
+            keyspace.now_ms, keyspace.writing, keyspace.budget = before
 
     def _differences(self, journal: Journal) -> list[tuple[int, KeyDifference]]:
         """Return the keys that were written, with their slots."""

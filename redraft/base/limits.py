@@ -85,7 +85,13 @@ TRACKED_PREFIXES_BYTES_MAX = 64 * KIB
 """Those of one client together, with 32 more for each."""
 REWRITTEN_BYTES_MAX = GIB
 """The keys that a SWAPDB, or a FLUSHDB in slots with other databases, writes one by one in a group."""
-VISITED_MEMBERS_MAX: Final = 100_000_000  # by the commands of an entry or a batch of reads: minutes
+
+# The budget of a request (`redraft.keyspace.budget`).  All are part of the semantics.
+REQUEST_STEPS_MAX: Final = 100_000_000  # five to ten seconds
+BATCH_STEPS: Final = 2_000_000  # after these, the other requests of a batch are postponed
+REQUEST_MEMORY_BYTES_MIN: Final = 16 * MIB  # a request may use this much even on a full node
+FREE_GROWTH_BYTES: Final = 4 * KIB  # a command may store this much more than it carries without being counted
+SHORT_TRANSACTION_COMMANDS: Final = 32  # this many are admitted without an estimate, if none builds anything
 
 TRANSACTION_BYTES_MAX: Final = 64 * MIB  # queued by MULTI, or watched by WATCH: it becomes one entry
 TRANSACTION_COMMANDS_MAX: Final = 128 * KIB  # applied at once, while the node does nothing else
@@ -182,6 +188,7 @@ EXPIRE_KEYS_ON_DISK: Final = 100  # likewise, if the leader has an engine on dis
 assert PRIMARY_PORT_OFFSET < REPLICA_PORT_OFFSET < PEER_PORT_OFFSET < PORT_MAX
 assert BUNDLE_BYTES + 8 * CLIENT_READ_BYTES < LONG_REQUEST_BYTES, "a bundle is never sent in parts"
 assert PIPELINE_COMMANDS_MAX * len(b"+QUEUED\r\n") < FAST_PATH_REPLY_BYTES_MAX
+assert 3 * LONG_READ_BYTES < REQUEST_MEMORY_BYTES_MIN, "no reply that C makes is refused by a handler"
 assert ACL_LEASE_MS < ACL_CHANGE_WAIT_MS
 assert ACL_BYTES_MAX < ADMISSION_BYTES_MAX // 2
 assert GROUPS_MAX < GROUP_ID_MAX

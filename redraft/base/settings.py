@@ -835,6 +835,16 @@ class Settings(KeyspaceSettings):
         low=0,
         live=True,
     )
+    request_memory: int = setting(
+        0,
+        SIZE,
+        MEMORY,
+        """The memory that one command or transaction [may need](limits.md#the-request-budget), at least 16
+        MiB. 0 allows half of the memory that the node has left. For writes, the value of the group's leader
+        applies, so set it if the nodes differ in size.""",
+        low=0,
+        live=True,
+    )
     script_memory_limit: int = setting(
         256 * MIB,
         SIZE,

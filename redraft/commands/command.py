@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
+from redraft.commands.costs import UNKNOWN, Cost
 from redraft.commands.errors import unknown_subcommand, wrong_arity
 from redraft.commands.key_specs import KeyFinder, KeySpec, range_specs
 from redraft.commands.newer_options import NewerOptions
@@ -120,6 +121,9 @@ class Command:
     subcommands: tuple[Command, ...] = ()
     semantics: int = OLDEST
     newer_options: NewerOptions | None = None
+    cost: Cost = UNKNOWN
+    check_lengths: Callable[[Sequence[memoryview]], None] | None = None
+    """Raises CommandError for a long request that its size rules out, so that it never reaches the log."""
 
     # ---- on keys of several groups, and with blocked clients ----
     merge: Merge | None = None

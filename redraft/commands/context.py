@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
-from redraft.base.limits import LARGE_REPLY_BYTES, REPEATED_BYTES_MAX, VISITED_MEMBERS_MAX
+from redraft.base.limits import LARGE_REPLY_BYTES, REPEATED_BYTES_MAX, REQUEST_STEPS_MAX
 from redraft.base.long_reply import LongReply, pieces_of
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
@@ -21,6 +21,7 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.commands.reply import double
 from redraft.commands.splitmix import SplitMix64
+from redraft.keyspace.budget import UNLIMITED, Budget, OlderBudget
 from redraft.keyspace.keyspace import Keyspace
 
 REPLY_BYTES_UNLIMITED: Final = 1 << 62
@@ -53,6 +54,7 @@ class Context:
         "deny_oom",
         "has_priority",
         "in_script",
+        "is_admitted",
         "is_decided",
         "keyspace",
         "long_replies",
@@ -79,6 +81,8 @@ class Context:
         self.in_script = False
         self.has_priority = False
         """Whether the step of a transaction may lock keys that are reserved for blocked clients."""
+        self.is_admitted = False
+        """Whether the command is part of a transaction that the budget has admitted as a whole."""
         self.is_decided = False
         """Whether other groups execute their parts of the command in any case, so that it must not fail."""
         self.bugs: list[BaseException] = []
@@ -96,6 +100,7 @@ class Context:
         version: int = semantics.NEWEST,
         clock_offset_ms: int = 0,
         reply_bytes_max: int = REPLY_BYTES_UNLIMITED,
+        memory_bytes_max: int = UNLIMITED,
     ) -> None:
         """Prepare the context for one entry, or for one batch of reads.
 
@@ -105,6 +110,7 @@ class Context:
         `deny_oom` refuses commands that may need memory.  It is part of the entry, so that all replicas
         refuse the same commands.  `version` is the semantics version (`redraft.commands.semantics`).
         `reply_bytes_max` is for all replies together, without small ones; what would follow is not executed.
+        `memory_bytes_max` is the memory in the budget of each request.
         """
         self.now_ms = now_ms
         self.write = write
@@ -120,7 +126,11 @@ class Context:
         self.usage: Usage | None = None
         """Set for reads only: the replies of an entry are the same on all replicas."""
         self._entry_random = None
-        self.keyspace.visits_left = VISITED_MEMBERS_MAX if version >= semantics.RELEASE_0_2 else INT64_MAX
+        if version >= semantics.RELEASE_0_4:
+            self.keyspace.budget = Budget(REQUEST_STEPS_MAX, memory_bytes_max)
+        else:
+            is_limited = version >= semantics.RELEASE_0_2
+            self.keyspace.budget = OlderBudget(REQUEST_STEPS_MAX if is_limited else UNLIMITED)
 
     @property
     def covered_slots(self) -> Sequence[int]:
@@ -172,6 +182,7 @@ class Context:
         """
         if size > REPEATED_BYTES_MAX and (not self.write or self.semantics >= semantics.RELEASE_0_2):
             raise CommandError(REPLY_TOO_LARGE)
+        self.keyspace.budget.need(3 * size)
 
     @property
     def random(self) -> SplitMix64:

@@ -56,6 +56,9 @@ REPLY_TOO_LARGE: Final = b"ERR The reply is too large; ask for fewer values at a
 TRANSACTION_REPLIES_TOO_LARGE: Final = (
     b"ERR The replies of this transaction are too large; read less in it, or without MULTI"
 )
+WRITE_REPLY_DROPPED: Final = (
+    b"ERR The command was executed, but the replies of this transaction are too large to include its reply"
+)
 NO_LEADER: Final = b"CLUSTERDOWN The group of this slot has no leader; not executed, safe to retry"
 SLOT_MIGRATING: Final = b"TRYAGAIN The slots of this command are on their way to another group; not executed"
 KEYS_KEPT_CHANGING: Final = (

@@ -76,7 +76,7 @@ def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> b
     watched = watched_of(words)
     if watched and has_changed(ctx, watched):
         return NULL_ARRAY[proto]
-    left, ctx.reply_bytes_left = ctx.reply_bytes_left, _replies_bytes_max(ctx)
+    left, ctx.reply_bytes_left = ctx.reply_bytes_left, replies_bytes_max(ctx)
     answers = []
     for at, (count, segment_proto, requests) in enumerate(segments_of(words)):
         if words[3 + 3 * at].startswith(b"0"):
@@ -99,15 +99,17 @@ def resume_transaction(
     `begun` is the reply so far, of which `counted_bytes` count towards the limit.
     """
     count, proto, requests = rest
-    left, ctx.reply_bytes_left = ctx.reply_bytes_left, _replies_bytes_max(ctx) - counted_bytes
+    left, ctx.reply_bytes_left = ctx.reply_bytes_left, replies_bytes_max(ctx) - counted_bytes
     replies = execute(ctx, requests, [(count, proto)])
     ctx.reply_bytes_left = left
     return _joined(ctx, begun, replies)
 
 
-def _replies_bytes_max(ctx: Context) -> int:
+def replies_bytes_max(ctx: Context) -> int:
+    """Return the size of a transaction's replies beyond which its reads get an error."""
     is_limited = not ctx.write or ctx.semantics >= semantics.RELEASE_0_2
-    return TRANSACTION_REPLIES_BYTES_MAX if is_limited else REPLY_BYTES_UNLIMITED
+    bytes_max = min(TRANSACTION_REPLIES_BYTES_MAX, ctx.keyspace.budget.bytes_left // 3)
+    return bytes_max if is_limited else REPLY_BYTES_UNLIMITED
 
 
 def _joined(ctx: Context, head: bytes, replies: list[bytes]) -> bytes:

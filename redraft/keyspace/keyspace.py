@@ -34,10 +34,10 @@ from redraft.accel.by_slot import SlotNumbers, SlotSet
 from redraft.accel.words import slots_of_keys
 from redraft.base.databases import MARK
 from redraft.base.entry_settings import DEFAULT_SETTINGS
-from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND, VISITED_MEMBERS_MAX
-from redraft.base.resp import CommandError
+from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
 from redraft.engine.interface import Engine, MemberMap, is_durable
 from redraft.engine.native_hash_engine import NativeHashEngine
+from redraft.engine.overlay import OverlayEngine
 from redraft.engine.value_record import (
     BODY_AT,
     EXPIRING,
@@ -55,6 +55,7 @@ from redraft.engine.value_record import (
     next_expiry_of,
     with_id,
 )
+from redraft.keyspace.budget import Budget
 from redraft.keyspace.database_counts import DatabaseCounts, totals
 from redraft.keyspace.group_votes import GroupVotes
 from redraft.keyspace.observers import (
@@ -68,11 +69,6 @@ from redraft.keyspace.observers import (
 from redraft.keyspace.recent_writes import Precision, RecentWrites
 from redraft.keyspace.slot_ownership import SlotOwnership
 from redraft.keyspace.slot_weights import SlotWeights, Weight
-
-TOO_MANY_MEMBERS: Final = (
-    b"ERR The command has to visit too many members; the limit for commands that are executed together is %d"
-    % VISITED_MEMBERS_MAX
-)
 
 KEY_BYTES: Final = 136
 """Memory per key besides the bytes of key and record: two bytes objects and a dict entry (measured)."""
@@ -109,11 +105,42 @@ class Keyspace:
     """The keys of the slots that one group owns, stored in an engine."""
 
     __slots__ = (
-        "_split_off_bytes", "changes", "collections_made", "counts_expired", "data_bytes", "databases",
-        "digest_requested", "dropped", "emptied", "engine", "expired_fields", "expired_keys",
-        "expiring_count", "expiry_queue", "foreign", "guarded", "hits", "importing", "index", "interceptor",
-        "journal", "key_count", "misses", "modified", "now_ms", "open_collections", "ownership", "readers",
-        "recent_writes", "reserved", "settings", "slots", "tracker", "transactions", "visits_left", "weights",
+        "_split_off_bytes",
+        "budget",
+        "changes",
+        "collections_made",
+        "counts_expired",
+        "data_bytes",
+        "databases",
+        "digest_requested",
+        "dropped",
+        "emptied",
+        "engine",
+        "expired_fields",
+        "expired_keys",
+        "expiring_count",
+        "expiry_queue",
+        "foreign",
+        "guarded",
+        "hits",
+        "importing",
+        "index",
+        "interceptor",
+        "journal",
+        "key_count",
+        "misses",
+        "modified",
+        "now_ms",
+        "open_collections",
+        "ownership",
+        "readers",
+        "recent_writes",
+        "reserved",
+        "settings",
+        "slots",
+        "tracker",
+        "transactions",
+        "weights",
         "writing",
     )  # fmt: skip
 
@@ -165,8 +192,7 @@ class Keyspace:
         """Part of the replicated state: the expired fields of hashes that were removed."""
         self.counts_expired = False
         """Whether `expired_keys` also counts the keys that commands find expired."""
-        self.visits_left = VISITED_MEMBERS_MAX
-        """The members that the commands of the current entry or batch of reads may still visit (`visit`)."""
+        self.budget = Budget()
         self.index = 0
         self.digest_requested = False
         """The last entry requests a digest of the state: it must be started before the next entry."""
@@ -226,15 +252,6 @@ class Keyspace:
     def stored_bytes(self) -> int:
         """The estimated size of the keys, the same on every engine."""
         return self.data_bytes + self.key_count * KEY_BYTES + self.expiring_count * DEADLINE_BYTES
-
-    def visit(self, members: int) -> None:
-        """Count members that a command visits; raises CommandError if they are too many.
-
-        So there is no entry that nobody can finish.  Commands on single members need not call it.
-        """
-        if members > self.visits_left:
-            raise CommandError(TOO_MANY_MEMBERS)
-        self.visits_left -= members
 
     # ---- slots ----
 
@@ -650,13 +667,19 @@ class Keyspace:
         number = collection_id(record)
         if number:
             new_number = self.new_collection()
-            self.visit(collection_size(record)[0])
+            self.count_copy(record)
             target = self.engine.members(to_slot, new_number)
             if not self._copy_lazily(slot, record, to_slot, new_number):
                 target.copy_from(self.engine.members(slot, number))
             record = with_id(record, new_number)
             self.filled(target, collection_size(record)[0])
         self.put(to_slot, to_key, record)
+
+    def count_copy(self, record: bytes) -> None:
+        """Ask the budget for a copy of a collection.  Only an overlay has to read its members."""
+        self.budget.visit(collection_size(record)[0])
+        if isinstance(self.engine, OverlayEngine):
+            self.budget.build(memory_bytes(record))
 
     def _copy_lazily(self, slot: int, record: bytes, to_slot: int, to_number: int) -> bool:
         engine, size = self.engine, memory_bytes(record)

@@ -93,6 +93,11 @@ class NodeApi:
         return group < self._topology.current.next_group_id and group not in self._topology.records
 
     @property
+    def request_memory(self) -> int:
+        """The bytes that one request may need on this node (`redraft.keyspace.budget`)."""
+        return self._node.health.request_memory
+
+    @property
     def is_over_memory(self) -> bool:
         """Whether any node is over `maxmemory`."""
         return self.heartbeat.is_any_over_memory(member.node_id for member in self.members)

@@ -23,6 +23,7 @@ from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKey
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Usage
 from redraft.engine.store_reader import NotCachedError
+from redraft.keyspace.budget import UNLIMITED
 from redraft.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.keyspace.observers import ChangeObserver
 from redraft.keyspace.slot_ownership import SplitPoint
@@ -76,6 +77,7 @@ class Applier:
         "is_waiting",
         "keyspace",
         "may_end_split",
+        "read_memory",
         "reads",
         "semantics",
         "sessions",
@@ -103,6 +105,8 @@ class Applier:
         self.evicted_keys = 0
         self.usage: Usage | None = None
         """What this node knows of the use of keys, for reads."""
+        self.read_memory = UNLIMITED
+        """The memory in the budget of a read, which is this node's own."""
         self.reads = self.writes = 0
         """Commands executed on this state: reads of this node's clients, and all writes."""
         self._context = Context(keyspace)
@@ -182,7 +186,9 @@ class Applier:
             version=max(self.semantics, self.cluster_semantics),
             clock_offset_ms=self.clock_offset_ms,
             reply_bytes_max=reply_bytes_max,
+            memory_bytes_max=self.read_memory,
         )
+        self.keyspace.budget.begin_batch()
         context.usage, keyspace = self.usage, self.keyspace
         lookups = keyspace.hits, keyspace.misses
         if in_pieces:
@@ -237,6 +243,7 @@ class Applier:
             seed=header.seed,
             write=True,
             deny_oom=header.deny_oom,
+            memory_bytes_max=header.memory_bytes_max,
             version=self.semantics,
             clock_offset_ms=self.clock_offset_ms,
         )
@@ -262,6 +269,7 @@ class Applier:
         if context.semantics < semantics.RELEASE_0_2:
             return execute_batch(context, batch.commands, batch.marks)
         context.reply_bytes_left, context.long_replies = ENTRY_REPLIES_BYTES_MAX, 0
+        self.keyspace.budget.begin_batch()
         if batch.has_authors:
             replies = self._execute_by_author(batch, self.keyspace.changes or ChangeRecorder(self.keyspace))
         else:

@@ -203,7 +203,9 @@ class Replica:
         self.batches.append(batch)
         self.batches_bytes += len(batch)
 
-    def propose(self, clock_ms: int, deny_oom: bool, bytes_max: int, settings: EntrySettings) -> None:
+    def propose(
+        self, clock_ms: int, deny_oom: bool, bytes_max: int, settings: EntrySettings, request_memory: int
+    ) -> None:
         """Make one entry of the waiting batches, up to `bytes_max` but at least one."""
         batches = self.batches
         taken: list[bytes] = []
@@ -218,7 +220,9 @@ class Replica:
         reserved = queue.reserve(taken, self.raft.log.last_index + 1) if queue is not None else ()
         if version < semantics.RELEASE_0_2:
             reserved = ()
-        payload = encode_payload(clock_ms, self._random_seed(), deny_oom, taken, version, settings, reserved)
+        payload = encode_payload(
+            clock_ms, self._random_seed(), deny_oom, taken, version, settings, reserved, request_memory
+        )
         self.raft.propose(_BATCHES, payload)
 
     def propose_expiry(self, clock_ms: int, version: int = 0) -> None:

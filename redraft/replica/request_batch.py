@@ -21,6 +21,7 @@ payload of the batches that it has; the payload's clock and seed are the only ti
 from __future__ import annotations
 
 import struct
+from bisect import bisect_right
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
@@ -37,9 +38,10 @@ from redraft.accel.batches import (
 )
 from redraft.base.entry_settings import DEFAULT_SETTINGS, FIELDS_OF_RELEASE_0_2, EntrySettings
 from redraft.base.errors import OutdatedError
-from redraft.base.limits import EXPIRE_KEYS_MAX
+from redraft.base.limits import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
+from redraft.keyspace.budget import UNLIMITED
 from redraft.state.splits import SplitStep
 
 FLAG_DENY_OOM: Final = 1
@@ -49,6 +51,12 @@ FLAG_SETTINGS: Final = 2
 """Payload: it ends with settings, as these are not the defaults."""
 FLAG_RESERVED: Final = 4
 """Payload: it reserves keys for blocked clients (`redraft.commands.blocking.reserved_keys`)."""
+_MEMORY_SHIFT: Final = 3
+MEMORY_LEVELS: Final = tuple(REQUEST_MEMORY_BYTES_MIN * (2 + n % 2) << n // 2 >> 1 for n in range(31))
+"""The sizes that the budget of an entry's requests can have: 16, 24, 32, 48 MiB and so on.
+
+From release 0.4 on, the upper five bits of a payload's flags number one of them from 1, or are 0 for none.
+"""
 
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 CLOCK_OFFSET: Final = struct.Struct("<q")
@@ -78,6 +86,7 @@ class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
     batch_count: int
     clock_ms: int
     seed: int
+    memory_bytes_max: int = UNLIMITED
     settings: EntrySettings = DEFAULT_SETTINGS
     reserved: Sequence[WaitCondition] = ()
 
@@ -136,12 +145,15 @@ def encode_payload(
     version: int = semantics.OLDEST,
     settings: EntrySettings = DEFAULT_SETTINGS,
     reserved: Sequence[WaitCondition] = (),
+    memory_bytes_max: int = 0,
 ) -> bytes:
-    """Return an entry's payload of these batches."""
+    """Return an entry's payload of these batches; `memory_bytes_max` is rounded down, and 0 is no limit."""
     has_settings = (
         settings is not DEFAULT_SETTINGS and settings != DEFAULT_SETTINGS and version >= semantics.RELEASE_0_2
     )
     flags = FLAG_DENY_OOM * deny_oom | FLAG_SETTINGS * has_settings | FLAG_RESERVED * bool(reserved)
+    if version >= semantics.RELEASE_0_4:
+        flags |= bisect_right(MEMORY_LEVELS, memory_bytes_max) << _MEMORY_SHIFT
     pieces = [PAYLOAD_HEADER.pack(version, flags, len(batches), clock_ms, seed)]
     for batch in batches:
         pieces.append(LENGTH.pack(len(batch)))
@@ -171,8 +183,7 @@ def decode_header(payload: bytes) -> PayloadHeader:
             f"{version}, but this release supports only {semantics.NEWEST}. Install the release that the "
             "other nodes run."
         )
-    if flags <= FLAG_DENY_OOM:
-        return PayloadHeader(version, flags != 0, batch_count, clock_ms, seed)
+    memory = MEMORY_LEVELS[level - 1] if (level := flags >> _MEMORY_SHIFT) else UNLIMITED
     settings, end = DEFAULT_SETTINGS, len(payload)
     if flags & FLAG_SETTINGS:
         end = _trailer_at(payload, end)
@@ -181,7 +192,7 @@ def decode_header(payload: bytes) -> PayloadHeader:
     if flags & FLAG_RESERVED:
         reserved = _decode_reserved(payload[_trailer_at(payload, end) : end - LENGTH.size])
     return PayloadHeader(
-        version, bool(flags & FLAG_DENY_OOM), batch_count, clock_ms, seed, settings, reserved
+        version, flags & FLAG_DENY_OOM != 0, batch_count, clock_ms, seed, memory, settings, reserved
     )
 
 

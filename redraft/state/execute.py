@@ -12,24 +12,27 @@ two concern this machine alone, so they must not become a reply that every repli
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from redraft.accel.scan import LOOSE, configure, scan_args
 from redraft.base.databases import split_database
 from redraft.base.errors import CorruptionError
-from redraft.base.limits import SMALL_REPLY_BYTES
+from redraft.base.limits import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands import semantics, transaction
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
+from redraft.commands.costs import PLAIN
 from redraft.commands.errors import (
     INTERNAL_ERROR,
     OVER_MEMORY,
     TRANSACTION_REPLIES_TOO_LARGE,
+    WRITE_REPLY_DROPPED,
     exec_aborted,
     unknown_command,
     unknown_subcommand,
@@ -41,13 +44,15 @@ from redraft.commands.table.all_commands import (
     COMMANDS_BY_NAME,
     scan_table,
 )
+from redraft.engine.overlay import OverlayEngine
 from redraft.engine.store_reader import NotCachedError
+from redraft.keyspace.budget import UNLIMITED
 from redraft.keyspace.keyspace import ExpiredKeyError
 from redraft.keyspace.recent_writes import Precision
-from redraft.state import group_reads, group_transactions
+from redraft.state import group_reads, group_transactions, rehearsal
 from redraft.state.execute_native import execute_native, native_table
 from redraft.state.internal_commands import INTERNAL
-from redraft.state.slot_guard import execute_guarded, requests_of
+from redraft.state.slot_guard import ScannedRequest, execute_guarded, requests_of
 
 configure(scan_table())
 
@@ -63,8 +68,9 @@ def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) ->
     `data` holds complete, valid requests.  `runs` gives, for consecutive requests, their number and the
     protocol of their replies (2 or 3); the numbers add up to the number of requests.  `ctx.begin` must have
     been called for the entry or the batch of reads.  Requests for slots that are not served are refused
-    (`redraft.state.slot_guard`).  When the replies have used up `ctx.reply_bytes_left`, the remaining
-    requests are not executed and have no replies; the first one always is.
+    (`redraft.state.slot_guard`).  When the batch has used up its steps or its room for replies,
+    `ctx.reply_bytes_left` is negative, and the remaining requests are not executed and have no replies.  The
+    first one always is.
     """
     table = native_table(ctx)
     if table is None or (ctx.write and not _is_open_for_writes(ctx)):  # refused requests must not open it
@@ -106,14 +112,18 @@ def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -
         runs = ((len(commands) // 3, protocols.pop()),)
     replies: list[bytes] = []
     span = 0
-    left = ctx.reply_bytes_left
+    left, budget = ctx.reply_bytes_left, ctx.keyspace.budget
     for count, ctx.proto in runs:
         for number, ctx.slot, argc in islice(requests, count):
             words = [data[spans[i] : spans[i + 1]] for i in range(span, span + 2 * argc, 2)]
             answer = _execute(ctx, number, words)
             replies.append(answer)
             span += 2 * argc
-            if len(answer) > SMALL_REPLY_BYTES and (left := left - len(answer)) < 0:
+            if len(answer) > SMALL_REPLY_BYTES:
+                left -= len(answer)
+            if budget.steps_left < budget.batch_end:
+                left = min(left, -1)
+            if left < 0:
                 break
         if left < 0:
             break
@@ -161,7 +171,10 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         assert ctx.write or command.kind is not CommandKind.WRITE, f"{command.name!r} in a batch of reads"
         if ctx.deny_oom and command.denied_on_oom:
             return error(OVER_MEMORY)
-        interceptor = keyspace.interceptor
+        interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
+        budget.member_steps = command.cost.member_steps
+        budget.counts_bytes = command.cost.builds or isinstance(keyspace.engine, OverlayEngine)
+        budget.is_waived = ctx.is_admitted and command.kind is CommandKind.WRITE and not command.all_groups
         reply = handler(ctx, words) if interceptor is None else interceptor(ctx, command, words)
     except CommandError as refused:
         keyspace.undo_command()
@@ -178,6 +191,11 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
         keyspace.undo_command()
         ctx.bugs.append(bug)
         return error(INTERNAL_ERROR)
+    if (
+        command.cost.builds
+        and (built := keyspace.data_bytes - size - sum(map(len, words))) > FREE_GROWTH_BYTES
+    ):
+        budget.keep(built)
     if (
         command.kind is CommandKind.READ
         and command.key_specs
@@ -233,19 +251,32 @@ def _find_any_command(number: int, words: list[bytes]) -> Command:
 def _transaction(ctx: Context, words: list[bytes]) -> bytes:
     if ctx.deny_oom and any(_may_grow(requests) for _, _, requests in transaction.segments_of(words)):
         raise CommandError(exec_aborted(OVER_MEMORY))
-    allows_long_reads, ctx.allows_long_reads = ctx.allows_long_reads, False  # all see the same state
-    try:
-        return transaction.execute_transaction(ctx, words, _execute_segment)
-    finally:
-        ctx.allows_long_reads = allows_long_reads
+    requests = b"".join([segment[2] for segment in transaction.segments_of(words)])
+    return _as_transaction(ctx, requests, partial(transaction.execute_transaction, ctx, words))
 
 
 def _resume_transaction(ctx: Context, begun: bytes, counted_bytes: int, rest: transaction.Segment) -> bytes:
-    allows_long_reads, ctx.allows_long_reads = ctx.allows_long_reads, False
+    """C begins only short transactions that build nothing, so the rest of one is always admitted."""
+    return _as_transaction(
+        ctx, rest[2], partial(transaction.resume_transaction, ctx, begun, counted_bytes, rest)
+    )
+
+
+def _as_transaction(ctx: Context, requests: bytes, run: Callable[[transaction.Execute], bytes]) -> bytes:
     try:
-        return transaction.resume_transaction(ctx, begun, counted_bytes, rest, _execute_segment)
+        _admit(ctx, requests)
+    except CommandError as refused:
+        return error(exec_aborted(refused.reply[1:]))
+    allows_long_reads, ctx.allows_long_reads = ctx.allows_long_reads, False  # all see the same state
+    try:
+        return run(_execute_segment)
     finally:
         ctx.allows_long_reads = allows_long_reads
+
+
+def _admit(ctx: Context, requests: bytes) -> None:
+    if ctx.write and ctx.semantics >= semantics.RELEASE_0_4:
+        rehearsal.admit(ctx, requests, _execute)
 
 
 def _uploaded(ctx: Context, words: list[bytes]) -> bytes:
@@ -262,12 +293,14 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
     reply = _execute(ctx, _REDRAFT, words)
     if len(reply) > SMALL_REPLY_BYTES:
         ctx.reply_bytes_left -= len(reply)
+    if ctx.keyspace.budget.steps_left < ctx.keyspace.budget.batch_end:
+        ctx.reply_bytes_left = min(ctx.reply_bytes_left, -1)
     return reply
 
 
 def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
     with ctx.whole_replies():
-        return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow)
+        return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow, _admit)
 
 
 def _lookup(ctx: Context, words: list[bytes]) -> bytes:
@@ -279,15 +312,24 @@ def _execute_segment(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]])
 
     So when the replies have used up `ctx.reply_bytes_left`, reads get an error; writes are still executed.
     """
-    replies = execute_served(ctx, data, runs) if ctx.reply_bytes_left >= 0 else []
-    ((count, proto),) = runs
-    if len(replies) < count:
-        for request in islice(requests_of(data), len(replies), None):
-            if request.number >= 0 and COMMANDS[request.number & (LOOSE - 1)].kind is CommandKind.READ:
-                replies.append(error(TRANSACTION_REPLIES_TOO_LARGE))
-            else:
-                replies += execute_served(ctx, encode_request(request.words), [(1, proto)])
-    return replies
+    budget, ((count, proto),) = ctx.keyspace.budget, runs
+    batch_end, budget.batch_end, ctx.is_admitted = budget.batch_end, -UNLIMITED, True
+    try:
+        replies = execute_served(ctx, data, runs) if ctx.reply_bytes_left >= 0 else []
+        if len(replies) < count:
+            rest = islice(requests_of(data), len(replies), None)
+            replies += [_execute_without_room(ctx, request, proto) for request in rest]
+        return replies
+    finally:
+        budget.batch_end, budget.is_waived, ctx.is_admitted = batch_end, False, False
+
+
+def _execute_without_room(ctx: Context, request: ScannedRequest, proto: int) -> bytes:
+    if request.number >= 0 and COMMANDS[request.number & (LOOSE - 1)].kind is CommandKind.READ:
+        return error(TRANSACTION_REPLIES_TOO_LARGE)
+    (reply,) = execute_served(ctx, encode_request(request.words), [(1, proto)])
+    is_over_budget = -ctx.reply_bytes_left > ctx.keyspace.budget.bytes_left // 6
+    return error(WRITE_REPLY_DROPPED) if is_over_budget and len(reply) > SMALL_REPLY_BYTES else reply
 
 
 def _may_grow(requests: bytes) -> bool:
@@ -295,7 +337,9 @@ def _may_grow(requests: bytes) -> bool:
     return any(number >= 0 and COMMANDS[number & (LOOSE - 1)].denied_on_oom for number in numbers)
 
 
-_TRANSACTION: Final = replace(COMMANDS[_EXEC], arity=-5, kind=CommandKind.READ, handler=_transaction)
+_TRANSACTION: Final = replace(
+    COMMANDS[_EXEC], arity=-5, kind=CommandKind.READ, handler=_transaction, cost=PLAIN
+)
 """EXEC with arguments: a whole transaction, as nodes send it to a group.  EXEC from clients has no arguments.
 """
 

@@ -12,10 +12,12 @@ from redraft.accel.scan import scan_args
 from redraft.accel.table import Table
 from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.limits import (
+    FREE_GROWTH_BYTES,
     LARGE_REPLY_BYTES,
     LONG_READ_BYTES,
     LONG_READ_MEMBERS,
     REPEATED_BYTES_MAX,
+    SHORT_TRANSACTION_COMMANDS,
     SMALL_REPLY_BYTES,
     TRANSACTION_BYTES_MAX,
 )
@@ -30,6 +32,7 @@ from redraft.commands.transaction import Segment
 from redraft.engine.cached_disk_engine import CachedDiskEngine
 from redraft.engine.native_hash_engine import NativeHashEngine
 from redraft.engine.value_record import MEMBER_BYTES
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES
 
 
 class Limits(NamedTuple):
@@ -38,6 +41,9 @@ class Limits(NamedTuple):
     small_reply_bytes: int = SMALL_REPLY_BYTES
     large_reply_bytes: int = LARGE_REPLY_BYTES
     member_bytes: int = MEMBER_BYTES
+    loaded_member_bytes: int = LOADED_MEMBER_BYTES
+    free_growth_bytes: int = FREE_GROWTH_BYTES
+    short_transaction: int = SHORT_TRANSACTION_COMMANDS
     read_members: int = LONG_READ_MEMBERS
     read_bytes: int = min(LONG_READ_BYTES, REPEATED_BYTES_MAX)
     random_window: int = random_members.WINDOW

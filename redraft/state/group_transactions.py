@@ -63,7 +63,7 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
-from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX, VISITED_MEMBERS_MAX
+from redraft.base.limits import REQUEST_STEPS_MAX
 from redraft.base.resp import error
 from redraft.commands import semantics, transaction
 from redraft.commands.context import Context
@@ -100,6 +100,8 @@ KEPT_FREE_MS: Final = 50
 
 MayGrow = Callable[[bytes], bool]
 """Whether requests may need more memory."""
+Admit = Callable[[Context, bytes], None]
+"""Raises CommandError if requests exceed the budget together."""
 
 _decode_branches: Final = msgspec.msgpack.Decoder(list[Branch]).decode
 _decode_replies: Final = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -152,7 +154,9 @@ def _yes(vote: Vote) -> bytes:
 # ---- the steps ----
 
 
-def execute_step(ctx: Context, words: list[bytes], execute: Execute, may_grow: MayGrow) -> bytes:
+def execute_step(
+    ctx: Context, words: list[bytes], execute: Execute, may_grow: MayGrow, admit: Admit
+) -> bytes:
     """Carry out a step of a transaction."""
     assert ctx.write, "only entries may change a transaction"
     step, transactions = words[2], ctx.keyspace.transactions
@@ -173,6 +177,7 @@ def execute_step(ctx: Context, words: list[bytes], execute: Execute, may_grow: M
         for request in (request for branch in branches if branch.whole_slots for request in branch.requests):
             if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
                 check_size(ctx, on_slots[3:])
+        admit(ctx, b"".join([request for branch in branches for request in branch.requests]))
         return _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches)
     if step == b"COMMIT":
         return _commit(ctx, transaction_id, set(map(int, words[4:])), execute)
@@ -363,16 +368,16 @@ def _end(ctx: Context, transaction_id: TransactionId) -> None:
 
 def _execute_branches(ctx: Context, branches: Sequence[Branch], clock_ms: int, execute: Execute) -> bytes:
     """Execute branches as of the vote, which has decided: nothing else in this entry may make them fail."""
-    keyspace = ctx.keyspace
-    of_entry = ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, keyspace.visits_left
+    keyspace, budget = ctx.keyspace, ctx.keyspace.budget
+    of_entry = ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left
     ctx.now_ms, ctx.deny_oom, ctx.is_decided = clock_ms, False, True
-    ctx.reply_bytes_left, keyspace.visits_left = TRANSACTION_REPLIES_BYTES_MAX, VISITED_MEMBERS_MAX
+    ctx.reply_bytes_left, budget.steps_left = transaction.replies_bytes_max(ctx), REQUEST_STEPS_MAX
     replies: list[bytes] = []
     try:
         for proto, requests in _runs(branches):
             replies += execute(ctx, b"".join(requests), [(len(requests), proto)])
     finally:
-        ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, keyspace.visits_left = of_entry
+        ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left = of_entry
         keyspace.now_ms, ctx.is_decided = ctx.now_ms, False
     return bulk(msgspec.msgpack.encode(replies))
 

@@ -11,12 +11,13 @@ from typing import Final
 from redraft.commands import semantics
 from redraft.commands.blocking import reserved_keys
 from redraft.commands.command import Command, make_command
+from redraft.commands.costs import PLAIN
 from redraft.commands.generic import keyspace_commands
 from redraft.commands.strings import uploads
 from redraft.state import stored_reads, write_sets
 from redraft.state.migration import migration_commands
 
-_internal = partial(make_command, group="server", since="7.0.0")
+_internal = partial(make_command, cost=PLAIN, group="server", since="7.0.0")
 
 INTERNAL: Final[dict[bytes, Command]] = {
     b"MOVE": _internal(

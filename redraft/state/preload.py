@@ -13,29 +13,27 @@ import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
-from redraft.accel.by_slot import SlotNumbers
 from redraft.accel.scan import LOOSE, key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.errors import RedraftError
-from redraft.base.limits import LONG_READ_MEMBERS
+from redraft.base.limits import LONG_READ_MEMBERS, REQUEST_MEMORY_BYTES_MIN
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.collections.key_reader import has_many_keys
-from redraft.commands.context import Context
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
 from redraft.engine.overlay import Member, OverlayEngine
 from redraft.engine.store_reader import AT_ONCE_KEYS_MAX, AT_ONCE_WRITTEN_KEYS_MAX, NotCachedError
 from redraft.engine.value_record import HASH, collection_id, due_of, has_expiring_fields
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.recent_writes import Precision, RecentWrites
 from redraft.state import group_transactions, write_sets
 from redraft.state.execute import execute_served
 from redraft.state.migration.imported_keys import replaced_keys
+from redraft.state.rehearsal import StoredKeys, overlay_context
 from redraft.state.request_slots import has_patterns
 from redraft.state.slot_guard import requests_of
 
 if TYPE_CHECKING:
-    from redraft.engine.interface import Bounds, DurableEngine, Engine
+    from redraft.engine.interface import Bounds, DurableEngine
 
 ALL_KEYS: Final = 1 << 62
 UNTRIED_MAX: Final = 8
@@ -47,8 +45,6 @@ UNREAD_HASH_FIELDS: Final = 8
 log = logging.getLogger("redraft.replica")
 
 _EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
-_MODIFIED: Final = SlotNumbers()
-"""What dry runs mark; nobody reads it."""
 
 
 def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_max: int = ALL_KEYS) -> None:
@@ -188,48 +184,39 @@ class _Survey:
 
     def _dry_run(self, source: _Source, commands: list[list[bytes]], seed: int | None) -> None:
         stored = self._keyspace
-        keyspace = Keyspace(cast("Engine", OverlayEngine(source)), (0,), (0, 0, 0))
-        keyspace.slots, keyspace.settings = stored.slots, stored.settings
-        keyspace.collections_made, keyspace.modified = stored.collections_made, _MODIFIED
-        keyspace.recent_writes = RecentWrites(Precision.KEY, 0)
-        context = Context(keyspace)
-        context.begin(now_ms=stored.now_ms, write=True, seed=seed or 0)
+        context = overlay_context(stored, OverlayEngine(source))
+        context.begin(
+            now_ms=stored.now_ms, write=True, seed=seed or 0, memory_bytes_max=REQUEST_MEMORY_BYTES_MIN
+        )
+        context.keyspace.budget.begin_batch()
+        context.reply_bytes_left = REQUEST_MEMORY_BYTES_MIN
         execute_served(context, b"".join(map(encode_request, commands)), [(len(commands), 2)])
 
 
-class _Source:
-    """Implements `redraft.engine.overlay.Source` for dry runs: it notes what is missing.
+class _Source(StoredKeys):
+    """The stored keys for a dry run, which notes what is missing.
 
     A missing name is taken for absent, so that the command goes on to its other names.  A missing range ends
     the command, and so does a long one.
     """
 
-    __slots__ = ("_engine", "_missed", "_numbers")
-
     def __init__(self, engine: DurableEngine, missed: NotCachedError) -> None:
-        self._engine = engine
+        super().__init__(engine)
         self._missed = missed
-        self._numbers: dict[bytes, int] = {}
-        """The ids of collections, by key."""
 
     def record(self, slot: int, key: bytes) -> bytes | None:
         try:
-            record = self._engine.get(slot, key)
+            return super().record(slot, key)
         except NotCachedError as missed:
             self._missed.add(missed)
             return None
-        self._numbers[key] = collection_id(record) if record is not None else 0
-        return record
-
-    def table_with(self, _slot: int, _key: bytes) -> None:
-        return None
 
     def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
         slot = key_slot(key)
         if key not in self._numbers:
             self.record(slot, key)
         try:
-            return self._engine.members(slot, self._numbers[key]).get_many(names)
+            return super().values(key, names)
         except NotCachedError as missed:
             self._missed.add(missed)
             return [None] * len(names)
@@ -239,10 +226,9 @@ class _Source:
     ) -> list[Member]:
         if offset > LONG_READ_MEMBERS:
             _give_up()
-        members = self._engine.members(key_slot(key), self._numbers[key])
         limit = LONG_READ_MEMBERS if limit is None else min(limit, LONG_READ_MEMBERS)
         try:
-            found = members.range(*bounds, offset=offset, limit=limit, reverse=reverse)
+            found = super().range(key, bounds, offset, limit, reverse)
         except NotCachedError as missed:
             self._missed.add(missed)
             _give_up()

@@ -21,6 +21,7 @@ from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import CROSSSLOT, KEYS_KEPT_LOCKED, NOT_EXECUTED, TRANSACTION_TOO_LARGE
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.keyspace.budget import TOO_MUCH_WORK
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX
 from redraft.scripting.interpreter import AbortError
 from redraft.state.stored_reads import ConflictError
@@ -145,7 +146,7 @@ class Coordinator:
             if isinstance(outcome, Executed):
                 then(outcome.replies)
             elif len(commands) > 1 and outcome.reply.startswith(
-                (*NOT_EXECUTED, error(TRANSACTION_TOO_LARGE))
+                (*NOT_EXECUTED, error(TRANSACTION_TOO_LARGE), error(TOO_MUCH_WORK))
             ):
                 self.spawn(one_by_one, outcome.reply)
             else:

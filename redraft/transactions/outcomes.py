@@ -6,6 +6,10 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from redraft.base.resp import error
+from redraft.commands.errors import OVER_MEMORY
+from redraft.keyspace.budget import EXCEEDED
+
 
 class Executed(Struct, gc=False):
     """All commands were executed; a reply may be a command's own error."""
@@ -41,6 +45,11 @@ class WatchedKeyChanged(Struct, gc=False):
 
 Outcome = Executed | Refused | Failed | WatchedKeyChanged
 Then = Callable[[Outcome], None]
+
+
+def lacks_room(reply: bytes) -> bool:
+    """Whether an error says that nothing was executed, because of `maxmemory` or the request's budget."""
+    return reply == error(OVER_MEMORY) or EXCEEDED in reply
 
 
 def outcome_of_error(reply: bytes) -> Refused | Failed:

@@ -18,8 +18,8 @@ from redraft.accel.table import Overlay
 from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of, prefix_of, split_database
-from redraft.base.limits import TRANSACTION_BYTES_MAX, VISITED_MEMBERS_MAX
-from redraft.base.resp import CommandError
+from redraft.base.limits import REQUEST_STEPS_MAX, TRANSACTION_BYTES_MAX
+from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.command import CommandKind
 from redraft.commands.context import Context
@@ -115,10 +115,12 @@ class Workspace:
             keyspace.changes = ChangeRecorder(keyspace)
         self._context = context = Context(keyspace)
         context.prefetch = reads.prefetch
-        context.begin(now_ms=0, write=True, seed=seed, version=node.semantics)
+        context.begin(
+            now_ms=0, write=True, seed=seed, version=node.semantics, memory_bytes_max=node.request_memory
+        )
         self._overlay: Overlay | None = None
         if isinstance(engine, NativeOverlay):
-            limits = native_limits(node.semantics, settings), VISITED_MEMBERS_MAX
+            limits = native_limits(node.semantics, settings), REQUEST_STEPS_MAX
             groups = reads.slot_map, reads.local_clocks
             self._overlay = Overlay(engine.table, context, *limits, *groups, self._calls_in_c)
 
@@ -212,13 +214,18 @@ class Workspace:
 
     def _execute_handler(self, command: Command, words: list[bytes], proto: int, in_script: bool) -> bytes:
         ctx, keyspace = self._context, self._keyspace
-        ctx.proto, ctx.in_script, keyspace.visits_left = proto, in_script, VISITED_MEMBERS_MAX
+        ctx.proto, ctx.in_script, budget = proto, in_script, keyspace.budget
+        # Other clients are served between the commands of a workspace, so each has all the steps.
+        budget.steps_left, budget.member_steps = REQUEST_STEPS_MAX, command.cost.member_steps
+        budget.counts_bytes = True
         assert command.handler is not None
         try:
             reply = (
                 self._on_all_keys(command.name, words) if command.all_groups else command.handler(ctx, words)
             )
         except CommandError as refused:
+            if budget.refusal:
+                raise AbortError(error(budget.refusal)) from None
             keyspace.undo_command()
             reply = refused.reply
             keyspace.hits += command.kind is CommandKind.READ and reply.startswith(b"-WRONGTYPE")

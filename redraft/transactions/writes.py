@@ -22,7 +22,7 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import observed_keys
-from redraft.commands.errors import OVER_MEMORY, SLOT_UNSERVED
+from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.keyspace.group_votes import Branch, locks_of
@@ -31,7 +31,14 @@ from redraft.state.stored_reads import ConflictError
 from redraft.transactions.commit import Commit, Replies
 from redraft.transactions.division import is_short_write, make_plan
 from redraft.transactions.lock_waits import PATIENT_MS
-from redraft.transactions.outcomes import Executed, Failed, Outcome, WatchedKeyChanged, outcome_of_error
+from redraft.transactions.outcomes import (
+    Executed,
+    Failed,
+    Outcome,
+    WatchedKeyChanged,
+    lacks_room,
+    outcome_of_error,
+)
 from redraft.transactions.retries import LockedError
 
 if TYPE_CHECKING:
@@ -221,7 +228,7 @@ def _not_committed(
         coordinator.retry(write, failure)
     elif isinstance(failure, ConflictError):
         write.then(WatchedKeyChanged())
-    elif failure.reply == error(OVER_MEMORY) and not is_alone:  # DEL needs none
+    elif lacks_room(failure.reply) and not is_alone:  # this write may need none
         coordinator.start_alone(write)
     else:
         write.then(outcome_of_error(failure.reply))

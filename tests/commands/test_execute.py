@@ -117,7 +117,7 @@ def test_execute_refuses_what_would_take_minutes(
     ctx: Context, monkeypatch: pytest.MonkeyPatch, line: str
 ) -> None:
     """A command that visits too many members is not begun; in entries of version 1 there is no limit."""
-    monkeypatch.setattr(context, "VISITED_MEMBERS_MAX", 15)
+    monkeypatch.setattr(context, "REQUEST_STEPS_MAX", 15)
     for before in (
         "RPUSH {t}l 1 2 3 4 5",
         "SADD {t}s a b c d e",
@@ -127,6 +127,8 @@ def test_execute_refuses_what_would_take_minutes(
     ):
         assert ask(ctx, before)[:1] == b":"
     ctx.begin(now_ms=NOW_MS, write=True)
+    assert ask(ctx, line).startswith(b"-ERR This request exceeds the request budget")
+    ctx.begin(now_ms=NOW_MS, write=True, version=6)
     assert ask(ctx, line).startswith(b"-ERR The command has to visit too many members")
     ctx.begin(now_ms=NOW_MS, write=True, version=1)
     assert ask(ctx, line)[:1] != b"-"
@@ -136,7 +138,7 @@ def test_execute_limits_the_commands_of_an_entry_together(
     ctx: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Several commands, also in a transaction, that are too much together; the next entry starts anew."""
-    monkeypatch.setattr(context, "VISITED_MEMBERS_MAX", 12)
+    monkeypatch.setattr(context, "REQUEST_STEPS_MAX", 12)
     ask(ctx, "HSET h 1 1 2 2 3 3 4 4 5 5")
     ctx.begin(now_ms=NOW_MS, write=True)
     replies = execute_batch(ctx, encode_request([b"HKEYS", b"h"]) * 3, [(3, 2)])

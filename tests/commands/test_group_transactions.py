@@ -306,7 +306,7 @@ def test_commit_does_not_depend_on_the_limits_of_its_entry(group: Group) -> None
         encode_step(b"PREPARE", TWO.encode(), ALL, b"1,2", encode_branches([branch("SET c 1")])),
     ]
     group.ctx.begin(now_ms=group.now_ms + 5, write=True, deny_oom=True)
-    group.ctx.keyspace.visits_left = 0
+    group.ctx.keyspace.budget.steps_left = 0
     committed, vote = execute_batch(group.ctx, b"".join(map(encode_request, steps)), [(1, 2)] * 2)
     assert decode_replies(committed) == [OK, b"*2\r\n$1\r\n1\r\n$1\r\n2\r\n"]
     assert vote.startswith(b"-OOM")

@@ -17,6 +17,7 @@ from redraft.commands import semantics
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.context import Context
+from redraft.commands.json.matches import COST
 from redraft.commands.json.pieces import PIECE_BYTES, Pieces
 from redraft.commands.rdb.module_value import module_type, module_value
 from redraft.commands.rdb.payload import add_footer
@@ -341,6 +342,7 @@ def test_copies_of_a_value_are_refused_before_they_are_made() -> None:
     """Each would be a gigabyte."""
     ctx, long = with_document(text_of([[""]] * 1000)), text_of("x" * 1_000_000)
     for line in ("JSON.SET k $[*]", "JSON.MERGE k $[*]", "JSON.ARRAPPEND k $[*]", "JSON.STRAPPEND k $[*][0]"):
+        ctx.begin(now_ms=ctx.now_ms, write=True)
         assert fails(ctx, line, long, error=TOO_MUCH), line
 
 
@@ -350,14 +352,15 @@ def test_writing_doubles_counts_as_more_work_than_writing_integers() -> None:
     assert fails(with_document(text_of([[0.1] * 80])), f"JSON.GET k {path}", error=TOO_MUCH)
 
 
-def test_work_counts_for_the_whole_entry() -> None:
+def test_work_counts_for_the_whole_entry_of_release_0_3() -> None:
     """Also that of commands that fail, so every entry ends."""
     ctx = with_document(text_of(list(range(5000))))
-    ctx.keyspace.visits_left = 30_000
+    ctx.begin(now_ms=ctx.now_ms, write=True, version=6)
+    ctx.keyspace.budget.steps_left = 30_000
     replies = executed(ctx, [words_of("JSON.GET k $[*] nope.deeper $.*")] * 10, 2)
     assert replies[0].startswith(b"$")
     assert replies[-1].startswith(TOO_MUCH.encode())
-    assert ctx.keyspace.visits_left == 0
+    assert ctx.keyspace.budget.steps_left == 0
 
 
 # ---- payloads and Redis replicas ----
@@ -380,12 +383,12 @@ def test_large_value_costs_about_the_same_at_any_depth() -> None:
     """Otherwise RESTORE runs out of steps for a document that was built in parts."""
     ctx, steps = with_document(), []
     for depth in (1, 40):
-        before = ctx.keyspace.visits_left
+        before = ctx.keyspace.budget.steps_left
         assert (
             ask(ctx, "JSON.SET k $", b'{"n":1,"a":' * depth + b"[%b1]" % (b"1," * 20_000) + b"}" * depth)
             == "OK"
         )
-        steps.append(before - ctx.keyspace.visits_left)
+        steps.append((before - ctx.keyspace.budget.steps_left) // COST.member_steps)
         check_pieces(ctx, b"k")
     assert 0 < steps[1] < 2 * steps[0]
 

@@ -43,7 +43,12 @@ def test_commands_in_c_store_what_their_handlers_do(seed: int) -> None:
             ctx.begin(now_ms=1000 + 2 * step, write=True, clock_offset_ms=seed % 3 * 500)
             replies = executed(ctx, requests, 2 + step % 2)
             keyspace.slots = sorted(map(key_slot, (b"a", b"b", b"c")))
-            found = contents(keyspace), keyspace.counts, keyspace.recent_writes.dump(), keyspace.visits_left
+            found = (
+                contents(keyspace),
+                keyspace.counts,
+                keyspace.recent_writes.dump(),
+                keyspace.budget.steps_left,
+            )
             outcomes.append((replies, *found, keyspace.expired_fields, keyspace.next_deadline_ms()))
         assert outcomes[0] == outcomes[1], requests
     check_counts(contexts[0].keyspace)

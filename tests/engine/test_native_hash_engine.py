@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import LONG_READ_BYTES
+from redraft.base.limits import LONG_READ_BYTES, SHORT_TRANSACTION_COMMANDS
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.command import CommandKind
@@ -175,7 +175,8 @@ def test_commands_in_c_agree_with_the_command_table():
     for name, kind, least, most in rows:
         command = COMMANDS_BY_NAME[name.encode()]
         assert command.semantics == semantics.OLDEST or name in newer, name
-        assert (command.kind is CommandKind.WRITE) == (kind == "WRITES"), name
+        assert (command.kind is CommandKind.WRITE) == (kind != "READS"), name
+        assert (command.cost.member_steps, command.cost.builds) == (1, kind == "BUILDS"), name
         assert all(command.accepts(2 + int(count.replace("MANY", "999"))) for count in (least, most)), name
 
 
@@ -225,8 +226,13 @@ def test_everyday_commands_need_no_handler(size, version, form):
     assert {words[0].lower().decode() for words in lines} == names_in_c()
     data = b"".join(map(encode_request, lines))
     if form == "in a transaction":
-        (reply,) = in_c(ctx, encode_request(encode_exec([(len(lines), 2, data)], [(b"other", 1)])), 1)
-        assert reply.startswith(b"*%d\r\n" % len(lines))
+        lines = [words for words in lines if not COMMANDS_BY_NAME[words[0].lower()].cost.builds]
+        for at in range(0, len(lines), SHORT_TRANSACTION_COMMANDS):  # Python admits the others first
+            some = list(map(encode_request, lines[at : at + SHORT_TRANSACTION_COMMANDS]))
+            (reply,) = in_c(
+                ctx, encode_request(encode_exec([(len(some), 2, b"".join(some))], [(b"other", 1)])), 1
+            )
+            assert reply.startswith(b"*%d\r\n" % len(some))
     else:
         replies = in_c(ctx, data, len(lines))
         assert [words for words, reply in zip(lines, replies, strict=True) if reply == b"declined"] == []

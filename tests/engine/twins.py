@@ -204,7 +204,7 @@ def execute(ctx, data, runs):
         return expired.deadline_ms
     assert not ctx.bugs
     records = [sorted(keyspace.engine.items(slot)) for slot in SLOTS]
-    used = ctx.reply_bytes_left, keyspace.visits_left, ctx.random.state, keyspace.collections_made
+    used = ctx.reply_bytes_left, keyspace.budget.steps_left, ctx.random.state, keyspace.collections_made
     events = keyspace.changes and (sorted(set(keyspace.changes.keys)), keyspace.changes.take_events())
     counts = keyspace.counts, keyspace.counts_by_database, [keyspace.weights.of([slot]) for slot in SLOTS]
     assert keyspace.weights.of(SLOTS) == keyspace.counts[1:]
@@ -271,7 +271,9 @@ def compare_commands(rng: Random, batches: int) -> None:
                 clock_offset_ms=offset_ms,
                 reply_bytes_max=reply_bytes_max,
             )
-            keyspace.visits_left, keyspace.hits, keyspace.misses = visits_left, 0, 0
+            keyspace.budget.steps_left, keyspace.hits, keyspace.misses = visits_left, 0, 0
+            if ctx.semantics >= semantics.RELEASE_0_4 and index % 3 == 0:
+                keyspace.budget.batch_end = visits_left - 10
         got, expected = execute(native, data, runs), execute(twin, data, runs)
         assert got == expected, (data, got, expected)
         if not rng.randrange(10):

@@ -204,6 +204,7 @@ class FakeNode:
         self._taken_leaders: dict[int, int] = {}
         self.overloaded = self.is_over_memory = False
         self.stored_scripts = Context(Keyspace(HashEngine(), [0]))
+        self.request_memory = 1 << 40
         self.semantics = self.founding_semantics = NEWEST
         self.incarnation = 1
         self.clients: Clients = NoClients()

@@ -10,9 +10,10 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base.databases import DATABASES_MAX, MARK, database_of, name_of, prefix_of
 from redraft.base.resp import error
+from redraft.commands.errors import exec_aborted
 from redraft.commands.generic import database_commands
 from redraft.commands.semantics import OLDEST
-from redraft.keyspace.keyspace import TOO_MANY_MEMBERS
+from redraft.keyspace.budget import TOO_MUCH_WORK
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.protocol.selected_database import RESERVED_NAME
 from tests.campaign import runs
@@ -130,13 +131,14 @@ def test_a_name_that_only_resembles_a_prefix_is_in_database_0(served):
     assert client.next() == 0
 
 
-def test_swaps_of_one_entry_share_its_limit_of_work(monkeypatch):
+def test_swaps_of_one_transaction_share_its_limit_of_work(monkeypatch):
     monkeypatch.setattr(database_commands, "VISITS_PER_WRITE", 60_000_000)
     with Site(groups=1) as site:
         client = site.client()
         for words in ("SET a 1", "MULTI", "SWAPDB 0 1", "SWAPDB 0 1"):
             client.ask(*words.split())
-        assert client.ask("EXEC") == b"*2\r\n+OK\r\n" + error(TOO_MANY_MEMBERS)
+        assert client.ask("EXEC") == error(exec_aborted(TOO_MUCH_WORK))
+        assert client.ask("EXISTS", "a") == b":1\r\n"
 
 
 def test_a_queued_select_that_is_revoked_fails_its_transaction(served):

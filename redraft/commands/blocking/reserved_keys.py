@@ -18,6 +18,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.reply import OK
+from redraft.keyspace.budget import Budget
 
 if TYPE_CHECKING:
     from redraft.commands.command import Command
@@ -71,9 +72,10 @@ class ReservedKeys:
     def is_met(self, condition: WaitCondition) -> bool:
         """Whether there is something for a condition; this changes nothing, so no key expires."""
         keyspace = self._reader.keyspace
-        before = keyspace.now_ms, keyspace.writing, keyspace.visits_left
+        before = keyspace.now_ms, keyspace.writing, keyspace.budget
         keyspace.now_ms, keyspace.writing, self._reader.slot = 0, False, key_slot(condition.key)
+        keyspace.budget = Budget()
         try:
             return count_available(self._reader, condition) > 0
         finally:
-            keyspace.now_ms, keyspace.writing, keyspace.visits_left = before
+            keyspace.now_ms, keyspace.writing, keyspace.budget = before

@@ -7,7 +7,8 @@ new filter of any size is only a record, and an item reads and writes one piece 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from math import inf
 from typing import Final, Self
 
 from redraft.accel.bloom import ABSENT, ADDED, PIECE_BYTES, Shape, hash_items, piece_name, probe
@@ -15,7 +16,7 @@ from redraft.base.resp import CommandError
 from redraft.commands.bloom.layout import Layer, Layout
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
-from redraft.engine.value_record import HEADER_BYTES, body_of
+from redraft.engine.value_record import HEADER_BYTES, body_of, type_of
 
 BLOOM: Final = ord("f")
 
@@ -24,6 +25,8 @@ PIECES_MAX: Final = 128 * 1024
 PROBES_MAX: Final = 20_000_000
 """The items of one command times the hashes of all layers: about 0.3 s."""
 
+_PIECE_STEPS: Final = 32
+_DEFAULT_HASHES: Final = 8
 _TOO_MUCH: Final = b"ERR That is too much work for one command on this filter; send less at a time"
 _ZEROS: Final = bytes(PIECE_BYTES)
 
@@ -33,6 +36,21 @@ def layout_of(record: bytes) -> Layout:
     return Layout.of(body_of(record)[HEADER_BYTES:])
 
 
+def estimate(words: Sequence[bytes], size: float, record: bytes | None) -> float:
+    """Return the memory that a command on items handles: a piece for each hash of each item."""
+    if size == inf:  # the key may have another filter by then
+        return size
+    layers = layout_of(record).layers if record is not None and type_of(record) == BLOOM else ()
+    hashes = max(_DEFAULT_HASHES, sum(layer.hashes for layer in layers))
+    return (len(words) - 2) * hashes * 2 * PIECE_BYTES
+
+
+def check_chunk(words: Sequence[memoryview]) -> None:
+    """Refuse a BF.LOADCHUNK with more than one command may write."""
+    if len(words[3]) > PIECES_MAX * PIECE_BYTES:
+        raise CommandError(_TOO_MUCH)
+
+
 def _pieces_in(layer: Layer) -> int:
     return -(-layer.size // PIECE_BYTES)
 
@@ -40,9 +58,10 @@ def _pieces_in(layer: Layer) -> int:
 class BloomFilter:
     """One command's view of a filter; after a change, call `save`."""
 
-    __slots__ = ("_pieces", "_pieces_left", "layout")
+    __slots__ = ("_budget", "_pieces", "_pieces_left", "layout")
 
-    def __init__(self, pieces: Collection, layout: Layout) -> None:
+    def __init__(self, ctx: Context, pieces: Collection, layout: Layout) -> None:
+        self._budget = ctx.keyspace.budget
         self._pieces = pieces
         self._pieces_left = PIECES_MAX
         self.layout = layout
@@ -51,12 +70,12 @@ class BloomFilter:
     def find(cls, ctx: Context, key: bytes) -> Self | None:
         """Return a key's filter, None if the key does not exist; raises CommandError for another type."""
         pieces = Collection.find(ctx, key, BLOOM)
-        return None if pieces is None else cls(pieces, Layout.of(pieces.extra))
+        return None if pieces is None else cls(ctx, pieces, Layout.of(pieces.extra))
 
     @classmethod
     def new(cls, ctx: Context, key: bytes, layout: Layout, pieces: dict[bytes, bytes] | None = None) -> Self:
         """Store a filter in place of a key's value; `pieces` are by name."""
-        made = cls(Collection.new(ctx, key, BLOOM), layout)
+        made = cls(ctx, Collection.new(ctx, key, BLOOM), layout)
         if pieces:
             made._pieces.fill(list(pieces), list(pieces.values()))
         made.save()
@@ -83,6 +102,7 @@ class BloomFilter:
             probes += absent * layer.hashes
             if probes > PROBES_MAX:
                 raise CommandError(_TOO_MUCH)
+            self._budget.spend(_PIECE_STEPS + absent * layer.hashes // 2)
             room = layer.capacity - layer.items if adds and number == len(layers) - 1 else 0
             shape: Shape = first, layer.size, 1 << layer.power if layer.power else layer.bits, layer.hashes
             before = states
@@ -98,6 +118,8 @@ class BloomFilter:
         self._pieces_left -= len(names)
         if self._pieces_left < 0:
             raise CommandError(_TOO_MUCH)
+        self._budget.spend(len(names) * _PIECE_STEPS)
+        self._budget.need(2 * PIECE_BYTES * (PIECES_MAX - self._pieces_left))
         return self._pieces.members.get_many(names)
 
     def _store(self, name: bytes, new: bytes, old: bytes | None) -> None:

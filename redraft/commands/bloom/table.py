@@ -5,12 +5,14 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.commands.bloom import bloom_commands, bloom_payload, creation
-from redraft.commands.bloom.bloom_filter import BLOOM, layout_of
+from redraft.commands.bloom.bloom_filter import BLOOM, check_chunk, estimate, layout_of
 from redraft.commands.command import make_command
+from redraft.commands.costs import Cost
 from redraft.commands.data_type import DataType
 from redraft.commands.semantics import RELEASE_0_3
 
 _bloom = partial(make_command, group="bloom", semantics=RELEASE_0_3)
+_on_items = partial(_bloom, cost=Cost(estimate))
 _ONE = (1, 1, 1)
 _BY_HASHES = "O(K) where K is the number of hashes of all layers"
 _BY_ITEMS = "O(N*K) for N items, where K is the number of hashes of all layers"
@@ -23,13 +25,13 @@ _COMMANDS = (
         usage="key error_rate capacity [EXPANSION expansion] [NONSCALING]",
         handler=bloom_commands.reserve, event=b"bloom.reserve", verbatim=True,
     ),
-    _bloom(
+    _on_items(
         "bf.add", 3, "write denyoom fast", _ONE, "RW access insert",
         since="1.0.0", summary="Adds an item to a Bloom filter and returns whether it is new",
         usage="key item", complexity=_BY_HASHES, handler=bloom_commands.add, event=b"bloom.add",
         verbatim=True, idempotent=True,
     ),
-    _bloom(
+    _on_items(
         "bf.madd", -3, "write denyoom", _ONE, "RW access insert",
         since="1.0.0", summary="Adds items to a Bloom filter and returns which are new",
         usage="key item [item ...]", complexity=_BY_ITEMS, handler=bloom_commands.madd, event=b"bloom.add",
@@ -43,12 +45,12 @@ _COMMANDS = (
         complexity=_BY_ITEMS, handler=bloom_commands.insert, event=b"bloom.add",
         rewrite=creation.insert_for_redis, idempotent=True,
     ),
-    _bloom(
+    _on_items(
         "bf.exists", 3, "readonly fast", _ONE, "RO access",
         since="1.0.0", summary="Returns whether an item was probably added to a Bloom filter",
         usage="key item", complexity=_BY_HASHES, handler=bloom_commands.exists,
     ),
-    _bloom(
+    _on_items(
         "bf.mexists", -3, "readonly fast", _ONE, "RO access",
         since="1.0.0", summary="Returns which items were probably added to a Bloom filter",
         usage="key item [item ...]", complexity=_BY_ITEMS, handler=bloom_commands.mexists,
@@ -78,6 +80,7 @@ _COMMANDS = (
         "bf.loadchunk", 4, "write denyoom", _ONE, "RW update",
         since="1.0.0", summary="Loads a chunk of BF.SCANDUMP into a Bloom filter", usage="key iterator data",
         complexity=_BY_CHUNK, handler=bloom_commands.loadchunk, event=b"bloom.load", verbatim=True,
+        check_lengths=check_chunk,
     ),
 )  # fmt: skip
 

@@ -32,17 +32,20 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers
 from redraft.commands.errors import WRONG_TYPE
 from redraft.engine.interface import MemberMap
+from redraft.engine.overlay import OverlayEngine
 from redraft.engine.value_record import (
     EXPIRING,
     HEADER_BYTES,
     MEMBER_BYTES,
     PACKED_TYPES,
     body_of,
+    collection_size,
     pack_header,
     packed_header,
     unpack_header,
     with_body_of,
 )
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES
 from redraft.keyspace.keyspace import Keyspace
 
 NAME_HASH_BYTES: Final = 4
@@ -178,9 +181,22 @@ class Collection:
             return cls(ctx.keyspace, ctx.slot_of(key), key, value_type, None, EMPTY_BODIES[value_type])
         return cls(ctx.keyspace, ctx.slot_of(key), key, value_type, None)
 
-    def visit(self, members: int | None = None) -> None:
-        """Count members that a command visits, by default all; raises CommandError if they are too many."""
-        self._keyspace.visit(self.size if members is None else members)
+    def visit(self, members: int | None = None, *, at_once: bool = True) -> None:
+        """Ask the budget for visiting members, by default all; `at_once` if they are in memory together."""
+        members = self.size if members is None else members
+        if at_once and members > 1 and not self.packed:
+            self.hold(members)
+        self._keyspace.budget.visit(members, 0 if self.packed else self.member_bytes)
+
+    def hold(self, members: int) -> None:
+        """Ask the budget for the memory of `members` members of average size."""
+        self._keyspace.budget.need(members * (LOADED_MEMBER_BYTES + 2 * self.member_bytes))
+
+    @property
+    def member_bytes(self) -> int:
+        """The average size of a member when the collection was last saved."""
+        count, size = collection_size(self._record) if self._record is not None else (0, 0)
+        return size // (count or 1)
 
     def is_long(self, count: int | None = None) -> bool:
         """Whether so many members, by default all, would take long to read: by number, or by average size."""
@@ -291,15 +307,18 @@ class Collection:
         """Store all members of a new collection, with distinct names; the next step must be to save it."""
         assert self._record is None
         assert not self.size
-        self.members.store_many(names, values)
         self.size = len(names)
         self._bytes = sum(map(len, names)) + sum(map(len, values))
+        self._keyspace.budget.need(self._bytes + self.size * MEMBER_BYTES)
+        self.members.store_many(names, values)
         self._keyspace.filled(self.members, self.size)
 
     def fill_from(self, other: Collection) -> None:
         """Store copies of another collection's members in a new one; the next step must be to save it."""
         assert self._record is None
         assert not self.size
+        if other._record is not None and isinstance(self._keyspace.engine, OverlayEngine):
+            self._keyspace.count_copy(other._record)
         self.members.copy_from(other.members)
         self.size, self._bytes = other.size, other._bytes
         self._keyspace.filled(self.members, self.size)

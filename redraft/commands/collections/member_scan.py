@@ -19,10 +19,13 @@ from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.newer_options import NewerOptions, options_from
 from redraft.commands.reply import array, bulk
+from redraft.keyspace.budget import BYTES_PER_STEP
 
 SCAN_COUNT_MAX: Final = 10_000
 """The largest COUNT that is followed.  COUNT is a hint: later calls return the rest."""
 
+SCANNED_STEPS: Final = 16
+"""What each key or member of a scan takes from the budget."""
 _HASHES_END: Final = 1 << (8 * NAME_HASH_BYTES)
 _DEFAULT_COUNT: Final = 10
 _NAMES_ONLY: Final = {b"novalues": b"HSCAN", b"noscores": b"ZSCAN"}
@@ -60,8 +63,12 @@ def scan_members(
     if collection.packed:
         rows = list(zip(*collection.packed_columns(0, collection.size), strict=True))
     elif hash_ < _HASHES_END:
+        count = min(limit, collection.member_count)
+        collection.hold(count)
+        ctx.keyspace.budget.spend(count * collection.member_bytes // BYTES_PER_STEP)
         hashed, next_hash = _read_rows(collection, hash_, limit)
         rows = [(name[collection.name_at :], value) for name, value in hashed]
+    ctx.keyspace.budget.spend(len(rows) * SCANNED_STEPS)
     replies: list[bytes] = []
     for name, value in rows:
         if pattern is None or pattern.match(name):

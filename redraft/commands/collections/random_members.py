@@ -17,7 +17,10 @@ from redraft.commands.arguments import INT64_MAX, INT64_MIN
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import NOT_BETWEEN, OUT_OF_RANGE
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES
 
+DRAW_STEPS: Final = 64
+"""What choosing one member takes from the budget."""
 WINDOW: Final = 64
 SMALL_MAX: Final = 512
 """Collections up to this size are treated as small."""
@@ -80,6 +83,8 @@ def pick_from(ctx: Context, members: list[Member], count: int) -> list[Member]:
 def _repeated(ctx: Context, draw: Callable[[], Member], count: int) -> list[Member]:
     if count < -REPEATED_MAX:
         raise CommandError(OUT_OF_RANGE)
+    ctx.keyspace.budget.spend(-count * DRAW_STEPS)
+    ctx.keyspace.budget.need(-count * 2 * LOADED_MEMBER_BYTES)
     chosen: list[Member] = []
     size = 0
     for _ in range(-count):
@@ -95,6 +100,8 @@ def pick_distinct(ctx: Context, collection: Collection, count: int) -> list[Memb
     size, name_at = collection.member_count, collection.name_at
     if collection.packed:
         return _sample(ctx, list(zip(*collection.packed_columns(0, size), strict=True)), count)
+    collection.hold(2 * min(count, size))
+    ctx.keyspace.budget.spend(min(count, size) * DRAW_STEPS // 4)
     ratio = SHUFFLED_RATIO if ctx.semantics >= semantics.RELEASE_0_2 else _SHUFFLED_RATIO_1
     if count >= size or size <= SMALL_MAX or count * ratio > size:
         names = _sample(ctx, collection.members.names(collection.prefix, collection.end), count)

@@ -118,7 +118,7 @@ def check_size(ctx: Context, words: list[bytes]) -> None:
     """Raise CommandError for a FLUSHDB or SWAPDB that is too slow, or writes more than engines can hold."""
     if ctx.is_decided:
         return
-    ctx.keyspace.visit(_visits(ctx, words))
+    ctx.keyspace.budget.visit(visits_of(ctx, words))
     if any(size > REWRITTEN_BYTES_MAX for size in accumulate(_sizes(ctx, words))):
         raise CommandError(
             b"ERR %b would rewrite more than %d bytes in one group: use SCAN with UNLINK or MOVE. "
@@ -126,8 +126,8 @@ def check_size(ctx: Context, words: list[bytes]) -> None:
         )
 
 
-def _visits(ctx: Context, words: list[bytes]) -> int:
-    """All keys of a slot are looked at, whatever their database."""
+def visits_of(ctx: Context, words: list[bytes]) -> int:
+    """Return the steps of a FLUSHDB or SWAPDB, which looks at all keys of a slot, whatever their database."""
     size_of, name = ctx.keyspace.engine.slot_size, words[0].lower()
     slots: list[tuple[int, int]] = []
     if name == b"flushdb" and ctx.keyspace.databases.keys:

@@ -66,7 +66,7 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
     if record is None:
         return NIL[ctx.proto]
     if type_of(record) not in STRINGS:
-        ctx.keyspace.visit(collection_size(record)[0])
+        ctx.keyspace.budget.visit(collection_size(record)[0])
     dumped_bytes = data_type_of(record).dumped_bytes
     if dumped_bytes is not None and dumped_bytes(record) > VALUE_BYTES_MAX:
         raise CommandError(b"ERR The value is too large for DUMP, as RESTORE could not take it")

@@ -24,7 +24,7 @@ from redraft.base.limits import LONG_READ_MEMBERS
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.long_read import long_read
-from redraft.commands.collections.member_scan import scan_options
+from redraft.commands.collections.member_scan import SCANNED_STEPS, scan_options
 from redraft.commands.collections.random_members import SMALL_MAX, WINDOW
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
@@ -73,7 +73,7 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
         engine.load_slots(_scan_starts(keyspace, slot, position, limit), limit + 1)
     stored: list[bytes] = []
     owned = keyspace.slots
-    index = bisect_left(owned, slot)
+    first = index = bisect_left(owned, slot)
     while index < len(owned) and owned[index] == slot and keyspace.serves(slot) and len(stored) < limit:
         if slot in keyspace.transactions.locked:
             break  # the next call waits for the transaction
@@ -84,6 +84,7 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
         stored += keys
         if position == POSITION_END:
             slot, position, index = slot + 1, 0, index + 1
+    keyspace.budget.spend(len(stored) * SCANNED_STEPS + index - first)
     found = [key for key in keys_in(database, stored) if pattern is None or pattern.match(name_of(key))]
     if type_wanted is not None or keyspace.expiring_count:
         keyspace.load_keys(found)
@@ -135,7 +136,7 @@ def keys(ctx: Context, args: list[bytes]) -> bytes:
     """KEYS pattern."""
     database, args = split_database(args)
     ctx.keyspace.expire_all()
-    ctx.keyspace.visit(ctx.keyspace.key_count)
+    ctx.keyspace.budget.visit(ctx.keyspace.key_count)
     if ctx.allows_long_reads and (ctx.keyspace.engine.on_disk or ctx.keyspace.key_count > LONG_READ_MEMBERS):
         listed = [slot for slot, _ in slots_with_keys(ctx, database)]
         return long_read(ctx, list_keys(ctx.keyspace, listed, database, args[1]))

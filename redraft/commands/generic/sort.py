@@ -38,6 +38,7 @@ from redraft.engine.value_record import (
     payload,
     type_of,
 )
+from redraft.keyspace.budget import BYTES_PER_STEP, LOADED_MEMBER_BYTES
 
 _ITSELF: Final = b"#"
 _SPACE: Final = b" \t\n\v\f\r"
@@ -180,7 +181,13 @@ def _select_elements(ctx: Context, key: bytes, options: _Options) -> list[bytes]
         raise CommandError(WRONG_TYPE)
     if record is not None:
         patterns = (options.by is not None) + len(options.gets)
-        ctx.keyspace.visit(collection_size(record)[0] * (1 + patterns))
+        count, size = collection_size(record)
+        ctx.keyspace.budget.visit(count * (1 + patterns), size // (count or 1))
+        longest = max(map(len, [options.by or b"", *options.gets]))
+        itself = options.gets.count(_ITSELF)
+        ctx.keyspace.budget.need(
+            count * (LOADED_MEMBER_BYTES * (2 + patterns) + longest) + size * (2 + itself)
+        )
     elements = _SOURCES[value_type](ctx, key) if record is not None else []
     if options.unsorted and value_type == SET and (options.store is not None or ctx.in_script):
         options.alpha, options.by = True, None  # such a result must not depend on the order of a set
@@ -280,6 +287,7 @@ def _resolve_pattern(
         if value is not None:
             size += len(value)
             ctx.check_reply_size(size)
+            keyspace.budget.spend(len(value) // BYTES_PER_STEP)
         values.append(value)
     return values
 
@@ -292,7 +300,11 @@ def _values(ctx: Context, args: list[bytes], options: _Options) -> list[bytes | 
     elements = _select_elements(ctx, args[1], options)
     if not options.gets:
         return list(elements)
-    columns = [_resolve_pattern(ctx, get, elements, b"GET", options.database) for get in options.gets]
+    columns, size = [], 0
+    for get in options.gets:
+        columns.append(_resolve_pattern(ctx, get, elements, b"GET", options.database))
+        size += sum(map(len, filter(None, columns[-1])))
+        ctx.keyspace.budget.need(3 * size)
     return list(chain.from_iterable(zip(*columns, strict=True)))
 
 

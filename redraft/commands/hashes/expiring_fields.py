@@ -144,9 +144,9 @@ class ExpiringFields(Fields):
         """See `Fields.next_deadline_ms`."""
         return self._next_ms if self._next_ms != NEVER else None
 
-    def visit(self, members: int | None = None) -> None:
+    def visit(self, members: int | None = None, *, at_once: bool = True) -> None:
         """See `Collection.visit`; the index does not count."""
-        super().visit(self.member_count if members is None else members)
+        super().visit(self.member_count if members is None else members, at_once=at_once)
 
     def count_hidden(self, limit: int, /) -> tuple[int, bool]:
         """See `Fields.count_hidden`: it is known if either they or the other deadlines are few."""

@@ -175,7 +175,7 @@ def _find_to_read(ctx: Context, key: bytes) -> Fields | None:
     """Return the hash of a key, for a command that reads all of it."""
     collection = find_hash(ctx, key)
     if collection is not None:
-        collection.visit()
+        collection.visit(at_once=not ctx.allows_long_reads)
     return collection
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.commands import costs
 from redraft.commands.collections.member_scan import NAMES_ONLY_OPTIONS
 from redraft.commands.command import make_command
 from redraft.commands.data_type import DataType
@@ -17,7 +18,7 @@ from redraft.commands.hashes import (
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.engine.value_record import EXPIRING_HASH, HASH, PACKED_EXPIRING_HASH, PACKED_HASH
 
-_hash = partial(make_command, group="hash")
+_hash = partial(make_command, group="hash", cost=costs.PLAIN)
 _ONE = (1, 1, 1)
 _BY_FIELDS = "O(N) where N is the number of fields given"
 _BY_SIZE = "O(N) where N is the size of the hash"

@@ -13,6 +13,8 @@ from redraft.commands.strings.string_commands import find_string
 from redraft.commands.strings.string_value import is_raw
 from redraft.engine.value_record import edited_body, with_body_of
 
+OPENED_SKETCH_BYTES: Final = 32 * 1024
+"""A sketch takes about this much memory while it is merged."""
 SKETCH_VISITS: Final = 10
 """Reading the registers of a sketch takes as long as visiting so many members of a collection."""
 
@@ -35,7 +37,8 @@ def _find_all(ctx: Context, keys: list[bytes]) -> list[tuple[bytes, Sketch] | No
 
     As in Redis, a corrupt sketch is reported before an invalid key that comes after it.
     """
-    ctx.keyspace.visit(len(keys) * SKETCH_VISITS)
+    ctx.keyspace.budget.visit(len(keys) * SKETCH_VISITS)
+    ctx.keyspace.budget.build(len(keys) * OPENED_SKETCH_BYTES)
     found: list[tuple[bytes, Sketch] | None] = []
     for key in keys:
         try:

@@ -68,6 +68,7 @@ class Argument:
         if len(word) > JSON_BYTES_MAX:
             raise CommandError(TOO_LARGE)
         work.spend(values_in(word) // 4 + len(word) // BYTES_PER_STEP)
+        work.hold_parsed(word)
         self._text = word
         self.value = text.parse(word)
 
@@ -75,9 +76,16 @@ class Argument:
         """Raise CommandError unless it fits at these locations, or so many levels below them."""
         if len(locations) > 1:
             work.spend((len(locations) - 1) * (values_in(self._text) + 4 * len(self._text) // BYTES_PER_STEP))
+            work.hold_parsed(self._text, len(locations) - 1)
         room = JSON_DEPTH_MAX - below - max(map(len, locations), default=0)
         if len(self._text) > 2 * room and text.depth_of(self._text) > room:
             raise CommandError(TOO_DEEP)
+
+
+def check_lengths(words: Sequence[memoryview]) -> None:
+    """Refuse a write with a text that no document can take."""
+    if any(len(word) > JSON_BYTES_MAX for word in words[2:]):
+        raise CommandError(TOO_LARGE)
 
 
 def outermost(locations: Iterable[Location]) -> list[Location]:

@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final
 
-from redraft.base.limits import LONG_READ_BYTES, LONG_READ_MEMBERS
+from redraft.base.limits import JSON_INDENTED_BYTES_MAX, LONG_READ_BYTES, LONG_READ_MEMBERS
 from redraft.base.long_reply import JOINED_BYTES
 from redraft.base.resp import CommandError
 from redraft.commands.collections.long_read import Slices, long_read, reply_of
@@ -54,7 +54,9 @@ def get(ctx: Context, args: list[bytes], work: Work) -> bytes:
     if any(layout):
         compact = document.expand(outlined)
         work.spend(values_in(compact) // 2 + _INDENT_STEPS * (compact.count(b"[") + compact.count(b"{")))
-        return bulk(text.indented(compact, *layout))
+        indent, newline, space = layout
+        bytes_max = min(JSON_INDENTED_BYTES_MAX, ctx.keyspace.budget.bytes_left // 4)
+        return bulk(text.indented(compact, indent, newline, space, bytes_max))
     if REFERENCE not in outlined or not ctx.allows_long_reads:
         return bulk(document.expand(outlined))
     assert document.collection is not None

@@ -6,17 +6,21 @@ legacy path it is about one match, and an error if there is none.  Errors are Re
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Final, NamedTuple, TypeVar
 
 from redraft.base.limits import JSON_STEPS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.command import Handler
 from redraft.commands.context import Context
+from redraft.commands.costs import Cost
 from redraft.commands.json.document import Change, Document
 from redraft.commands.json.paths.path import Path, parse_path
 from redraft.commands.json.paths.values import ARRAYS, OBJECTS, Location, Value, Work
 from redraft.commands.reply import NIL, array
+from redraft.commands.semantics import RELEASE_0_4
 
 ROOT: Final = b"."
 """The default path."""
@@ -43,16 +47,32 @@ NUMBER: Final = Kind(lambda value: type(value) in {int, float}, NO_PATH + b" or 
 BOOLEAN: Final = Kind(lambda value: type(value) is bool, NO_PATH + b" or not a bool")
 
 
+def _estimate(words: Sequence[bytes], size: float, _record: bytes | None) -> float:
+    """A path with one match leads through a document once.  Any other may visit or copy values repeatedly."""
+    paths = [word for word in words[2:] if not _BEGINS_A_VALUE.match(word)]
+    return inf if any(map(_MAY_MATCH_SEVERAL.search, paths)) else 16 * size * max(1, len(paths))
+
+
+_BEGINS_A_VALUE: Final = re.compile(rb'[{"]|\[\s*[{\[]')
+_MAY_MATCH_SEVERAL: Final = re.compile(rb"[*?:,]|\.\.")
+COST: Final = Cost(_estimate, member_steps=16)
+
+
 def metered(handler: MeteredHandler) -> Handler:
-    """Return a handler with a limit on its work, which also counts for that of the whole entry."""
+    """Return a handler with a limit on its work, which also counts for that of the whole request."""
 
     def execute(ctx: Context, args: list[bytes]) -> bytes:
-        steps = min(JSON_STEPS_MAX, ctx.keyspace.visits_left)
-        work = Work(steps)
+        budget = ctx.keyspace.budget
+        steps = JSON_STEPS_MAX
+        if ctx.semantics < RELEASE_0_4:
+            steps = min(steps, budget.steps_left)
+        budget.spend(1)  # a request that has spent its budget begins no further command
+        work = Work(steps, budget)
         try:
             return handler(ctx, args, work)
         finally:
-            ctx.keyspace.visit(steps - max(0, work.steps_left))
+            taken = steps - max(0, work.steps_left)
+            budget.steps_left -= taken * (COST.member_steps if ctx.semantics >= RELEASE_0_4 else 1)
 
     return execute
 

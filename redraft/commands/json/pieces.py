@@ -26,6 +26,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.base.limits import JSON_PIECES_MAX
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES
 
 if TYPE_CHECKING:
     from redraft.commands.json.paths.values import Work
@@ -108,6 +109,7 @@ class Pieces:
             self.load((name,))
             piece = self.stored.get(name)
         self.work.spend(_READ_STEPS + len(piece or b"") // BYTES_PER_STEP)
+        self.work.hold(3 * len(piece or b""))
         return piece
 
     def entries(self, number: int) -> tuple[list[bytes], list[bytes]]:
@@ -124,6 +126,7 @@ class Pieces:
             names, pieces = list(found), list(found.values())
         size = sum(map(len, names)) + sum(map(len, pieces))
         self.work.spend(_RANGE_STEPS + len(names) + size // BYTES_PER_STEP)
+        self.work.hold(3 * size + LOADED_MEMBER_BYTES * len(names))
         return names, pieces
 
     def put(self, number: int, piece: bytes | None, entry: bytes = b"") -> None:

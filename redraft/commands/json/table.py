@@ -15,8 +15,8 @@ from redraft.commands.json import (
     read_commands,
     write_commands,
 )
-from redraft.commands.json.document import JSON, PACKED_JSON
-from redraft.commands.json.matches import MeteredHandler, metered
+from redraft.commands.json.document import JSON, PACKED_JSON, check_lengths
+from redraft.commands.json.matches import COST, MeteredHandler, metered
 from redraft.commands.semantics import RELEASE_0_3
 
 _BY_PATH = "O(N) where N is the size of the values that the path visits"
@@ -26,7 +26,7 @@ def _row(name: str, arity: int, *, run: MeteredHandler, **fields: Any) -> Comman
     return make_command(name, arity, group="json", semantics=RELEASE_0_3, handler=metered(run), **fields)
 
 
-_json = partial(_row, complexity=_BY_PATH, since="1.0.0")
+_json = partial(_row, complexity=_BY_PATH, since="1.0.0", cost=COST, check_lengths=check_lengths)
 _read = partial(_json, flags="readonly", keys=(1, 1, 1), key_flags="RO access")
 _write = partial(_json, flags="write", keys=(1, 1, 1), key_flags="RW access update", verbatim=True)
 _grow = partial(_write, flags="write denyoom")

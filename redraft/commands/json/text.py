@@ -143,11 +143,12 @@ def _short_exponents(text: bytes) -> bytes:
     return text.replace(b"e+", b"e").replace(b"e-0", b"e-")
 
 
-def indented(text: bytes, indent: bytes, newline: bytes, space: bytes) -> bytes:
+def indented(
+    text: bytes, indent: bytes, newline: bytes, space: bytes, bytes_left: int = JSON_INDENTED_BYTES_MAX
+) -> bytes:
     """Return a canonical text laid out as JSON.GET's options say; raise CommandError if it gets too long."""
     if not (indent or newline or space):
         return text
-    bytes_left = JSON_INDENTED_BYTES_MAX
     indent, newline, space = (each.replace(b"%", b"%%") for each in (indent, newline, space))
 
     def lay_out(skeleton: bytes) -> bytes:

@@ -6,13 +6,14 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from redraft.base.changes import KeyEvent
+from redraft.commands import costs
 from redraft.commands.command import Blocking, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys
 from redraft.commands.lists import elements, list_commands, list_payload
 from redraft.engine.value_record import LIST, PACKED_LIST
 
-_list = partial(make_command, group="list")
+_list = partial(make_command, group="list", cost=costs.PLAIN)
 _ONE = (1, 1, 1)
 _ALL_BUT_LAST = (1, -2, 1)
 _BY_ADDED = "O(N) where N is the number of elements added"
@@ -114,7 +115,7 @@ _COMMANDS = (
         "lpos", -3, "readonly", _ONE, "RO access",
         since="6.0.6", summary="Returns the indexes of matching elements of a list",
         usage="key element [RANK rank] [COUNT num-matches] [MAXLEN len]", complexity=_BY_SIZE,
-        handler=list_commands.lpos,
+        handler=list_commands.lpos, cost=costs.SEARCHES,
     ),
     _list(
         "lset", 4, "write denyoom", _ONE, "RW update",
@@ -125,12 +126,12 @@ _COMMANDS = (
         "linsert", 5, "write denyoom", _ONE, "RW insert",
         since="2.2.0", summary="Inserts an element before or after another element of a list",
         usage="key <BEFORE|AFTER> pivot element", complexity=_BY_SIZE, handler=list_commands.linsert,
-        verbatim=True,
+        verbatim=True, cost=costs.SEARCHES,
     ),
     _list(
         "lrem", 4, "write", _ONE, "RW delete",
         since="1.0.0", summary="Removes elements that equal a value from a list", usage="key count element",
-        complexity=_BY_SIZE, handler=list_commands.lrem, verbatim=True,
+        complexity=_BY_SIZE, handler=list_commands.lrem, verbatim=True, cost=costs.SEARCHES,
     ),
     _list(
         "ltrim", 4, "write", _ONE, "RW delete",

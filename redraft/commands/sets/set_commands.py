@@ -113,7 +113,7 @@ def smembers(ctx: Context, args: list[bytes]) -> bytes:
     collection = find_set(ctx, args[1])
     if collection is None:
         return bulk_members(ctx.proto, [])
-    collection.visit()
+    collection.visit(at_once=not ctx.allows_long_reads)
     if ctx.allows_long_reads and collection.is_long():
         reader = MemberReader(ctx, args[1], collection, with_values=False)
         return long_read(ctx, read_slices(reader, name_pieces, partial(set_head, ctx.proto)))

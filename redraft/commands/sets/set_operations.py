@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
-from itertools import chain, compress
-from operator import is_not, not_
+from itertools import compress, repeat
+from operator import attrgetter, is_not, not_
 from typing import Final, NamedTuple
 
 from redraft.base.resp import CommandError
@@ -58,7 +58,8 @@ def visit_all(sets: list[Collection | None]) -> None:
     """Count all members of all sets as visited, before any is read; raises CommandError."""
     found = [collection for collection in sets if collection is not None]
     if found:
-        found[0].visit(sum(collection.member_count for collection in found))
+        heaviest = max(found, key=attrgetter("member_bytes"))
+        heaviest.visit(sum(collection.member_count for collection in found), at_once=False)
 
 
 def intersections(sets: list[Collection | None]) -> Iterator[list[bytes]]:
@@ -68,7 +69,7 @@ def intersections(sets: list[Collection | None]) -> Iterator[list[bytes]]:
         return
     smallest, *others = sorted(present, key=lambda collection: collection.member_count)
     for batch in _batches(smallest):
-        smallest.visit(len(batch) * len(sets))
+        smallest.visit(len(batch) * len(sets), at_once=False)
         names = batch
         for other in others:
             names = list(compress(names, _contains(names, other)))
@@ -89,13 +90,28 @@ def count_up_to(sets: list[Collection | None], limit: int) -> int:
 
 def intersection(sets: list[Collection | None]) -> list[bytes]:
     """Return the members that are in all sets."""
-    return [name for names in intersections(sets) for name in names]
+    common: list[bytes] = []
+    for names in intersections(sets):
+        common += names
+        hold(sets[0], len(common))
+    return common
+
+
+def hold(source: Collection | None, members: int) -> None:
+    """Ask the budget for the memory of a result with members like those of one of its sources."""
+    if source is not None:
+        source.hold(members)
 
 
 def union(sets: list[Collection | None]) -> list[bytes]:
     """Return the members that are in at least one set."""
     visit_all(sets)
-    return list(dict.fromkeys(chain.from_iterable(names_of(found) for found in sets if found is not None)))
+    names: dict[bytes, None] = {}
+    for found in sets:
+        if found is not None:
+            found.hold(len(names) + found.member_count)
+            names.update(zip(names_of(found), repeat(None)))
+    return list(names)
 
 
 def difference(sets: list[Collection | None]) -> list[bytes]:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.commands import costs
 from redraft.commands.command import make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys, range_specs, single_key
 from redraft.commands.sets import members, set_commands, set_operations, set_payload
 from redraft.engine.value_record import PACKED_INTEGERS, PACKED_SET, SET
 
-_set = partial(make_command, group="set")
+_set = partial(make_command, group="set", cost=costs.PLAIN)
 _ONE = (1, 1, 1)
 _ALL = (1, -1, 1)
 _SOURCES = range_specs((2, -1, 1), "RO access")
@@ -80,39 +81,42 @@ _COMMANDS = (
         "sinter", -2, "readonly", _ALL, "RO access",
         since="1.0.0", summary="Returns the intersection of several sets", usage="key [key ...]",
         complexity=_BY_SMALLEST, tips="nondeterministic_output_order", handler=set_operations.sinter,
+        cost=costs.COMBINES,
     ),
     _set(
         "sinterstore", -3, "write denyoom", _ALL, key_specs=(single_key(1, "RW update"), *_SOURCES),
         since="1.0.0", summary="Stores the intersection of several sets in a key",
         usage="destination key [key ...]", complexity=_BY_SMALLEST, handler=set_operations.sinterstore,
-        verbatim=True,
+        verbatim=True, cost=costs.COMBINES,
     ),
     _set(
         "sintercard", -3, "readonly movablekeys", key_specs=(counted_keys(1, "RO access"),),
         since="7.0.0", summary="Returns the number of members of the intersection of several sets",
         usage="numkeys key [key ...] [LIMIT limit]", complexity=_BY_SMALLEST,
-        handler=set_operations.sintercard,
+        handler=set_operations.sintercard, cost=costs.COMBINES,
     ),
     _set(
         "sunion", -2, "readonly", _ALL, "RO access",
         since="1.0.0", summary="Returns the union of several sets", usage="key [key ...]",
         complexity=_BY_SIZES, tips="nondeterministic_output_order", handler=set_operations.sunion,
+        cost=costs.COMBINES,
     ),
     _set(
         "sunionstore", -3, "write denyoom", _ALL, key_specs=(single_key(1, "OW update"), *_SOURCES),
         since="1.0.0", summary="Stores the union of several sets in a key", usage="destination key [key ...]",
-        complexity=_BY_SIZES, handler=set_operations.sunionstore, verbatim=True,
+        complexity=_BY_SIZES, handler=set_operations.sunionstore, verbatim=True, cost=costs.COMBINES,
     ),
     _set(
         "sdiff", -2, "readonly", _ALL, "RO access",
         since="1.0.0", summary="Returns the difference of several sets", usage="key [key ...]",
         complexity=_BY_SIZES, tips="nondeterministic_output_order", handler=set_operations.sdiff,
+        cost=costs.COMBINES,
     ),
     _set(
         "sdiffstore", -3, "write denyoom", _ALL, key_specs=(single_key(1, "OW update"), *_SOURCES),
         since="1.0.0", summary="Stores the difference of several sets in a key",
         usage="destination key [key ...]", complexity=_BY_SIZES, handler=set_operations.sdiffstore,
-        verbatim=True,
+        verbatim=True, cost=costs.COMBINES,
     ),
 )  # fmt: skip
 

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import takewhile
 
 from redraft.base.changes import KeyEvent
+from redraft.commands import costs
 from redraft.commands.arguments import parse_integer
 from redraft.commands.collections.member_scan import NAMES_ONLY_OPTIONS
 from redraft.commands.command import Blocking, make_command
@@ -22,7 +23,7 @@ from redraft.commands.sorted_sets import (
 )
 from redraft.engine.value_record import PACKED_ZSET, ZSET
 
-_sorted = partial(make_command, group="sorted-set")
+_sorted = partial(make_command, group="sorted-set", cost=costs.PLAIN)
 _ONE = (1, 1, 1)
 _ALL_BUT_LAST = (1, -2, 1)
 _COUNTED = (counted_keys(1, "RO access"),)
@@ -160,7 +161,7 @@ _COMMANDS = (
         "zrangestore", -5, "write denyoom", (1, 2, 1), "OW update/RO access",
         since="6.2.0", summary="Stores the members in a range of ranks, scores or members in a key",
         usage="destination source min max [BYSCORE|BYLEX] [REV] [LIMIT <offset count>]", complexity=_RANGE,
-        handler=range_commands.zrangestore,
+        handler=range_commands.zrangestore, cost=costs.SORTS,
     ),
     _sorted(
         "zrevrange", -4, "readonly", _ONE, "RO access",
@@ -208,43 +209,44 @@ _COMMANDS = (
         "zunion", -3, "readonly movablekeys", key_specs=_COUNTED,
         since="6.2.0", summary="Returns the union of several sorted sets",
         usage=f"numkeys key [key ...] {_WEIGHED} [WITHSCORES]", complexity=_COMBINED,
-        handler=sorted_set_operations.zunion, newer_options=_aggregate_count(1),
+        handler=sorted_set_operations.zunion, newer_options=_aggregate_count(1), cost=costs.SORTS,
     ),
     _sorted(
         "zinter", -3, "readonly movablekeys", key_specs=_COUNTED,
         since="6.2.0", summary="Returns the intersection of several sorted sets",
         usage=f"numkeys key [key ...] {_WEIGHED} [WITHSCORES]", complexity=_COMBINED,
-        handler=sorted_set_operations.zinter, newer_options=_aggregate_count(1),
+        handler=sorted_set_operations.zinter, newer_options=_aggregate_count(1), cost=costs.SORTS,
     ),
     _sorted(
         "zdiff", -3, "readonly movablekeys", key_specs=_COUNTED,
         since="6.2.0", summary="Returns the difference of several sorted sets",
         usage="numkeys key [key ...] [WITHSCORES]", complexity=_COMBINED, handler=sorted_set_operations.zdiff,
+        cost=costs.SORTS,
     ),
     _sorted(
         "zunionstore", -4, "write denyoom movablekeys", _ONE, key_specs=_STORED,
         since="2.0.0", summary="Stores the union of several sorted sets in a key",
         usage=f"destination numkeys key [key ...] {_WEIGHED}", complexity=_COMBINED,
-        handler=sorted_set_operations.zunionstore, newer_options=_aggregate_count(2),
+        handler=sorted_set_operations.zunionstore, newer_options=_aggregate_count(2), cost=costs.SORTS,
     ),
     _sorted(
         "zinterstore", -4, "write denyoom movablekeys", _ONE, key_specs=_STORED,
         since="2.0.0", summary="Stores the intersection of several sorted sets in a key",
         usage=f"destination numkeys key [key ...] {_WEIGHED}", complexity=_COMBINED,
-        handler=sorted_set_operations.zinterstore, newer_options=_aggregate_count(2),
+        handler=sorted_set_operations.zinterstore, newer_options=_aggregate_count(2), cost=costs.SORTS,
     ),
     _sorted(
         "zdiffstore", -4, "write denyoom movablekeys", _ONE, key_specs=_STORED,
         since="6.2.0", summary="Stores the difference of several sorted sets in a key",
         usage="destination numkeys key [key ...]", complexity=_COMBINED,
-        handler=sorted_set_operations.zdiffstore,
+        handler=sorted_set_operations.zdiffstore, cost=costs.SORTS,
     ),
     _sorted(
         "zintercard", -3, "readonly movablekeys", key_specs=_COUNTED,
         since="7.0.0", summary="Returns the number of members of the intersection of several sorted sets",
         usage="numkeys key [key ...] [LIMIT limit]",
         complexity="O(N*M) where N is the size of the smallest set, M the number of sets",
-        handler=sorted_set_operations.zintercard,
+        handler=sorted_set_operations.zintercard, cost=costs.COMBINES,
     ),
     _blocking_pop(
         "bzpopmin", -3, "write noscript blocking fast", _ALL_BUT_LAST, "RW access delete",

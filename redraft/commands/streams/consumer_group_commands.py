@@ -161,11 +161,13 @@ def xreadgroup(ctx: Context, args: list[bytes]) -> bytes:
     request = parse_read(args, ctx.now_ms, ctx.semantics)
     opened = _open_groups(ctx, request)
     starts = [_history_start(ctx, text) for _, text in request.streams]
-    found = []
+    found, size = [], 0
     for (key, _), start in zip(request.streams, starts, strict=True):
+        ctx.keyspace.budget.need(3 * size)  # a request may repeat its streams
         entries = _read_for(ctx, request, *opened[key], start)
         if entries is not None:
             found.append((key, entries))
+            size += len(entries)
     for stream, group in opened.values():
         group.save()
         stream.save()
@@ -243,13 +245,19 @@ def _with_delivery(entry: Entry, idle_ms: int, deliveries: int) -> bytes:
     return array([id_reply(entry[0]), entry[1], integer(idle_ms), integer(deliveries)])
 
 
+_REDELIVERY_STEPS: Final = 100
+
+
 def _history(
     ctx: Context, stream: Stream, group: ConsumerGroup, consumer: Consumer, start: bytes, limit: int | None
 ) -> bytes:
     """Return the reply with a consumer's pending entries, and count another delivery."""
-    replies = []
+    replies, size = [], 0
     for pending in group.pending_of_consumer(consumer.name, start, limit=limit):
         fields = stream.entry(pending.id)
+        size += len(fields or b"")
+        ctx.keyspace.budget.need(3 * size)
+        ctx.keyspace.budget.spend(_REDELIVERY_STEPS)
         if fields is None:
             replies.append(array([id_reply(pending.id), NULL_ARRAY[ctx.proto]]))
             continue

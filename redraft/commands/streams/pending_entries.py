@@ -126,9 +126,11 @@ def xclaim(ctx: Context, args: list[bytes]) -> bytes:
     claim = _parse_claim(ctx, args)
     group.last_id = max(group.last_id, claim.last)
     consumer = _claimer(ctx, group, args[3])
-    replies = []
+    replies, size = [], 0
     for entry_id in claim.ids:
         pending, fields = group.find_pending(entry_id), stream.entry(entry_id)
+        size += 0 if claim.just_id else len(fields or b"")
+        ctx.keyspace.budget.need(2 * size)  # a request may repeat an id
         if fields is None:
             if pending is not None:
                 group.remove_pending(pending)

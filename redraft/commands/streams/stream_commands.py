@@ -204,9 +204,11 @@ def xread(ctx: Context, args: list[bytes]) -> bytes:
             after = stream_id.parse(text)
         if stream is not None:
             streams.append((key, stream, stream_id.next_id(after)))
-    found = []
+    found, size = [], 0
     for key, stream, start in streams:
+        ctx.keyspace.budget.need(3 * size)  # a request may repeat its streams
         entries = stream.entries(start, limit=request.limit) if start is not None else []
         if entries:
             found.append((key, entries_reply(entries)))
+            size += len(found[-1][1])
     return streams_reply(ctx.proto, found)

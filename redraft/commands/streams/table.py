@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.commands import costs
 from redraft.commands.command import Blocking, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.newer_options import NewerOptions
@@ -22,7 +23,7 @@ from redraft.commands.streams import (
 )
 from redraft.engine.value_record import STREAM
 
-_stream = partial(make_command, group="stream", since="5.0.0")
+_stream = partial(make_command, group="stream", cost=costs.PLAIN, since="5.0.0")
 _newer = partial(_stream, semantics=RELEASE_0_3)
 _ONE = (1, 1, 1)
 _SECOND = (2, 2, 1)
@@ -167,7 +168,7 @@ _COMMANDS = (
         "xpending", -3, "readonly", _ONE, "RO access",
         summary="Returns the pending entries of a consumer group: delivered but not acknowledged",
         usage="key group [[IDLE min-idle-time] start end count [consumer]]", complexity=_BY_REPLY,
-        tips="nondeterministic_output", handler=pending_entries.xpending,
+        tips="nondeterministic_output", handler=pending_entries.xpending, cost=costs.SEARCHES,
     ),
     _stream(
         "xclaim", -6, "write fast", _ONE, "RW update",
@@ -182,7 +183,7 @@ _COMMANDS = (
         summary="Transfers pending entries that have been idle for a minimum time to a consumer",
         usage="key group consumer min-idle-time start [COUNT count] [JUSTID]",
         complexity="O(1) if COUNT is small", tips="nondeterministic_output",
-        handler=pending_entries.xautoclaim,
+        handler=pending_entries.xautoclaim, cost=costs.SEARCHES,
     ),
     _stream(
         "xread", -4, "readonly blocking movablekeys", key_specs=(read_request.XREAD_KEYS,),
@@ -197,7 +198,7 @@ _COMMANDS = (
         usage="GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] "
         "STREAMS key [key ...] id [id ...]", complexity=_BY_REPLY, handler=consumer_group_commands.xreadgroup,
         blocks=Blocking(STREAM, timeout_at=None),
-        newer_options=NewerOptions(b"claim", read_request.options_of),
+        newer_options=NewerOptions(b"claim", read_request.options_of), cost=costs.SEARCHES,
     ),
     _stream("xgroup", -2, summary="Manages consumer groups", complexity="By subcommand", subcommands=_XGROUP),
     _stream("xinfo", -2, summary="Describes streams and their consumer groups", complexity="By subcommand",

@@ -151,6 +151,7 @@ def bitfield(ctx: Context, args: list[bytes]) -> bytes:
     length = len(found) if found is not None else 0
     base = min(operation.offset >> 3 for operation in operations)
     end = min(max(operation.end for operation in operations), length)
+    ctx.keyspace.budget.need(4 * (max(size, end) - base))
     before = found.read(base, end) if found is not None and base < end else b""
     window = bytearray(before)
     window.extend(bytes(max(size - max(length, base), 0)))

@@ -17,6 +17,7 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import ONE, ZERO, integer
 from redraft.commands.strings import bits
 from redraft.commands.strings.string_value import FlatString, StringValue, find_value, overwrite, store_raw
+from redraft.keyspace.budget import BYTES_PER_STEP
 
 BAD_OFFSET: Final = b"ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = b"ERR bit is not an integer or out of range"
@@ -157,7 +158,13 @@ def bitop(ctx: Context, args: list[bytes]) -> bytes:
         raise CommandError(b"ERR BITOP %b must be called with at least two source keys." % operation.upper())
     if combination is None and len(args) != 4:
         raise CommandError(b"ERR BITOP NOT must be called with a single source key.")
-    values = [_whole(find_value(ctx, key)) for key in args[3:]]
+    values, held = [], 0
+    for key in args[3:]:
+        found = find_value(ctx, key)
+        held += (length := len(found or b""))
+        ctx.keyspace.budget.need(held + length)
+        ctx.keyspace.budget.spend(length // (2 * BYTES_PER_STEP))
+        values.append(_whole(found))
     result = bits.combine(combination, values) if combination is not None else bits.invert(values[0])
     size = max(map(len, values))
     slot = ctx.slot_of(args[2])

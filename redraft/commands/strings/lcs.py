@@ -99,6 +99,7 @@ def lcs(ctx: Context, args: list[bytes]) -> bytes:
     cells = (len(first) + 1) * (len(second) + 1)
     if cells > CELLS_MAX or len(first) + len(second) > BYTES_MAX:
         raise CommandError(_TOO_BIG)
+    ctx.keyspace.budget.spend(cells // 128 + 8 * (len(first) + len(second)) + len(second) ** 2 // 1024)
     if only_length:
         return integer(len(second) - rows(first, second)[-1].bit_count())
     runs = matches(first, second)

@@ -22,6 +22,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE
 from redraft.engine.interface import Bounds
 from redraft.engine.value_record import body_of, deadline_of, with_deadline
+from redraft.keyspace.budget import BYTES_PER_STEP
 
 PIECE_BYTES: Final = 64 * 1024
 """An edit of one byte copies this much: some 10 µs."""
@@ -82,6 +83,7 @@ class LongString(Collection):
 
     def views(self, start: int, end: int) -> Iterator[memoryview]:
         """Yield a range of the string, piece by piece; the string must have it."""
+        self._keyspace.budget.spend((end - start) // BYTES_PER_STEP // 2)
         for number in range(start // PIECE_BYTES, -(-end // PIECE_BYTES)):
             at = number * PIECE_BYTES
             piece = self.members.get(_name(number))
@@ -90,10 +92,12 @@ class LongString(Collection):
 
     def read(self, start: int, end: int) -> bytes:
         """Return a range of the string, which must have it."""
+        self._keyspace.budget.need(2 * (end - start))
         return _joined(self.views(start, end))
 
     def pieces(self, start: int, end: int) -> list[bytes]:
         """Return a range of the string, which must have it and is not empty; whole pieces are not copied."""
+        self._keyspace.budget.need(end - start)
         numbers = range(start // PIECE_BYTES, -(-end // PIECE_BYTES))
         pieces = cast("list[bytes]", self.members.get_many(list(map(_name, numbers))))  # they are dense
         pieces[-1] = pieces[-1][: end - numbers[-1] * PIECE_BYTES]
@@ -125,6 +129,7 @@ class LongString(Collection):
 
     def _append_zeros(self, length: int, end: int) -> None:
         """Extend the string from `length` to `end`; pieces of only zeros share their memory."""
+        self._keyspace.budget.need(end - length)
         first = min(end - length, -length % PIECE_BYTES)
         if first:
             self.write(length, _ZEROS[:first])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from redraft.base.limits import LONG_READ_BYTES, VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, long_double, semantics
@@ -188,6 +190,12 @@ def setrange(ctx: Context, args: list[bytes]) -> bytes:
     return integer(max(size, offset + len(patch)))
 
 
+def check_setrange(words: Sequence[memoryview]) -> None:
+    """Refuse a SETRANGE whose result would be too long, whatever the key has."""
+    if (arguments.parse_integer(bytes(words[2][:32])) or 0) + len(words[3]) > VALUE_BYTES_MAX:
+        raise CommandError(TOO_LONG)
+
+
 def getrange(ctx: Context, args: list[bytes]) -> bytes:
     """GETRANGE key start end, and SUBSTR."""
     start, end = arguments.integer(args[2]), arguments.integer(args[3])
@@ -267,13 +275,14 @@ def mget(ctx: Context, args: list[bytes]) -> bytes:
     keyspace = ctx.keyspace
     replies: list[bytes] = []
     unread: dict[int, StringRange] = {}  # by position in the reply
-    strings_size = 0
+    strings_size = copied = 0
     for slot, key in zip(ctx.slots_of(args[1:]), args[1:], strict=True):
         record = keyspace.find(slot, key)
         if record is None:
             replies.append(nil)
         elif record[0] == STRING:
             replies.append(record)
+            keyspace.budget.need(copied := copied + len(record))
         else:
             string = string_of(keyspace, slot, key, record)
             if string is not None:

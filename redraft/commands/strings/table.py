@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from redraft.base.changes import KeyEvent
+from redraft.commands import costs
 from redraft.commands.command import Merge, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys, single_key
@@ -23,7 +24,7 @@ from redraft.commands.strings import (
 from redraft.commands.strings.comparisons import COMPARISONS
 from redraft.engine import value_record
 
-_string = partial(make_command, group="string")
+_string = partial(make_command, group="string", cost=costs.PLAIN)
 _ONE = (1, 1, 1)
 _UPDATE = "RW access update"
 _EXPIRY = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
@@ -113,17 +114,18 @@ _COMMANDS = (
         "delex", -2, "write fast", _ONE, key_specs=(single_key(1, "RW delete variable_flags", _delex_flags),),
         since="8.4.0", summary="Deletes a key, optionally only if its value or digest meets a condition",
         usage=f"key [{_COMPARE}]", complexity=f"O(1); with a condition {_BY_LENGTH}",
-        handler=comparisons.delex, semantics=RELEASE_0_3, event=b"del",
+        handler=comparisons.delex, semantics=RELEASE_0_3, event=b"del", cost=costs.SEARCHES,
     ),
     _string(
         "delifeq", 3, "write fast", _ONE, "RM delete",
         since="9.0.0", summary="Deletes a string key if it has the given value", usage="key value",
         complexity=_BY_LENGTH, handler=comparisons.delifeq, semantics=RELEASE_0_3, event=b"del",
+        cost=costs.SEARCHES,
     ),
     _string(
         "digest", 2, "readonly fast", _ONE, "RO access",
         since="8.4.0", summary="Returns the XXH3 hash of a string, for IFDEQ and IFDNE", usage="key",
-        complexity=_BY_LENGTH, handler=comparisons.digest, semantics=RELEASE_0_3,
+        complexity=_BY_LENGTH, handler=comparisons.digest, semantics=RELEASE_0_3, cost=costs.SEARCHES,
     ),
     _string(
         "getset", 3, "write denyoom fast", _ONE, _UPDATE,
@@ -159,7 +161,8 @@ _COMMANDS = (
         "setrange", 4, "write denyoom", _ONE, "RW update",
         since="2.2.0", summary="Overwrites part of a string, starting at an offset", usage="key offset value",
         complexity="O(N) where N is the length of the new value", handler=string_commands.setrange,
-        verbatim=True, idempotent=True, edits_at=3,
+        verbatim=True, idempotent=True, edits_at=3, cost=costs.up_to_offset(1),
+        check_lengths=string_commands.check_setrange,
     ),
     _string(
         "getrange", 4, "readonly", _ONE, "RO access",

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from redraft.commands import costs
 from redraft.commands.command import Command, Executed, Words, make_command
 from redraft.commands.key_specs import range_specs, single_key
 from redraft.commands.newer_options import NewerOptions
 from redraft.commands.strings import bitfield, bitmaps
 
-_bitmap = partial(make_command, group="bitmap")
+_bitmap = partial(make_command, group="bitmap", cost=costs.PLAIN)
 _ONE = (1, 1, 1)
 
 
@@ -34,7 +35,7 @@ BITMAPS: tuple[Command, ...] = (
     _bitmap(
         "setbit", 4, "write denyoom", _ONE, "RW access update",
         since="2.2.0", summary="Sets or clears one bit of a string", usage="key offset value",
-        handler=bitmaps.setbit, verbatim=True,
+        handler=bitmaps.setbit, verbatim=True, cost=costs.up_to_offset(8),
     ),
     _bitmap(
         "getbit", 3, "readonly fast", _ONE, "RO access",
@@ -43,13 +44,13 @@ BITMAPS: tuple[Command, ...] = (
     _bitmap(
         "bitcount", -2, "readonly", _ONE, "RO access",
         since="2.6.0", summary="Counts the set bits of a string", usage="key [start [end [BYTE|BIT]]]",
-        complexity="O(N) where N is the length of the value", handler=bitmaps.bitcount,
+        complexity="O(N) where N is the length of the value", handler=bitmaps.bitcount, cost=costs.SEARCHES,
     ),
     _bitmap(
         "bitpos", -3, "readonly", _ONE, "RO access",
         since="2.8.7", summary="Returns the position of the first set or clear bit of a string",
         usage="key bit [start [end [BYTE|BIT]]]", complexity="O(N) where N is the length of the value",
-        handler=bitmaps.bitpos,
+        handler=bitmaps.bitpos, cost=costs.SEARCHES,
     ),
     _bitmap(
         "bitop", -4, "write denyoom", (2, -1, 1),
@@ -59,6 +60,7 @@ BITMAPS: tuple[Command, ...] = (
         complexity="O(N) where N is the length of the longest value", handler=bitmaps.bitop, event=b"set",
         rewrite=_unless_newer,
         newer_options=NewerOptions(b" ".join(bitmaps.NEWER_OPERATIONS), lambda words: words[1:2]),
+        cost=costs.COPIES,
     ),
     _bitmap(
         "bitfield", -2, "write denyoom", _ONE,
@@ -68,7 +70,7 @@ BITMAPS: tuple[Command, ...] = (
         "|INCRBY <encoding offset increment>>> [<GET <encoding offset>|[OVERFLOW <WRAP|SAT|FAIL>] "
         "<SET <encoding offset value>|INCRBY <encoding offset increment>>> ...]]",
         complexity="O(1) for each number", handler=bitfield.bitfield, event=b"setbit",
-        rewrite=_unless_saturating,
+        rewrite=_unless_saturating, cost=costs.UNKNOWN,
     ),
     _bitmap(
         "bitfield_ro", -2, "readonly fast", _ONE, "RO access",

@@ -7,7 +7,7 @@ from functools import partial
 
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import MARK
-from redraft.commands import semantics
+from redraft.commands import costs, semantics
 from redraft.commands.command import Command, Merge, make_command
 from redraft.commands.generic import (
     database_commands,
@@ -23,8 +23,8 @@ from redraft.commands.generic.migrate_options import migrated_keys, password_pos
 from redraft.commands.key_specs import computed_keys, single_key
 from redraft.commands.semantics import RELEASE_0_2
 
-_generic = partial(make_command, group="generic")
-_server = partial(make_command, group="server")
+_generic = partial(make_command, group="generic", cost=costs.PLAIN)
+_server = partial(make_command, group="server", cost=costs.PLAIN)
 _ONE = (1, 1, 1)
 _PAIR = (1, 2, 1)
 _ALL = (1, -1, 1)
@@ -122,23 +122,24 @@ GENERIC: tuple[Command, ...] = (
     _generic(
         "rename", 3, "write", _PAIR, "RW access delete/OW update",
         since="1.0.0", summary="Renames a key and overwrites the destination", usage="key newkey",
-        handler=key_commands.rename, event=b"rename", verbatim=True,
+        handler=key_commands.rename, event=b"rename", verbatim=True, cost=costs.SEARCHES,
     ),
     _generic(
         "renamenx", 3, "write fast", _PAIR, "RW access delete/OW insert",
         since="1.0.0", summary="Renames a key, unless the destination exists", usage="key newkey",
-        handler=key_commands.renamenx, event=b"rename", verbatim=True,
+        handler=key_commands.renamenx, event=b"rename", verbatim=True, cost=costs.SEARCHES,
     ),
     _generic(
         "move", 3, "write fast", _ONE, "RW access update",
         since="1.0.0", summary="Moves a key to another database", usage="key db",
         handler=key_commands.move, semantics=semantics.RELEASE_0_2, databases=lambda _words: (2,),
+        cost=costs.SEARCHES,
     ),
     _generic(
         "copy", -3, "write denyoom", _PAIR, "RO access/OW update",
         since="6.2.0", summary="Copies the value of a key to another key",
         usage="source destination [DB destination-db] [REPLACE]", handler=key_commands.copy, event=b"copy_to",
-        verbatim=True, databases=_after_db,
+        verbatim=True, databases=_after_db, cost=costs.COPIES,
     ),
     _generic(
         "expire", -3, "write fast", _ONE, "RW update",
@@ -199,7 +200,7 @@ GENERIC: tuple[Command, ...] = (
         "dump", 2, "readonly", _ONE, "RO access",
         since="2.6.0", summary="Returns the serialized value of a key", usage="key",
         complexity="O(N) where N is the size of the value", tips="nondeterministic_output",
-        handler=dump_restore.dump,
+        handler=dump_restore.dump, cost=costs.COPIES,
     ),
     _generic(
         "migrate", -6, "write movablekeys", (3, 3, 1),
@@ -217,6 +218,7 @@ GENERIC: tuple[Command, ...] = (
         usage="key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         complexity="O(N) where N is the size of the value", handler=dump_restore.restore,
         categories="keyspace write slow dangerous", idempotent=True, event=_restore_events,
+        cost=costs.UNKNOWN,
     ),
     _generic(
         "sort", -2, "write denyoom movablekeys", _ONE,
@@ -224,13 +226,14 @@ GENERIC: tuple[Command, ...] = (
         since="1.0.0", summary="Returns or stores the sorted elements of a list, a set or a sorted set",
         usage=f"key {_SORT} [STORE destination]", complexity="O(N*log(N)) where N is the number of elements",
         handler=sort.sort, has_patterns=True, categories="set sortedset list write slow dangerous",
-        event=b"sortstore",
+        event=b"sortstore", cost=costs.UNKNOWN,
     ),
     _generic(
         "sort_ro", -2, "readonly movablekeys", _ONE, key_specs=_SORTED,
         since="7.0.0", summary="Returns the sorted elements of a list, a set or a sorted set",
         usage=f"key {_SORT}", complexity="O(N*log(N)) where N is the number of elements",
         handler=sort.sort_ro, has_patterns=True, categories="set sortedset list read slow dangerous",
+        cost=costs.UNKNOWN,
     ),
     _generic(
         "keys", 2, "readonly",
@@ -277,7 +280,8 @@ GENERIC: tuple[Command, ...] = (
         "swapdb", 3, "write fast",
         since="4.0.0", summary="Exchanges the keys of two databases", usage="index1 index2",
         complexity="O(N) where N is the number of their keys", all_groups=True,
-        handler=database_commands.swapdb, semantics=semantics.RELEASE_0_2, merge=Merge.ALL_SUCCEEDED,
+        handler=database_commands.swapdb,
+        cost=costs.COPIES, semantics=semantics.RELEASE_0_2, merge=Merge.ALL_SUCCEEDED,
         categories="keyspace write fast dangerous", databases=lambda _words: (1, 2),
     ),
 )  # fmt: skip

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.commands import costs
 from redraft.commands.command import Command, make_command
 from redraft.commands.geo import geo_commands
 from redraft.commands.key_specs import KeySpec, keys_after, single_key
 from redraft.commands.newer_options import NewerOptions, options_from
 
-_geo = partial(make_command, group="geo")
+_geo = partial(make_command, group="geo", cost=costs.PLAIN)
 _ONE = (1, 1, 1)
 _FROM = "[FROMMEMBER member|FROMLONLAT longitude latitude]"
 _UNIT = "<M|KM|FT|MI>"
@@ -58,7 +59,7 @@ GEO: tuple[Command, ...] = (
         "geosearch", -7, "readonly", _ONE, "RO access",
         since="6.2.0", summary="Returns the members of a geospatial index within a circle, box or polygon",
         usage=f"key {_FROM} {_BY} {_ORDER} {_WITH}", complexity=_BY_AREA, handler=geo_commands.geosearch,
-        newer_options=NewerOptions(b"bypolygon", options_from(2, b"frommember")),
+        newer_options=NewerOptions(b"bypolygon", options_from(2, b"frommember")), cost=costs.SORTS,
     ),
     _geo(
         "geosearchstore", -8, "write denyoom", (1, 2, 1), "OW update/RO access",
@@ -66,20 +67,20 @@ GEO: tuple[Command, ...] = (
         summary="Stores the members of a geospatial index within a circle, box or polygon in another key",
         usage=f"destination source {_FROM} {_BY} {_ORDER} [STOREDIST]", complexity=_BY_AREA,
         handler=geo_commands.geosearchstore,
-        newer_options=NewerOptions(b"bypolygon", options_from(3, b"frommember")),
+        newer_options=NewerOptions(b"bypolygon", options_from(3, b"frommember")), cost=costs.SORTS,
     ),
     _geo(
         "georadius", -6, "write denyoom movablekeys", _ONE, key_specs=_read_or_store(6),
         since="3.2.0",
         summary="Finds the members within a radius of a position; superseded by GEOSEARCH and GEOSEARCHSTORE",
         usage=f"key longitude latitude radius {_UNIT} {_WITH} [COUNT count [ANY]] [ASC|DESC] {_STORED}",
-        complexity=_BY_AREA, handler=geo_commands.georadius, event=b"georadiusstore",
+        complexity=_BY_AREA, handler=geo_commands.georadius, event=b"georadiusstore", cost=costs.SORTS,
     ),
     _geo(
         "georadius_ro", -6, "readonly", _ONE, "RO access",
         since="3.2.10", summary="Returns the members within a radius of a position; superseded by GEOSEARCH",
         usage=f"key longitude latitude radius {_UNIT} {_WITH} [COUNT count [ANY]] [ASC|DESC]",
-        complexity=_BY_AREA, handler=geo_commands.georadius_ro,
+        complexity=_BY_AREA, handler=geo_commands.georadius_ro, cost=costs.SORTS,
     ),
     _geo(
         "georadiusbymember", -5, "write denyoom movablekeys", _ONE, key_specs=_read_or_store(5),
@@ -87,11 +88,12 @@ GEO: tuple[Command, ...] = (
         summary="Finds the members within a radius of a member; superseded by GEOSEARCH and GEOSEARCHSTORE",
         usage=f"key member radius {_UNIT} {_WITH} [COUNT count [ANY]] [ASC|DESC] {_STORED}",
         complexity=_BY_AREA, handler=geo_commands.georadiusbymember, event=b"georadiusstore",
+        cost=costs.SORTS,
     ),
     _geo(
         "georadiusbymember_ro", -5, "readonly", _ONE, "RO access",
         since="3.2.10", summary="Returns the members within a radius of a member; superseded by GEOSEARCH",
         usage=f"key member radius {_UNIT} {_WITH} [COUNT count [ANY]] [ASC|DESC]", complexity=_BY_AREA,
-        handler=geo_commands.georadiusbymember_ro,
+        handler=geo_commands.georadiusbymember_ro, cost=costs.SORTS,
     ),
 )  # fmt: skip

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.commands import costs
 from redraft.commands.command import Command, make_command
 from redraft.commands.hyperloglog import hyperloglog_commands
 from redraft.commands.key_specs import range_specs, single_key
 
-_hyperloglog = partial(make_command, group="hyperloglog")
+_hyperloglog = partial(make_command, group="hyperloglog", cost=costs.PLAIN)
 
 HYPERLOGLOGS: tuple[Command, ...] = (
     _hyperloglog(
@@ -27,6 +28,6 @@ HYPERLOGLOGS: tuple[Command, ...] = (
         key_specs=(single_key(1, "RW access insert"), *range_specs((2, -1, 1), "RO access")),
         since="2.8.9", summary="Merges HyperLogLogs into one", usage="destkey [sourcekey [sourcekey ...]]",
         complexity="O(N) where N is the number of keys", handler=hyperloglog_commands.pfmerge, event=b"pfadd",
-        verbatim=True,
+        verbatim=True, cost=costs.UNKNOWN,
     ),
 )  # fmt: skip

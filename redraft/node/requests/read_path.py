@@ -336,6 +336,7 @@ class ReadPath:
         """Execute every batch whose read index is applied here, then some of the reads with large replies."""
         queue, applier = self.queue, replica.applier
         applier.usage, applier.cluster_semantics = self._usage, self._context.semantics
+        applier.read_memory = self._health.request_memory
         expired = len(queue.expired)
         while queue.ready and (batch := queue.take_ready(applier.applied_index)) is not None:
             if queue.large or self._context.clients.over_memory:

@@ -106,7 +106,11 @@ class WritePath:
             heartbeat = self._heartbeat
             deny_oom = heartbeat.is_any_over_memory(replica.group.voters)
             replica.propose(
-                heartbeat.group_clock_ms(replica), deny_oom, config.entry_bytes_max, config.entry_settings
+                heartbeat.group_clock_ms(replica),
+                deny_oom,
+                config.entry_bytes_max,
+                config.entry_settings,
+                self._health.request_memory,
             )
             raft.defer(self._thrifty.spare(raft) if raft.own_match_index >= raft.commit_index else ())
             replica.proposed.append((raft.log.last_index, self._context.now_ms()))

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
+from redraft.keyspace.budget import UNLIMITED
 from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, STOPPING
 from redraft.replica.request_batch import uses_reserve
 from redraft.state.eviction import has_evictable_keys
@@ -32,7 +34,7 @@ class Health:
 
     __slots__ = (
         "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_replicas", "_shortfalls",
-        "_stored_bytes", "_used_bytes", "is_lagging", "over_memory",
+        "_stored_bytes", "_used_bytes", "is_lagging", "over_memory", "request_memory",
     )  # fmt: skip
 
     def __init__(self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica]) -> None:
@@ -47,6 +49,8 @@ class Health:
         self.over_memory = False
         self._shortfalls = 0
         """Whether the keys take more than `maxmemory`, and none can be evicted."""
+        self.request_memory = UNLIMITED
+        """The memory in the budget of a request (`redraft.keyspace.budget`), as of the last measurement."""
         self.is_lagging = True
         """Whether a replica has not applied what was committed at the measurement before the last one."""
         self._committed: dict[int, int] | None = None
@@ -87,6 +91,8 @@ class Health:
                 log.error("the disk of %s is full: this node rejects writes until space is freed", config.dir)
             else:
                 log.info("the disk of %s has space again: this node accepts writes", config.dir)
+        free = self._context.share.room_bytes - self._used_bytes()
+        self.request_memory = max(config.request_memory or free // 2, REQUEST_MEMORY_BYTES_MIN)
         excess = self.used_bytes() - self._context.share.maxmemory if config.maxmemory else 0
         self._shortfalls = self._shortfalls + 1 if self._lacks_volatile_keys(excess) else 0
         self.over_memory = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 class MachineShare:
     """One node's."""
 
-    __slots__ = ("_context", "_counted", "_hosted", "_slots", "_topology")
+    __slots__ = ("_context", "_counted", "_hosted", "_slots", "_topology", "room_bytes")
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
@@ -29,6 +29,8 @@ class MachineShare:
         self._hosted: Collection[int] = ()
         self._counted: tuple[int, set[int]] | None = None  # the epoch and groups that `_slots` is of
         self._slots = (0, 0)
+        self.room_bytes = 0
+        """The memory that the system leaves for its keys and requests; its memory budget sets this."""
 
     def attach(self, topology: Callable[[], Topology], hosted: Collection[int]) -> None:
         """`hosted` are the groups that have a replica here, at any time."""

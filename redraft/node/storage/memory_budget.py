@@ -41,6 +41,8 @@ FIXED_PERCENT_MAX: Final = 60
 """The shares are of what the replicas' fixed memory and the heap's waste leave; these count up to so much."""
 REPLICA_BYTES: Final = 512 * KIB
 """The fixed memory of a replica on disk (measured): arrays by slot, and an open store."""
+PROCESS_BYTES: Final = 128 * MIB
+"""What a process needs besides its data: the interpreter, the stacks of its threads, and free blocks."""
 WINDOW_BYTES_MIN: Final = 64 * KIB
 """Of one group's entries in flight to one follower."""
 REVIEW_MS: Final = 1000.0
@@ -146,6 +148,8 @@ class MemoryBudget:
         """Set the shares by the settings and the replicas as they are now."""
         config = self._context.config
         self.bytes = self.system.budget(config.memory_budget, max(1, config.processes))
+        buffers = self.bytes * LOG_CACHE_PERCENT // 100 if config.engine == "hash" else self.bytes
+        self._context.share.room_bytes = config.share(min(self.system)) - PROCESS_BYTES - buffers
         self._replicas_bytes = self._fixed_bytes()
         fixed_bytes = self._replicas_bytes + self._withheld_bytes
         self._shared_bytes = self.bytes - min(fixed_bytes, self.bytes * FIXED_PERCENT_MAX // 100)

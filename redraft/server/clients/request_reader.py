@@ -23,6 +23,7 @@ from redraft.base.limits import (
     UNAUTHENTICATED_INPUT_BYTES_MAX,
 )
 from redraft.commands.errors import BIG_INLINE, UNBALANCED_QUOTES, protocol_error
+from redraft.keyspace.budget import too_much_memory
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
 from redraft.server.protocol import inline_commands
 from redraft.server.protocol.partial_command import PartialCommand
@@ -148,6 +149,9 @@ class RequestReader:
         memory.input_buffered(len(data))
         if len(partial) > connection.clients.config.client_query_buffer_limit:
             memory.disconnect(connection, "query buffer limit")
+            return None
+        if len(partial) > (bytes_max := connection.clients.node.request_memory):
+            connection.reply_and_close(too_much_memory(bytes_max))
             return None
         if complete is None:
             self._limit_unauthenticated(partial.data)

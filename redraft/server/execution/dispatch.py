@@ -17,6 +17,7 @@ from functools import partial
 from redraft.accel.scan import COMMAND_FIELDS, KIND_SLOW, KIND_WRITE, NO_KEY, SEVERAL
 from redraft.accel.words import split_request
 from redraft.base.databases import MARK
+from redraft.base.limits import LONG_REQUEST_BYTES
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.blocking.wait_conditions import parse_blocking
 from redraft.commands.command import Merge
@@ -33,7 +34,7 @@ from redraft.commands.table.unsupported import missing_command
 from redraft.server.clients.connection import OPEN
 from redraft.server.clients.pipeline import MixedPipeline, Submit
 from redraft.server.clients.waiting import BlockedOn, Postponed
-from redraft.server.execution import command_checks, queued_commands
+from redraft.server.execution import command_checks, long_commands, queued_commands
 from redraft.server.execution import script_calls as scripts
 from redraft.server.execution.dispatched_calls import DispatchedCalls
 from redraft.server.node_commands import HANDLERS, is_memory_stats
@@ -136,7 +137,7 @@ class CommandDispatcher:
     def _next_pipeline(self, connection: Session) -> MixedPipeline | None:
         pipeline: MixedPipeline | None = None
         found, is_ordered = self._found, connection.clients.config.ordered_pipelines
-        takes_runs = not (is_ordered or self._is_suspect)
+        takes_runs = not (is_ordered or self._is_suspect) and len(self._data) < LONG_REQUEST_BYTES
         while self._next < len(found):
             end, number, kind, slot, argc, group = found[self._next : self._next + COMMAND_FIELDS]
             if takes_runs and group > 0 and number in _PLAIN:
@@ -169,6 +170,12 @@ class CommandDispatcher:
                 try:
                     if self._is_suspect:
                         _check_version(connection, request, number, argc)
+                    if len(request) >= LONG_REQUEST_BYTES and number >= 0:
+                        bytes_max, is_alone = (
+                            connection.front.node.request_memory,
+                            connection.transaction is None,
+                        )
+                        long_commands.check(COMMANDS[number], request, argc, bytes_max, is_uploaded=is_alone)
                     request = _stored_request(connection, request, number, argc)
                 except CommandError as refused:
                     result = refused.reply

@@ -14,12 +14,14 @@ from typing import Final, cast
 
 from redraft.accel.scan import COMMAND_FIELDS, Scanner
 from redraft.accel.words import split_request
-from redraft.commands.table.all_commands import CONTAINERS
+from redraft.base.limits import LONG_REQUEST_BYTES
+from redraft.base.resp import CommandError
+from redraft.commands.table.all_commands import COMMANDS, CONTAINERS
 from redraft.commands.table.version_gate import screen
 from redraft.server.clients.pipeline import SingleGroupPipeline, SplitPipeline
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.diagnostics.command_stats import Calls
-from redraft.server.execution import script_calls
+from redraft.server.execution import long_commands, script_calls
 from redraft.server.execution.dispatch import CommandDispatcher
 from redraft.server.sessions import multi
 from redraft.server.sessions.session import Session
@@ -53,7 +55,7 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
     has_newer_names = screen(node.semantics)
     is_suspect = has_newer_names is not None and has_newer_names(data[offset:consumed])
     one_by_one = connection.needs_dispatcher or (group == 0 and connection.clients.config.ordered_pipelines)
-    one_by_one |= is_suspect
+    one_by_one |= is_suspect or consumed - offset >= LONG_REQUEST_BYTES
     if connection.readonly and (writes or group < 0 or one_by_one):
         scanner = connection.port.scanner  # the table of the one for READONLY is right for plain reads only
         consumed, status, needed, count, group, writes, last, cursor, left = scanner.scan(data, offset)
@@ -106,6 +108,13 @@ def _execute_long(connection: Session, data: bytearray) -> bool:
     connection.last_command, connection.active_ms = last, connection.clients.now_ms
     if unread:
         connection.reader.put_back(unread, 0)
+    try:
+        bytes_max = connection.front.node.request_memory
+        long_commands.check(COMMANDS[last], request, scanner.commands()[4], bytes_max, is_uploaded=True)
+    except CommandError as refused:
+        connection.reply(refused.reply)
+        connection.clients.schedule(connection)
+        return True
     _begin(connection, request).shorten()  # the bytes are given away
     connection.front.node.submit(
         SingleGroupPipeline(connection, group, request, count, connection.proto, True)

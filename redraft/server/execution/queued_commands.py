@@ -36,9 +36,11 @@ from redraft.commands.errors import (
 from redraft.commands.reply import NULL_ARRAY, array
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of
 from redraft.commands.table.unsupported import missing_command
+from redraft.keyspace.budget import too_much_memory
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.pipeline import MixedPipeline
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.execution import long_commands
 from redraft.server.execution import script_calls as scripts
 from redraft.server.node_commands import HANDLERS, is_memory_stats
 from redraft.server.node_commands.config import sets_password
@@ -55,7 +57,7 @@ from redraft.state.request_slots import slots_of_requests
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.fiber import Fiber
-from redraft.transactions.outcomes import Executed, Outcome, WatchedKeyChanged
+from redraft.transactions.outcomes import Executed, Outcome, WatchedKeyChanged, lacks_room
 
 EXEC = COMMAND_IDS[b"exec"]
 NOT_QUEUED = ids_of(lambda command: command.never_queued)
@@ -159,6 +161,9 @@ def _queue(connection: Session, command: ScannedCommand) -> bytes:
     if not transaction.has_room(len(request)):
         transaction.failed = True
         return error(TRANSACTION_TOO_LARGE)
+    if _exceeds_budget(connection, transaction, len(request)):
+        transaction.failed = True
+        return error(too_much_memory(connection.front.node.request_memory))
     if not isinstance(where, int):
         multi.enqueue(connection, QueuedCommand(request, where, command.sent, transaction.database))
         if where is select:
@@ -177,13 +182,21 @@ def _queue(connection: Session, command: ScannedCommand) -> bytes:
     return QUEUED
 
 
+def _exceeds_budget(connection: Session, transaction: Transaction, added_bytes: int) -> bool:
+    """Whether the copies of a transaction's own bytes would need too much memory."""
+    return (transaction.size + added_bytes) * long_commands.COPIES > connection.front.node.request_memory
+
+
 def queue_plain(
     connection: Session, requests: list[bytes], groups: list[int], slots: list[int], *, write: bool
 ) -> bool:
     """Queue commands of database 0 whose groups a scan has found; False: `add` has to look at each."""
     transaction = connection.transaction
     assert transaction is not None
-    if transaction.failed or not transaction.has_room(sum(map(len, requests)), len(requests)):
+    size = sum(map(len, requests))
+    if transaction.failed or not transaction.has_room(size, len(requests)):
+        return False
+    if _exceeds_budget(connection, transaction, size):
         return False
     if any(map(connection.front.node.is_group_over_memory, set(groups))):
         return False
@@ -360,8 +373,8 @@ def _execute_in_several_groups(connection: Session, execution: _Execution) -> No
             connection.reply(NULL_ARRAY[connection.proto])
             return
         if not isinstance(outcome, Executed):
-            is_over_memory = outcome.reply == error(OVER_MEMORY)
-            connection.reply(error(exec_aborted(OVER_MEMORY)) if is_over_memory else outcome.reply)
+            reply = outcome.reply
+            connection.reply(error(exec_aborted(reply[1:])) if lacks_room(reply) else reply)
             return
         of_groups = iter(outcome.replies)
         _reply_with_local(

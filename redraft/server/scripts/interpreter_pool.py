@@ -36,7 +36,9 @@ class Interpreters:
         while self._taken >= INTERPRETERS_MAX:
             fiber.pause()
         self._taken += 1
-        limit, claimed = self._node.config.script_memory_limit, versions(self._node.semantics)
+        # The budget is rounded down to a power of two, so that interpreters are rarely replaced for it.
+        limit = min(self._node.config.script_memory_limit, 1 << self._node.request_memory.bit_length() - 1)
+        claimed = versions(self._node.semantics)
         while self._idle:
             interpreter = self._idle.pop()
             if interpreter.memory_bytes_max == limit and interpreter.versions == claimed:

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from redraft.base.limits import JSON_STEPS_MAX
 from redraft.base.resp import CommandError
+from redraft.keyspace.budget import Budget
 
 Value: TypeAlias = Any
 Key: TypeAlias = str | int
@@ -78,9 +79,11 @@ _SCALAR_NAMES: Final = {
 class Work:
     """What one command may still do.  A step is about as much as looking at one value."""
 
-    __slots__ = ("regexes", "steps_left")
+    __slots__ = ("_budget", "_held_bytes", "regexes", "steps_left")
 
-    def __init__(self, steps: int = JSON_STEPS_MAX) -> None:
+    def __init__(self, steps: int = JSON_STEPS_MAX, budget: Budget | None = None) -> None:
+        self._budget = budget or Budget()
+        self._held_bytes = 0
         self.steps_left = steps
         self.regexes: dict[tuple[str, bool], Any] = {}
         """Those that the command has paid for.  They end with it, so that steps depend on no earlier one."""
@@ -90,6 +93,16 @@ class Work:
         self.steps_left -= steps
         if self.steps_left < 0:
             raise CommandError(TOO_MUCH_WORK)
+
+    def hold(self, size: int) -> None:
+        """Ask the request's budget for `size` more bytes, which the command keeps until it ends."""
+        self._held_bytes += size
+        self._budget.need(self._held_bytes)
+
+    def hold_parsed(self, text: bytes, copies: int = 1) -> None:
+        """Do that for the value of a text, and for the pieces in which it is stored."""
+        containers = text.count(b"[") + 2 * text.count(b"{") + text.count(b'":')
+        self.hold(copies * (4 * len(text) + 32 * text.count(b",") + 80 * containers))
 
     def spend_on_string(self, string: str) -> None:
         """Count the steps of comparing a string."""

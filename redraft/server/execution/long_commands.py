@@ -1,0 +1,35 @@
+"""Refuses a long command whose size already rules it out, before it is copied, queued or replicated."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from redraft.accel.scan import scan_buffer_args
+from redraft.base.resp import CommandError
+from redraft.commands.command import Command
+from redraft.keyspace.budget import too_much_memory
+
+COPIES: Final = 5
+"""A request is in a node's memory about this many times on its way through the log and its handler."""
+WORD_BYTES: Final = 200
+"""The memory for each of its words while it is executed, besides their bytes."""
+
+
+def check(command: Command, request: bytes, word_count: int, bytes_max: int, *, is_uploaded: bool) -> None:
+    """Raise CommandError if a request passes a limit of its command, or needs more than `bytes_max` bytes.
+
+    With `is_uploaded`, its long arguments go to the group in parts (`redraft.node.requests.large_writes`).
+    """
+    needed = COPIES * len(request) + WORD_BYTES * word_count
+    if WORD_BYTES * word_count <= bytes_max and command.accepts(word_count):
+        stored_at = command.stores_at or command.edits_at
+        spans = scan_buffer_args(request)[1] if stored_at or command.check_lengths else ()
+        if command.check_lengths is not None:
+            view = memoryview(request)
+            command.check_lengths(
+                [view[start:end] for start, end in zip(spans[::2], spans[1::2], strict=True)]
+            )
+        if stored_at and is_uploaded:  # the parts become the value without another copy
+            needed -= (COPIES - 1) * (spans[2 * stored_at + 1] - spans[2 * stored_at])
+    if needed > bytes_max:
+        raise CommandError(too_much_memory(bytes_max))

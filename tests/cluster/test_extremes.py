@@ -1,0 +1,72 @@
+"""No request ends a node that has a memory cap, and what is too large never reaches the log."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+import redis
+
+from redraft.base.limits import JSON_BYTES_MAX, MIB
+from tests import campaign
+from tests.cluster import extremes
+
+pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.xdist_group("extremes")]
+
+
+@pytest.fixture(scope="module")
+def capped(tmp_path_factory):
+    with extremes.capped_cluster(tmp_path_factory.mktemp("capped")) as cluster:
+        yield cluster
+        extremes.check_digests(cluster)
+
+
+@pytest.fixture
+def client(capped):
+    with capped.client(0, timeout_s=extremes.REPLY_S) as client:
+        client.flushall()
+        yield client
+
+
+@pytest.mark.parametrize("case", Random(campaign.first_seed()).sample(extremes.case_names(), 24))
+def test_an_extreme_request_harms_no_node(capped, case):
+    extremes.run_case(capped, case, campaign.first_seed())
+
+
+@pytest.mark.parametrize("other", ["{a}other", "{b}other"], ids=["one group", "two groups"])
+def test_a_transaction_beyond_the_budget_leaves_nothing(client, other):
+    client.execute_command("BF.RESERVE", "{a}f", 0.001, 10**9)
+    pipeline = client.pipeline().set(other, 1)
+    for first in range(0, 100_000, 500):
+        pipeline.execute_command("BF.MADD", "{a}f", *range(first, first + 500))
+    with pytest.raises(redis.exceptions.ExecAbortError, match="exceeds the request budget"):
+        pipeline.execute()
+    assert (client.incr(other), client.execute_command("BF.CARD", "{a}f")) == (1, 0)
+
+
+def test_a_script_beyond_the_budget_leaves_nothing(client):
+    with pytest.raises(redis.ResponseError, match="exceeds the request budget"):
+        client.eval("redis.call('set', 'a', 1) redis.pcall('setbit', 'b', 4000000000, 1)", 0)
+    assert client.dbsize() == 0
+
+
+def test_a_pipeline_beyond_the_steps_of_a_batch_is_answered_in_order(client):
+    pipeline = client.pipeline(transaction=False)
+    for _ in range(10):
+        pipeline.setrange("{a}s", 20 * MIB, "x").delete("{a}s").incr("{a}n")
+    assert pipeline.execute()[2::3] == list(range(1, 11))
+
+
+@pytest.mark.parametrize("in_multi", [False, True])
+@pytest.mark.parametrize(("line", "error"), [
+    ("JSON.SET k $", "limited to"), ("JSON.MSET a $ 1 b $", "limited to"),
+    ("JSON.STRAPPEND k $", "limited to"),
+    ("SETRANGE k 530000000", "maximum allowed size"), ("RPUSH k", "request budget"),
+])  # fmt: skip
+def test_what_its_size_rules_out_is_not_replicated(client, line, error, in_multi):
+    before = client.info("persistence")["aof_current_size"]
+    pipeline = client.pipeline(transaction=in_multi)
+    pipeline.execute_command(*line.split(), b'"%b"' % (b"x" * (JSON_BYTES_MAX + 8 * MIB))).ping()
+    with pytest.raises(redis.ResponseError, match=error):
+        pipeline.execute()
+    assert client.info("persistence")["aof_current_size"] < before + MIB
