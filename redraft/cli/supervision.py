@@ -2,9 +2,9 @@
 
 Both write lines: the supervisor to the process's standard input, the process to a pipe of its own.
 
-    supervisor   an `Assignment` in JSON; then `leave` or `stop`.  The end of the input means `stop`, too.
-    process      `serving MACHINE` once clients can connect; `changed JSON` after CONFIG SET; before it ends
-                 `removed`, `retired` (it has to join again), `signalled` or `failed SENTENCE`
+    supervisor   an `Assignment` in JSON; then `ping`, `leave` or `stop`.  The end of the input means `stop`.
+    process      `serving MACHINE` once clients can connect; `changed JSON` after CONFIG SET; `pong`; before
+                 it ends `removed`, `retired` (it has to join again), `signalled` or `failed SENTENCE`
 
 A process that ends with exit code 0, unasked and without a last word, has got SHUTDOWN.
 """
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 LEAVE, STOP = "leave", "stop"
 SERVING, REMOVED, SIGNALLED, FAILED = "serving", "removed", "signalled", "failed"
 CHANGED, RETIRED = "changed", "retired"
+PING, PONG = "ping", "pong"
 LEAVE_RETRY_S: Final = 1.0
 
 log = logging.getLogger("redraft.server")
@@ -118,6 +119,8 @@ class Supervision:
         """Carry out the supervisor's orders, and stop when it has ended."""
         while True:
             *orders, self._input = self._input.split(b"\n")
+            if PING.encode() in orders:
+                self.say(PONG)
             if LEAVE.encode() in orders:
                 self._leave.set()
             if STOP.encode() in orders:

@@ -13,6 +13,7 @@ Rules:
    Other removed processes stay down, as a removed node does.  With `auto_join` a process may set its
    directory aside instead (`redraft.cli.rejoining`); it is then started again as a new one.
 5. The machine ends when no process can serve: all are removed, can't start, or wait for one of those.
+6. A process that hangs after it has begun to serve is killed (`redraft.cli.watchdog`).
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ from redraft.cli.logs import reopen_log_file
 from redraft.cli.node_process import ChildProcess, node_command, until_stdin_closes
 from redraft.cli.port_checks import check_ports
 from redraft.cli.process_end import describe_exit
-from redraft.cli.supervision import CHANGED, LEAVE, REMOVED, RETIRED, SERVING, STOP, Assignment
+from redraft.cli.supervision import CHANGED, LEAVE, PING, PONG, REMOVED, RETIRED, SERVING, STOP, Assignment
+from redraft.cli.watchdog import CHECK_S, Watchdog, activity_of
 from redraft.node.startup.machine_directory import MachineDirectory, check_one_cluster, process_directories
 from redraft.transport.listening import close_listener, listen_unix, reserve_port
 
@@ -129,6 +131,9 @@ class _Process:
         self.waits = False
         """Whether it waits for a sponsor."""
         self.orders: set[str] = set()
+        """What it was told since its start.  A ping is removed when it is answered."""
+        self.telling = trio.Lock()
+        self.watchdog = Watchdog()
         self.last_word = ""
         self.failure = ""
         """Why it could not start, until it does."""
@@ -238,22 +243,37 @@ class Supervisor:
             return 1
         self._notice_change()
         reason, rest = "", b""
-        async with reports:
+        async with reports, trio.open_nursery() as watching:
             async for data in reports:
                 *lines, rest = (rest + data).split(b"\n")
                 for word, _, text in (line.decode().partition(" ") for line in lines):
                     if word == SERVING:
                         process.machine, process.failure = text, ""
                         process.serving_since_s = trio.current_time()
+                        watching.start_soon(self._kill_if_hung, process)
                         self._notice_change()
+                    elif word == PONG:
+                        process.orders.discard(PING)
                     elif word == CHANGED:
                         self._assignment = self._assignment.with_changes(text)
                     else:
                         process.last_word, reason = word, text
+            watching.cancel_scope.cancel()
         code = await process.child.wait()
         if code > 0 and not process.machine:
             process.failure = reason or f"It exited with {describe_exit(code)}: see the log."
         return code
+
+    async def _kill_if_hung(self, process: _Process) -> None:
+        while True:
+            if PING not in process.orders:
+                process.watchdog.answered()
+                await self._order(process, PING)
+            elif process.watchdog.missed(activity_of(process.child.pid)):
+                log.error("process %d is hung and will be killed", process.number)
+                process.child.kill()
+                return
+            await trio.sleep(CHECK_S)
 
     async def _start(self, process: _Process) -> trio.lowlevel.FdStream:
         """Start a process, and return the pipe on which it reports."""
@@ -325,7 +345,9 @@ class Supervisor:
     async def _order(self, process: _Process, order: str) -> None:
         if process.child.running and order not in process.orders:
             process.orders.add(order)
-            await process.child.tell(order.encode())
+            child = process.child
+            async with process.telling:
+                await child.tell(order.encode())
 
     async def _dismiss_surplus(self) -> None:
         members = [each for each in self._processes if not each.removed]

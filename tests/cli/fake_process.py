@@ -6,6 +6,7 @@ It runs without site packages, so that it starts at once.
 
 import json
 import os
+import signal
 import sys
 import zlib
 
@@ -55,7 +56,16 @@ if step == "signalled":
     end(step)
 if step == "shutdown":
     sys.exit(0)
+if step == "freeze":
+    os.kill(os.getpid(), signal.SIGSTOP)
+if step == "deadlock":
+    signal.pause()
+while step == "compute" and not os.path.exists(f"{top}.computed"):
+    pass
 for order in sys.stdin:
+    if order == "ping\n":
+        say("pong")
+        continue
     note(order.strip())
     if order == "stop\n":
         break

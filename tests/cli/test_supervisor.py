@@ -117,6 +117,23 @@ def test_a_process_is_started_again_after_longer_and_longer_pauses(
     assert machine.events.count("0 starts") == 1
 
 
+def test_a_hung_process_is_restarted_but_not_one_that_computes_or_starts(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Process 2 is silent for as long as it takes to kill process 1 twice, and process 3 never serves."""
+    monkeypatch.setattr(supervisor, "CHECK_S", 0.01)
+    monkeypatch.setattr("redraft.cli.watchdog.BUSY_CHECKS_MAX", 10**6)
+
+    def has_recovered() -> bool:
+        if machine.events.count("1 serves") < 3:
+            return False
+        machine.path.with_suffix(".computed").touch()
+        return True
+
+    assert machine.run(4, has_recovered, p1="freeze deadlock", p2="compute", p3="wait") == 0
+    assert [machine.events.count(f"{number} serves") for number in range(4)] == [1, 3, 1, 0]
+
+
 def test_shutdown_at_one_process_stops_the_machine(machine: Machine) -> None:
     """It ends by itself, with exit code 0."""
     assert machine.run(3, p2="shutdown") == 0
