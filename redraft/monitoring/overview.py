@@ -27,6 +27,7 @@ from redraft.monitoring.vitals import (
     Overview,
     Vitals,
 )
+from redraft.raft.messages import DISK_FULL, OVER_MEMORY
 from redraft.topology.machines import by_machine
 from redraft.topology.slots import format_ranges
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -34,7 +35,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 if TYPE_CHECKING:
     from redraft.base.address import TlsPorts
     from redraft.node.node import Node
-    from redraft.topology.records import GroupRecord
+    from redraft.topology.records import GroupRecord, NodeRecord
 
 CURRENT_SECONDS: Final = 3.0
 """Older vitals count only for the history."""
@@ -151,19 +152,26 @@ def _nodes(
     has_machines = len(machines) < len(records)
     for record in (each for processes in machines.values() for each in processes):
         peer = record.node_id
-        state = "leaving" if record.leaving else "drained" if record.draining else "up"
         yield NodeView(
             id=peer,
             address=record.address,
             tls_port=tls_ports[peer].port if peer in tls_ports else 0,
             locality=record.locality,
-            state="down" if peer in down else state,
+            state="down" if peer in down else _state(node, record),
             leads=leads[peer],
             replicas=replicas[peer],
             figures=current[peer].node if peer in current else None,
             machine=machines[record.machine][0].address if has_machines else UNSET,
             process=record.process if has_machines else UNSET,
         )
+
+
+def _state(node: Node, record: NodeRecord) -> str:
+    if record.leaving or record.draining:
+        return "leaving" if record.leaving else "drained"
+    is_own = record.node_id == node.context.node_id
+    flags = node.health.flags if is_own else node.liveness.peer(record.node_id).flags
+    return "disk full" if flags & DISK_FULL else "over maxmemory" if flags & OVER_MEMORY else "up"
 
 
 def _ranked(

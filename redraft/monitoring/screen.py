@@ -23,7 +23,14 @@ ROWS_OF_MANY: Final = 12
 BUSY_CPU: Final = 0.9
 SLOW_MS: Final = 100.0
 
-_TONES: Final[dict[str, Tone]] = {"healthy": "good", "up": "good", "unavailable": "bad", "down": "bad"}
+_TONES: Final[dict[str, Tone]] = {
+    "healthy": "good",
+    "up": "good",
+    "unavailable": "bad",
+    "down": "bad",
+    "disk full": "bad",
+    "over maxmemory": "bad",
+}
 
 
 class Cell(Struct, omit_defaults=True):

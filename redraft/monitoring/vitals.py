@@ -114,7 +114,7 @@ class NodeView(Struct):
     tls_port: int
     locality: str
     state: str
-    """up, down, leaving or drained."""
+    """up, down, leaving, drained, disk full or over maxmemory."""
     leads: int
     replicas: int
     figures: NodeFigures | None

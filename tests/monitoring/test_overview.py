@@ -92,6 +92,16 @@ def test_overview_and_metrics_tell_of_disks_and_clocks(site, monkeypatch):
     assert site.metrics(3)["redraft_disk_full"] == 1
 
 
+def test_a_full_node_is_not_shown_as_up(site):
+    site.client().call("SET", "a", "x" * 1000)
+    site.client().call("CONFIG", "SET", "maxmemory", 1)
+    site.cluster.disks[3].full = True
+    site.run(2000)
+    view = site.overview()
+    assert [each.state for each in view.nodes] == ["over maxmemory", "up", "disk full"]
+    assert "disk full" in drawn(view, width=80)
+
+
 def test_overview_does_not_ask_an_older_release(site):
     site.cluster.nodes[1].links.by_peer[2].semantics = 2
     view = site.overview()
