@@ -19,7 +19,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from redraft import __version__
-from redraft.base.address import NOT_ANNOUNCED, AnnouncedAddress
+from redraft.base.address import NOT_ANNOUNCED
 from redraft.base.checks import Check, Verdict
 from redraft.base.limits import STATUS_SLICE_GROUPS
 from redraft.base.resp import CommandError
@@ -158,7 +158,10 @@ def _replication(connection: Requester) -> Fields:
             "master_link_status": "up" if master else "down",
             "slave_read_only": 1,
         }
-    fields["connected_slaves"] = len(_replicas(connection)) if fields["role"] == "master" else 0
+    replicas = _replicas(connection) if fields["role"] == "master" else []
+    fields["connected_slaves"] = len(replicas)
+    for number, (host, port) in enumerate(replicas):
+        fields[f"slave{number}"] = f"ip={host},port={port},state=online,offset=0,lag=0"
     return fields | {
         "master_replid": "0" * 40,
         "master_replid2": "0" * 40,
@@ -172,17 +175,25 @@ def role(connection: Session, _args: list[bytes]) -> Value:
     """ROLE: each group has a log of its own, so there is no offset."""
     fields = _replication(connection)
     if fields["role"] == "master":
-        return ["master", 0, [[each.host, str(each.replica_port), "0"] for each in _replicas(connection)]]
+        return ["master", 0, [[host, str(port), "0"] for host, port in _replicas(connection)]]
     state = "connected" if fields["master_link_status"] == "up" else "connect"
     return ["slave", str(fields["master_host"]), int(str(fields["master_port"])), state, 0]
 
 
-def _replicas(connection: Requester) -> list[AnnouncedAddress]:
+def _replicas(connection: Requester) -> list[tuple[str, int]]:
+    """Return where this client can read at each peer that answers.
+
+    Some standard clients send their reads to these addresses, and could not follow a replica port's MOVED.
+    """
     node = connection.front.node
-    return [
+    peers = [
         endpoints(each, connection.front.leaders.tls_ports, connection.audience)
         for each in node.members
         if each.node_id != node.node_id and node.heartbeat.contact(each.node_id).answers
+    ]
+    return [
+        (each.host, each.replica_port if connection.port.cluster_enabled else each.client_port)
+        for each in peers
     ]
 
 
