@@ -18,7 +18,6 @@ from redraft.accel.scan import configure
 from redraft.base.address import Audience
 from redraft.base.errors import AddressError
 from redraft.base.limits import CLIENTS_CRON_MS, LEADERS_REFRESH_MS, SENTINEL_REPLICA_PORT_OFFSET
-from redraft.base.resp import CommandError
 from redraft.commands.table.all_commands import scan_table
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.node_api import NodeApi
@@ -27,8 +26,8 @@ from redraft.server.cluster.peer_clients import ID_STEP, id_before_first
 from redraft.server.execution.executor import execute
 from redraft.server.execution.fast_path import FastPath
 from redraft.server.execution.redirects import Redirects
-from redraft.server.node_commands import client, diagnostics
-from redraft.server.node_commands.config import reset_statistics, take_changes
+from redraft.server.node_commands import execute_for_peer
+from redraft.server.node_commands.config import take_changes
 from redraft.server.node_commands.info_memory import resident_bytes
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, set_options
@@ -241,16 +240,6 @@ class FrontEnd(Services):
         self.blocked_clients.map_changed()
         self.migrations.refresh()
 
-    def _execute_for_peer(self, words: list[bytes]) -> Result:
-        if words[0].lower() == b"config":
-            reset_statistics(self)
-            return 0
-        execute_here = client.execute_for_peer if words[0].lower() == b"client" else diagnostics.log_here
-        try:
-            return execute_here(self, words)
-        except CommandError:  # it names a user that this node does not know yet
-            return None
-
     def _answer(self, peer: int, subject: Subject) -> Result:
         """Answer a peer's question about this node's clients."""
         match subject:
@@ -258,7 +247,7 @@ class FrontEnd(Services):
                 self.peer_subscriptions.received(peer, subject)
                 return 0
             case ClientCommand(words):
-                return self._execute_for_peer(words)
+                return execute_for_peer(self, words)
             case CatchUp():
                 for message in self.peer_subscriptions.owed(peer, subject):
                     self.published(message)

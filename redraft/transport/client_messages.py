@@ -22,7 +22,7 @@ class Subscribed(msgspec.Struct, array_like=True, tag=1):
 
 
 class ClientCommand(msgspec.Struct, array_like=True, tag=2):
-    """The receiver should do its own part of a subcommand of CLIENT or SLOWLOG, or of CONFIG RESETSTAT."""
+    """The receiver should do its own part of a command that covers a machine or the cluster."""
 
     words: list[bytes]
 

@@ -1,16 +1,25 @@
 """The processes of a machine as one service: nodes 1 and 2 are its processes 0 and 1, nodes 3 and 4 plain."""
 
 import json
+import re
+from collections import deque
 from dataclasses import replace
+from itertools import count
+from pathlib import Path
 
 import msgspec
 import pytest
 import trio
 import trio.testing
 
+from redraft.commands.command import CommandKind
+from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.table.all_commands import ROWS
 from redraft.monitoring.http_port import HttpPort
 from redraft.monitoring.screen import screen_of
 from redraft.monitoring.vitals import Overview
+from redraft.server.diagnostics.latency import History
+from redraft.server.node_commands import machine_command
 from redraft.topology.state import TOPOLOGY_GROUP, Place, initial_topology
 from tests.monitoring.test_http_port import Web, serving
 from tests.monitoring.watched_cluster import WatchedCluster, samples_of
@@ -160,6 +169,100 @@ def test_clients_and_slow_log_are_the_machines_on_the_shared_port(site):
     assert "No such client" in str(admin.call("CLIENT", "KILL", "127.0.0.1:1"))
     assert admin.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "no") == 3
     assert [len(site.fronts[node].connections) for node in (2, 3)] == [0, 1]
+
+
+ANY_PROCESS_WILL_DO = re.compile(
+    r"""acl\|(cat|deluser|dryrun|genpass|getuser|list|setuser|users|whoami) | client\|no-evict
+    | (cluster|command|module)\|.* | .*\|help | lolwut | time | p?sync | replconf
+    | memory\|(doctor|malloc-stats|purge) | (eval|evalsha|fcall)(_ro)?
+    | (script|function)\|(delete|dump|exists|flush|list|load|restore|show)
+    | redraft\|(.*-(node|groups?|slots|move)|backup-.*|controller|digest|overview|status)""",
+    re.VERBOSE,
+)
+"""These concern the cluster or the connection, or only tools that choose their process send them."""
+
+
+def test_the_manual_says_which_processes_each_operator_command_reaches():
+    """A new command needs a decision: a row in the manual's table, or a place in the pattern above."""
+    page = (Path(__file__).parents[2] / "docs/operating/diagnostics.md").read_text()
+    reach = {
+        name.lower().replace(" ", "|"): text
+        for names, text in re.findall(r"(?m)^\| (.*) \| (.*) \|$", page.partition("## On a machine")[2])
+        for name in re.findall("`(.*?)`", names)
+    }
+    for row in ROWS.values():
+        name = row.name.decode()
+        if row.kind is not CommandKind.LOCAL or row.subcommands or ANY_PROCESS_WILL_DO.fullmatch(name):
+            continue
+        if "admin" in row.categories or row.group in {"server", "scripting"}:
+            text = reach.get(name) or reach.get(name.partition("|")[0])
+            assert text, f"With --processes, {name} reaches a random process. Is that right?"
+            assert text.startswith("The machine on the client port") == bool(machine_command(row.name)), name
+
+
+@pytest.mark.parametrize(("kind", "other"), [("SCRIPT", "FUNCTION"), ("FUNCTION", "SCRIPT")])
+def test_a_script_is_killed_through_another_process(site, kind, other):
+    admin, runner, endless = site.client(1), site.client(2), "while true do redis.call('time') end"
+    admin.call(
+        "FUNCTION", "LOAD", f"#!lua name=lib\nredis.register_function('spin', function() {endless} end)"
+    )
+    admin.call("CONFIG", "SET", "busy-reply-threshold", 1)
+    assert "NOTBUSY" in str(admin.call(kind, "KILL"))
+    node, ahead_ms = site.fronts[2].node, count(step=0.5)
+    node.now_ms = lambda now_ms=node.now_ms: now_ms() + next(ahead_ms)
+    runner.post(*(("EVAL", endless) if kind == "SCRIPT" else ("FCALL", "spin")), 0)
+    site.run(200)
+    assert ("spin" in str(admin.call("FUNCTION", "STATS"))) == (kind == "FUNCTION")
+    assert f"You can only call {kind} KILL" in str(admin.call(other, "KILL"))
+    for elsewhere in (site.client(1, port="primary_port"), site.client(3)):
+        assert "NOTBUSY" in str(elsewhere.call(kind, "KILL"))
+    assert admin.call(kind, "KILL") == "OK"
+    assert "Script killed" in str(runner.next())
+
+
+def test_denials_and_latency_events_are_those_of_the_machine(site):
+    admin = site.client(1)
+    for node in (1, 2, 3):
+        site.client(node).call("AUTH", f"user{node}", "wrong")
+        site.run(10)
+    assert [entry[9] for entry in admin.call("ACL", "LOG")] == ["user2", "user1"]
+    assert [entry[9] for entry in admin.call("ACL", "LOG", 1)] == ["user2"]
+    assert (admin.call("ACL", "LOG", "RESET"), site.client(2).call("ACL", "LOG")) == ("OK", [])
+
+    site.fronts[1].latency_events.histories[b"command"] = History(deque([(2, 10), (3, 30)]), 30)
+    site.fronts[2].latency_events.histories[b"command"] = History(deque([(1, 5), (2, 20)]), 99)
+    assert admin.call("LATENCY", "HISTORY", "command") == [[1, 5], [2, 20], [3, 30]]
+    assert admin.call("LATENCY", "LATEST") == [["command", 3, 30, 99]]
+    assert (admin.call("LATENCY", "RESET"), site.client(2).call("LATENCY", "LATEST")) == (1, [])
+
+
+def test_all_processes_save_once_the_cluster_is_upgraded(site):
+    def counts_after(command):
+        site.client(1).call(command)
+        site.run(500)
+        return [site.fronts[node].node.saves.count for node in (1, 2, 3)]
+
+    for number, command in enumerate(("SAVE", "BGSAVE", "BGREWRITEAOF"), 1):
+        assert counts_after(command) == [number, number, 0]
+    site.cluster.nodes[1].context.semantics = RELEASE_0_3
+    assert counts_after("BGSAVE") == [4, 3, 0]
+
+
+@pytest.mark.parametrize("end", ["success", "failure", "crash"])
+def test_save_and_lastsave_wait_for_the_slowest_process(site, end):
+    saver, observer, slow = site.client(1), site.client(1), site.fronts[2].node.saves
+    slow.unsaved = lambda *_: []
+    before = observer.call("LASTSAVE")
+    site.run(1000)
+    saver.post("SAVE")
+    site.run(1500)
+    assert not saver.read()
+    assert observer.call("LASTSAVE") == before
+    if end == "crash":
+        site.cluster.crash(2)
+    else:
+        slow.end(has_failed=end == "failure")
+    assert ("OK" if end == "success" else "has failed") in str(saver.next())
 
 
 def test_sentinel_names_a_machine_once_while_any_process_lives(site):

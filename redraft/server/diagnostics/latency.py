@@ -20,6 +20,13 @@ class History(Struct):
     """Unix time, and milliseconds."""
     longest_ms: int = 0
 
+    def add(self, unix_s: int, duration_ms: int) -> None:
+        """Record a sample.  Of those in the same second, the longest is kept."""
+        if self.samples and self.samples[-1][0] == unix_s:
+            duration_ms = max(duration_ms, self.samples.pop()[1])
+        self.samples.append((unix_s, duration_ms))
+        self.longest_ms = max(self.longest_ms, duration_ms)
+
 
 class LatencyEvents:
     """One node's, by name."""
@@ -31,11 +38,4 @@ class LatencyEvents:
     def add(self, event: bytes, duration_ms: int) -> None:
         """Record an event if it took long enough."""
         if 0 < self._node.config.latency_monitor_threshold <= duration_ms:
-            history, unix_s = (
-                self.histories.setdefault(event, History()),
-                int(self._node.wall_ms() / 1000),
-            )
-            if history.samples and history.samples[-1][0] == unix_s:
-                duration_ms = max(duration_ms, history.samples.pop()[1])
-            history.samples.append((unix_s, duration_ms))
-            history.longest_ms = max(history.longest_ms, duration_ms)
+            self.histories.setdefault(event, History()).add(int(self._node.wall_ms() / 1000), duration_ms)

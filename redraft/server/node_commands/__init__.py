@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from redraft.accel.words import split_request
-from redraft.commands.table.all_commands import COMMAND_IDS
+from redraft.base.resp import CommandError
+from redraft.commands.table.all_commands import COMMAND_IDS, find_row
 from redraft.server.node_commands import (
     acl,
     admin,
@@ -28,7 +29,23 @@ from redraft.server.node_commands import (
     scripting,
 )
 from redraft.server.node_commands.server_version import module_list
-from redraft.server.sessions.handler import Handler, container
+from redraft.server.sessions.handler import Handler, MachineCommand, container
+from redraft.server.sessions.services import Services
+from redraft.transport.client_messages import Result
+
+_SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
+    b"acl": acl.SUBCOMMANDS,
+    b"client": client.SUBCOMMANDS | client_tracking.SUBCOMMANDS,
+    b"commandlog": diagnostics.COMMAND_LOG,
+    b"config": config.SUBCOMMANDS,
+    b"function": scripting.subcommands_of(b"function"),
+    b"latency": diagnostics.LATENCY,
+    b"module": {b"list": lambda connection, _args: module_list(connection)},
+    b"pubsub": pubsub.SUBCOMMANDS,
+    b"redraft": info.SUBCOMMANDS | keyspace.SUBCOMMANDS | admin.SUBCOMMANDS | backup.SUBCOMMANDS,
+    b"script": scripting.subcommands_of(b"script"),
+    b"slowlog": diagnostics.COMMAND_LOG,
+}
 
 HANDLERS: dict[bytes, Handler] = {
     **connection.HANDLERS,
@@ -37,29 +54,35 @@ HANDLERS: dict[bytes, Handler] = {
     **pubsub.HANDLERS,
     **multi.HANDLERS,
     **replication.HANDLERS,
-    b"acl": container(b"acl", acl.SUBCOMMANDS),
-    b"client": container(b"client", client.SUBCOMMANDS | client_tracking.SUBCOMMANDS),
+    **{name: container(name, handlers) for name, handlers in _SUBCOMMANDS.items()},
     b"cluster": cluster_probes.unless_hidden(container(b"cluster", cluster.SUBCOMMANDS)),
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),
-    b"commandlog": container(b"commandlog", diagnostics.COMMAND_LOG),
-    b"config": container(b"config", config.SUBCOMMANDS),
     b"debug": debug.debug,
-    b"function": container(b"function", scripting.subcommands_of(b"function")),
-    b"script": container(b"script", scripting.subcommands_of(b"script")),
     b"info": info.info,
-    b"latency": container(b"latency", diagnostics.LATENCY),
     b"memory": info_memory.memory_stats,  # groups execute the other subcommands
     b"migrate": migrate.migrate,
-    b"module": container(b"module", {b"list": lambda connection, _args: module_list(connection)}),
     b"monitor": diagnostics.monitor,
     b"role": info.role,
-    b"slowlog": container(b"slowlog", diagnostics.COMMAND_LOG),
-    b"pubsub": container(b"pubsub", pubsub.SUBCOMMANDS),
-    b"redraft": container(
-        b"redraft", {**info.SUBCOMMANDS, **keyspace.SUBCOMMANDS, **admin.SUBCOMMANDS, **backup.SUBCOMMANDS}
-    ),
 }
 """By name in lower case.  A handler gets a number of arguments that the command table accepts."""
+
+
+def machine_command(row_name: bytes) -> MachineCommand | None:
+    """Return the handler of a command or subcommand if all processes of a machine execute it."""
+    name, _, subcommand = row_name.partition(b"|")
+    handler = _SUBCOMMANDS[name].get(subcommand) if name in _SUBCOMMANDS else HANDLERS.get(name)
+    return handler if isinstance(handler, MachineCommand) else None
+
+
+def execute_for_peer(front: Services, words: list[bytes]) -> Result:
+    """Return this node's part of the reply to a command that another node has received."""
+    row = find_row(words)
+    try:
+        if row is not None and (handler := machine_command(row.name)) is not None:
+            return handler.answer(front, words)
+        return client.execute_for_peer(front, words) if words[0].lower() == b"client" else None
+    except CommandError:  # For example, it names a user that this node does not know yet.
+        return None
 
 
 def is_memory_stats(number: int, request: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""ACL: shows and changes the cluster's users.  ACL LOG and the ACL file are this node's own."""
+"""ACL: shows and changes the cluster's users.  ACL LOG and the ACL file are this machine's own."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ import os
 import secrets
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
+from heapq import merge
+from itertools import islice
+from operator import itemgetter
+from typing import Any, Final
 
 from redraft.acl import rules
 from redraft.acl.categories import CATEGORIES
@@ -19,7 +22,8 @@ from redraft.node.control.acl_file import Users, configured_users, save_users
 from redraft.node.control.cluster_users import Edit
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value, encode
-from redraft.server.sessions.handler import Handler, Reply
+from redraft.server.sessions.handler import Handler, MachineCommand, Reply
+from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.users import DEFAULT_USER
 
@@ -165,26 +169,37 @@ def _genpass(_connection: Session, args: list[bytes]) -> Value:
     return secrets.token_hex(digits)[:digits]
 
 
-def _log(connection: Session, args: list[bytes]) -> Value:
-    entries, argument = connection.front.logins.denials.entries, _only_argument(args, b"10")
-    if argument.lower() == b"reset":
+def _log_count(args: list[bytes]) -> int | None:
+    """Return how many entries ACL LOG asks for, or None for RESET."""
+    argument = _only_argument(args, b"10")
+    return None if argument.lower() == b"reset" else max(arguments.integer(argument), 0)
+
+
+def _log_entries(front: Services, args: list[bytes]) -> list[dict[str, Value]]:
+    entries, count = front.logins.denials.entries, _log_count(args)
+    if count is None:
         entries.clear()
+    return [
+        {
+            "count": entry.count,
+            **entry.event._asdict(),
+            "age-seconds": b"%.3f" % (max(front.node.wall_ms() - entry.updated_ms, 0) / 1000),
+            "client-info": entry.client_info.encode(errors="surrogateescape"),
+            "entry-id": entry.entry_id,
+            "timestamp-created": entry.created_ms,
+            "timestamp-last-updated": entry.updated_ms,
+        }
+        for entry in islice(entries, count)
+    ]
+
+
+def _log(connection: Session, args: list[bytes], parts: list[Any]) -> Value:
+    if (count := _log_count(args)) is None:
         return OK
-    now_ms = connection.front.node.wall_ms()
-    shown: list[dict[str, Value]] = []
-    for entry in list(entries)[: max(arguments.integer(argument), 0)]:
-        age = b"%.3f" % (max(now_ms - entry.updated_ms, 0) / 1000)
-        shown.append(
-            {
-                "count": entry.count,
-                **entry.event._asdict(),
-                "age-seconds": Encoded(b",%b\r\n" % age) if connection.proto == 3 else age,
-                "client-info": entry.client_info,
-                "entry-id": entry.entry_id,
-                "timestamp-created": entry.created_ms,
-                "timestamp-last-updated": entry.updated_ms,
-            }
-        )
+    shown = list(islice(merge(*parts, key=itemgetter("timestamp-last-updated"), reverse=True), count))
+    if connection.proto == 3:
+        for entry in shown:
+            entry["age-seconds"] = Encoded(b",%b\r\n" % entry["age-seconds"])
     return shown
 
 
@@ -196,7 +211,7 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"getuser": _getuser,
     b"list": _list,
     b"load": _load,
-    b"log": _log,
+    b"log": MachineCommand(_log_entries, _log),
     b"save": _save,
     b"setuser": _setuser,
     b"users": _users,

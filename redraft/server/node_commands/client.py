@@ -12,10 +12,11 @@ from typing import Any
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer, timeout_in_milliseconds
 from redraft.commands.errors import NOT_INTEGER, SYNTAX, subcommand_syntax
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
 from redraft.server.sessions.client_list import describe
-from redraft.server.sessions.handler import Handler, Reply, reply_for_machine, reply_with_peers
+from redraft.server.sessions.handler import Handler, MachineCommand, Reply, reply_with_peers, siblings_for
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import REPLIES_OFF, REPLIES_ON, REPLIES_SKIP, Session
 
@@ -71,12 +72,6 @@ def execute_for_peer(front: Services, args: list[bytes]) -> int | bytes:
             return _lines(parse_filters(front, args[2:], kills=False).choose(front, None))
         case b"kill":
             return _end(None, parse_filters(front, args[2:], kills=True).choose(front, None))
-        case b"pause":
-            _pause_here(front, args)
-            return 0
-        case b"unpause":
-            front.pause.end()
-            return 0
         case b"unblock":
             return _unblock_here(front, args)
     raise CommandError(SYNTAX)
@@ -109,7 +104,8 @@ def _kill(connection: Session, args: list[bytes]) -> Value | Reply:
         address = args[2].decode("ascii", "replace")
         found = [each for each in connection.front.connections.values() if each.address == address]
         if not found:
-            return reply_for_machine(connection, [*args[:2], b"addr", args[2]], _ok_if_killed)
+            by_address = [*args[:2], b"addr", args[2]]
+            return reply_with_peers(connection, siblings_for(connection), by_address, _ok_if_killed)
         _end(connection, found)
         return OK
     wanted = parse_filters(connection.front, args[2:], kills=True)
@@ -119,7 +115,7 @@ def _kill(connection: Session, args: list[bytes]) -> Value | Reply:
 
     if wanted.ids is not None:
         return _with_peers(connection, args, wanted.ids, kill_here)
-    return reply_for_machine(connection, args, kill_here)
+    return reply_with_peers(connection, siblings_for(connection), args, kill_here)
 
 
 def _ok_if_killed(counts: list[int]) -> Value:
@@ -152,23 +148,13 @@ def _unblock_here(front: Services, args: list[bytes]) -> int:
     return int(front.blocked_clients.unblock(number, with_error=reason == b"error"))
 
 
-def _pause(connection: Session, args: list[bytes]) -> Value | Reply:
-    _pause_here(connection.front, args)
-    return reply_for_machine(connection, args, lambda _results: OK)
-
-
-def _pause_here(front: Services, args: list[bytes]) -> None:
+def _pause(front: Services, args: list[bytes]) -> None:
     if len(args) > 4:
         raise CommandError(subcommand_syntax(b"CLIENT", args[1]))
     mode = args[3].lower() if len(args) == 4 else b"all"
     if mode not in {b"all", b"write"}:
         raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
     front.pause.begin(timeout_in_milliseconds(args[2], 0), writes_only=mode == b"write")
-
-
-def _unpause(connection: Session, args: list[bytes]) -> Value | Reply:
-    connection.front.pause.end()
-    return reply_for_machine(connection, args, lambda _results: OK)
 
 
 def _switch(arg: bytes) -> bool:
@@ -211,10 +197,10 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"list": _list,
     b"no-evict": _no_evict,
     b"no-touch": _no_touch,
-    b"pause": _pause,
+    b"pause": MachineCommand(_pause, since=RELEASE_0_3),
     b"reply": _reply,
     b"setinfo": _setinfo,
     b"setname": _setname,
     b"unblock": _unblock,
-    b"unpause": _unpause,
+    b"unpause": MachineCommand(lambda front, _args: front.pause.end(), since=RELEASE_0_3),
 }

@@ -29,7 +29,7 @@ from redraft.server.node_commands.cluster_probes import client_port_mode
 from redraft.server.node_commands.server_version import hello_version
 from redraft.server.ports import open_files
 from redraft.server.protocol.resp_encoder import OK, Value, encode
-from redraft.server.sessions.handler import Handler, Reply, reply_for_machine, send_when
+from redraft.server.sessions.handler import Handler, MachineCommand, Reply, send_when
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings
@@ -283,16 +283,10 @@ def _apply(front: Services, changes: dict[str, object], ignored: dict[str, str])
             front.ignored_settings[name] = value
 
 
-def reset_statistics(front: Services) -> None:
-    """Do this node's part of CONFIG RESETSTAT."""
+def _resetstat(front: Services, _args: list[bytes]) -> None:
     front.counters.reset(front.now_ms)
     front.stats.reset()
     front.logins.denials.totals.clear()
-
-
-def _resetstat(connection: Session, args: list[bytes]) -> Value | Reply:
-    reset_statistics(connection.front)
-    return reply_for_machine(connection, args, lambda _results: OK)
 
 
 def _rewrite(connection: Session, _args: list[bytes]) -> Value:
@@ -310,7 +304,7 @@ def _rewrite(connection: Session, _args: list[bytes]) -> Value:
 
 SUBCOMMANDS: dict[bytes, Handler] = {
     b"get": _get,
-    b"resetstat": _resetstat,
+    b"resetstat": MachineCommand(_resetstat, since=semantics.RELEASE_0_3),
     b"rewrite": _rewrite,
     b"set": _set,
 }

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import merge
-from itertools import accumulate, islice
+from itertools import accumulate, chain, islice
 from operator import itemgetter
 from typing import Any, Final
-
-import msgspec
 
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import subcommand_syntax
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.server.diagnostics.command_log import CommandLog
 from redraft.server.diagnostics.latency import History
 from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.protocol.resp_encoder import OK, Text, Value
-from redraft.server.sessions.handler import Handler, Reply, reply_for_machine
+from redraft.server.sessions.handler import Handler, MachineCommand
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 
@@ -35,16 +35,6 @@ def monitor(connection: Session, _args: list[bytes]) -> Value:
         raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
     connection.front.monitors[connection] = None
     return OK
-
-
-def log_here(front: Services, args: list[bytes]) -> int | bytes:
-    """Return this node's part of the reply to COMMANDLOG or SLOWLOG; that of GET is in MessagePack."""
-    match args[1].lower():
-        case b"get":
-            return msgspec.msgpack.encode(_entries(front, args))
-        case b"reset":
-            _log(front, args).entries.clear()
-    return len(_log(front, args).entries)
 
 
 def _is_slowlog(args: list[bytes]) -> bool:
@@ -75,42 +65,52 @@ def _entries(front: Services, args: list[bytes]) -> list[Any]:
     ]
 
 
-def _log_get(connection: Session, args: list[bytes]) -> Value | Reply:
-    here = _entries(connection.front, args)
-
-    def newest_first(parts: list[bytes]) -> Value:
-        merged = merge(here, *map(msgspec.msgpack.decode, parts), key=itemgetter(1), reverse=True)
-        return list(islice(merged, _count(args)))
-
-    return reply_for_machine(connection, args, newest_first)
+def _newest_entries(_connection: Session, args: list[bytes], parts: list[Any]) -> Value:
+    return list(islice(merge(*parts, key=itemgetter(1), reverse=True), _count(args)))
 
 
-def _log_len(connection: Session, args: list[bytes]) -> Value | Reply:
-    here = len(_log(connection.front, args).entries)
-    return reply_for_machine(connection, args, lambda counts: sum(counts, here))
-
-
-def _log_reset(connection: Session, args: list[bytes]) -> Value | Reply:
-    log_here(connection.front, args)
-    return reply_for_machine(connection, args, lambda _results: OK)
-
-
-COMMAND_LOG: dict[bytes, Handler] = {b"get": _log_get, b"len": _log_len, b"reset": _log_reset}
+COMMAND_LOG: dict[bytes, Handler] = {
+    b"get": MachineCommand(_entries, _newest_entries, RELEASE_0_3),
+    b"len": MachineCommand(
+        lambda front, args: len(_log(front, args).entries),
+        lambda _connection, _args, counts: sum(counts),
+        RELEASE_0_3,
+    ),
+    b"reset": MachineCommand(lambda front, args: _log(front, args).entries.clear(), since=RELEASE_0_3),
+}
 """The subcommands of COMMANDLOG and of SLOWLOG."""
 
 
-def _latest(connection: Session, _args: list[bytes]) -> Value:
-    histories = connection.front.latency_events.histories
+def _samples(front: Services, _args: list[bytes]) -> list[tuple[int, int, bytes, int]]:
+    histories = front.latency_events.histories
+    return [(*sample, name, each.longest_ms) for name, each in histories.items() for sample in each.samples]
+
+
+def _with_histories(show: Callable[[Session, list[bytes], dict[bytes, History]], Value]) -> Handler:
+    """Return a handler that shows the latency events of all processes as if one had recorded them."""
+
+    def join(connection: Session, args: list[bytes], parts: list[Any]) -> Value:
+        histories: dict[bytes, History] = {}
+        for unix_s, duration_ms, name, longest_ms in sorted(chain(*parts), key=itemgetter(0)):
+            history = histories.setdefault(name, History())
+            history.add(unix_s, duration_ms)
+            history.longest_ms = max(history.longest_ms, longest_ms)
+        return show(connection, args, histories)
+
+    return MachineCommand(_samples, join)
+
+
+def _latest(_connection: Session, _args: list[bytes], histories: dict[bytes, History]) -> Value:
     return [[name, *histories[name].samples[-1], histories[name].longest_ms] for name in sorted(histories)]
 
 
-def _history(connection: Session, args: list[bytes]) -> Value:
-    return list(connection.front.latency_events.histories.get(args[2], History()).samples)
+def _history(_connection: Session, args: list[bytes], histories: dict[bytes, History]) -> Value:
+    return list(histories.get(args[2], History()).samples)
 
 
-def _latency_reset(connection: Session, args: list[bytes]) -> Value:
-    histories = connection.front.latency_events.histories
-    return sum(histories.pop(name, None) is not None for name in args[2:] or list(histories))
+def _latency_reset(front: Services, args: list[bytes]) -> list[bytes]:
+    histories = front.latency_events.histories
+    return [name for name in args[2:] or list(histories) if histories.pop(name, None) is not None]
 
 
 def _summary(name: bytes, history: History) -> str:
@@ -120,16 +120,15 @@ def _summary(name: bytes, history: History) -> str:
     )
 
 
-def _graph(connection: Session, args: list[bytes]) -> Value:
-    history = connection.front.latency_events.histories.get(args[2])
+def _graph(_connection: Session, args: list[bytes], histories: dict[bytes, History]) -> Value:
+    history = histories.get(args[2])
     if history is None:
         raise CommandError(b"ERR No samples available for event '%b'" % args[2][:128])
     bars = "".join(_BARS[(len(_BARS) - 1) * each // history.longest_ms] for _, each in history.samples)
     return Text(f"{_summary(args[2], history)}\n{bars}\n")
 
 
-def _doctor(connection: Session, _args: list[bytes]) -> Value:
-    histories = connection.front.latency_events.histories
+def _doctor(connection: Session, _args: list[bytes], histories: dict[bytes, History]) -> Value:
     if not histories and not connection.front.config.latency_monitor_threshold:
         return Text("Nothing is recorded: use CONFIG SET latency-monitor-threshold <milliseconds>.\n")
     lines = [f"{_summary(name, history)}\n{_CAUSES[name]}\n" for name, history in histories.items()]
@@ -149,10 +148,10 @@ def _histogram(connection: Session, args: list[bytes]) -> Value:
 
 
 LATENCY: dict[bytes, Handler] = {
-    b"doctor": _doctor,
-    b"graph": _graph,
+    b"doctor": _with_histories(_doctor),
+    b"graph": _with_histories(_graph),
     b"histogram": _histogram,
-    b"history": _history,
-    b"latest": _latest,
-    b"reset": _latency_reset,
+    b"history": _with_histories(_history),
+    b"latest": _with_histories(_latest),
+    b"reset": MachineCommand(_latency_reset, lambda _connection, _args, names: len(set(chain(*names)))),
 }

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import Any
+
+import msgspec
 
 from redraft.base.resp import CommandError, error
 from redraft.commands import arguments, semantics
@@ -11,11 +14,20 @@ from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import NOT_BETWEEN, SYNTAX
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Status, Value
-from redraft.server.sessions.handler import Handler, Reply, reply_when, send_when
+from redraft.server.sessions.handler import (
+    Handler,
+    MachineCommand,
+    Reply,
+    reply_when,
+    send_when,
+    siblings_for,
+)
+from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
 from redraft.transactions.split_commands import merge_errors
+from redraft.transport.client_messages import ClientCommand
 
 
 def _wait_for_replicas(
@@ -66,47 +78,76 @@ def waitaof(connection: Session, args: list[bytes]) -> Value | Reply:
     )
 
 
-def _begin_save(connection: Session, *, may_restart: bool = False) -> None:
-    front = connection.front
-    if front.node.saves.began_ms is not None and not may_restart:
+def _save_state(front: Services, _args: list[bytes]) -> dict[str, int]:
+    saves = front.node.saves
+    return {
+        "node": front.node.node_id,
+        "is_running": saves.began_ms is not None,
+        "count": saves.count,
+        "last_unix_s": saves.last_unix_s,
+    }
+
+
+def _lastsave(_connection: Session, _args: list[bytes], states: list[dict[str, int]]) -> Value:
+    """The oldest time is that by which every process had saved."""
+    return min(each["last_unix_s"] for each in states)
+
+
+def _begin_save(front: Services, args: list[bytes]) -> dict[str, int]:
+    if front.node.saves.began_ms is not None:
         raise CommandError("ERR Background save already in progress")
     front.node.saves.begin()
+    return _save_state(front, args)
 
 
-def save(connection: Session, _args: list[bytes]) -> Value | Reply:
-    """SAVE: only this client waits."""
-    _begin_save(connection)
-    saves, failure = (
-        connection.front.node.saves,
-        Encoded(error("ERR The save has failed: see the node's log")),
-    )
-    return reply_when(
-        connection,
-        BlockedOn.SAVE,
-        lambda: saves.began_ms is None,
-        lambda: failure if saves.has_failed else OK,
-        0,
-    )
+def _wait_for_saves(connection: Session, args: list[bytes], begun: list[dict[str, int]]) -> Value | Reply:
+    """Reply to SAVE when each process that began a save has ended it, or has died."""
+    front, states = connection.front, {each["node"]: each for each in begun}
+
+    def received(results: list[Any]) -> None:
+        states.update({each["node"]: each for each in map(msgspec.msgpack.decode, results)})
+
+    def have_ended() -> bool:
+        states[front.node.node_id] = _save_state(front, args)
+        saving = [peer for peer in siblings_for(connection) if peer in states and states[peer]["is_running"]]
+        if saving:
+            front.peer_clients.ask(saving, ClientCommand([b"LASTSAVE"]), received)
+        return not saving and front.node.saves.began_ms is None
+
+    def reply() -> Value:
+        if all(states[each["node"]]["count"] > each["count"] for each in begun):
+            return OK
+        return Encoded(error("ERR The save has failed: see the node's log"))
+
+    return reply_when(connection, BlockedOn.SAVE, have_ended, reply, 0)
 
 
-def bgsave(connection: Session, args: list[bytes]) -> Value:
-    """BGSAVE [SCHEDULE|CANCEL]."""
-    options = [word.lower() for word in args[1:]]
-    if options == [b"cancel"]:
-        saves = connection.front.node.saves
-        if saves.began_ms is None or connection.clients.blocked(BlockedOn.SAVE):
-            raise CommandError("ERR Background saving is currently not in progress or scheduled")
-        saves.cancel()
+def _bgsave(front: Services, args: list[bytes]) -> bool:
+    """Execute BGSAVE [SCHEDULE|CANCEL], and return whether that had an effect."""
+    match [word.lower() for word in args[1:]]:
+        case []:
+            _begin_save(front, args)
+        case [b"schedule"]:
+            front.node.saves.begin()
+        case [b"cancel"]:
+            if front.node.saves.began_ms is None or front.clients.blocked(BlockedOn.SAVE):
+                return False
+            front.node.saves.cancel()
+        case _:
+            raise CommandError(SYNTAX)
+    return True
+
+
+def _bgsave_reply(connection: Session, args: list[bytes], effects: list[bool]) -> Value:
+    if not any(effects):
+        raise CommandError("ERR Background saving is currently not in progress or scheduled")
+    if args[-1].lower() == b"cancel":
         return Status("Background saving cancelled")
-    if options not in ([], [b"schedule"]):
-        raise CommandError(SYNTAX)
-    _begin_save(connection, may_restart=len(args) > 1)
     return Status(f"Background saving {'started' if connection.may_wait else 'scheduled'}")
 
 
-def bgrewriteaof(connection: Session, _args: list[bytes]) -> Value:
-    """BGREWRITEAOF: the same, as the log is cut after a snapshot."""
-    _begin_save(connection, may_restart=True)
+def _bgrewriteaof_reply(connection: Session, _args: list[bytes], _parts: list[None]) -> Value:
+    """BGREWRITEAOF is a save too, because the log is cut after a snapshot."""
     return Status(
         f"Background append only file rewriting {'started' if connection.may_wait else 'scheduled'}"
     )
@@ -149,10 +190,10 @@ def _group_at_risk(connection: Session) -> int | None:
 
 
 HANDLERS: dict[bytes, Handler] = {
-    b"bgrewriteaof": bgrewriteaof,
-    b"bgsave": bgsave,
-    b"lastsave": lambda connection, _args: connection.front.node.saves.last_unix_s,
-    b"save": save,
+    b"bgrewriteaof": MachineCommand(lambda front, _args: front.node.saves.begin(), _bgrewriteaof_reply),
+    b"bgsave": MachineCommand(_bgsave, _bgsave_reply),
+    b"lastsave": MachineCommand(_save_state, _lastsave),
+    b"save": MachineCommand(_begin_save, _wait_for_saves),
     b"shutdown": shutdown,
     b"wait": wait,
     b"waitaof": waitaof,

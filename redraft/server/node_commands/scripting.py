@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from itertools import chain
+from operator import itemgetter
+from typing import Any, Final
 
 from redraft.accel.glob import compile_pattern
 from redraft.accel.words import split_request
@@ -12,7 +14,8 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import OVER_MEMORY, subcommand_syntax
 from redraft.scripting.programs import dump_libraries, dumped_libraries, sha1hex
 from redraft.server.protocol.resp_encoder import OK, Members, Status, Value
-from redraft.server.sessions.handler import Handler, run_in_fiber
+from redraft.server.sessions.handler import Handler, MachineCommand, Reply, run_in_fiber
+from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.scripts import LibraryRecord
 from redraft.transactions.fiber import Fiber
@@ -25,9 +28,19 @@ def _in_fiber(handler: _Steps) -> Handler:
     return lambda connection, args: run_in_fiber(connection, lambda fiber: handler(fiber, connection, args))
 
 
-def _kill(connection: Session, args: list[bytes]) -> Value:
-    connection.front.scripts.long_scripts.kill(args[0].upper().decode())
-    return OK
+def _kill(front: Services, args: list[bytes]) -> bytes | None:
+    """Return the error reply if this process has nothing to kill."""
+    try:
+        front.scripts.long_scripts.kill(args[0].upper().decode())
+    except CommandError as failure:
+        return failure.reply
+    return None
+
+
+def _ok_if_killed(_connection: Session, _args: list[bytes], errors: list[Any]) -> Value:
+    if None in errors:
+        return OK
+    raise CommandError.of(next((each for each in errors if each.startswith(b"-BUSY")), errors[0]))
 
 
 def _is_flush_mode(words: list[bytes]) -> bool:
@@ -160,17 +173,25 @@ def _describe(library: LibraryRecord, with_code: bool) -> Value:
     return fields
 
 
-def _stats(fiber: Fiber, connection: Session, _args: list[bytes]) -> Value:
-    scripts = connection.front.scripts
-    libraries = scripts.catalog.libraries(fiber)
-    running: list[dict[str, Value]] = [
+def _running_functions(front: Services, _args: list[bytes]) -> list[dict[str, Any]]:
+    return [
         {"name": each.call.words[1], "command": each.call.words, "duration_ms": int(each.duration_ms)}
-        for each in scripts.long_scripts.running
+        for each in front.scripts.long_scripts.running
         if each.call.is_function
     ]
+
+
+def _stats(fiber: Fiber, connection: Session, args: list[bytes], of_others: Sequence[Any] = ()) -> Value:
+    libraries = connection.front.scripts.catalog.libraries(fiber)
+    running = chain(_running_functions(connection.front, args), *of_others)
+    oldest = max(running, key=itemgetter("duration_ms"), default=None)
     counts = {"libraries_count": len(libraries.by_name), "functions_count": len(libraries.functions)}
-    stats: dict[str, Value] = {"running_script": running[0] if running else None, "engines": {"LUA": counts}}
+    stats: dict[str, Value] = {"running_script": oldest, "engines": {"LUA": counts}}
     return stats
+
+
+def _stats_of_machine(connection: Session, args: list[bytes], parts: list[Any]) -> Reply:
+    return run_in_fiber(connection, lambda fiber: _stats(fiber, connection, args, parts[1:]))
 
 
 _WAITING: Final[dict[bytes, dict[bytes, _Steps]]] = {
@@ -194,7 +215,10 @@ _WAITING: Final[dict[bytes, dict[bytes, _Steps]]] = {
 
 def subcommands_of(name: bytes) -> dict[bytes, Handler]:
     """Return the handlers of SCRIPT or FUNCTION."""
-    return {b"kill": _kill} | {subcommand: _in_fiber(steps) for subcommand, steps in _WAITING[name].items()}
+    handlers = {subcommand: _in_fiber(steps) for subcommand, steps in _WAITING[name].items()}
+    if b"stats" in handlers:
+        handlers[b"stats"] = MachineCommand(_running_functions, _stats_of_machine)
+    return handlers | {b"kill": MachineCommand(_kill, _ok_if_killed)}
 
 
 def waiting_handler(fiber: Fiber, args: list[bytes]) -> Handler | None:

@@ -9,17 +9,20 @@ import math
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+import msgspec
 
 from redraft.base.address import Audience
 from redraft.base.resp import CommandError
+from redraft.commands import semantics
 from redraft.commands.command import Command
 from redraft.commands.errors import NOT_IN_TRANSACTION, unknown_subcommand, wrong_arity
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.table.unsupported import with_reason
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
-from redraft.server.protocol.resp_encoder import Encoded, Value, encode
+from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
 from redraft.transactions.fiber import Fiber
 from redraft.transport.client_messages import ClientCommand
 
@@ -126,7 +129,7 @@ def send_when(
 
 
 def reply_with_peers(
-    connection: Session, peers: list[int], args: list[bytes], join: Callable[[list[Any]], Value]
+    connection: Session, peers: list[int], args: list[bytes], join: Callable[[list[Any]], Value | Reply]
 ) -> Value | Reply:
     """Let peers do their parts of a command, and reply with what `join` makes of their results.
 
@@ -139,23 +142,46 @@ def reply_with_peers(
         return join([])
 
     def reply(results: list[int | bytes]) -> None:
-        try:
-            data = encode(join(results), connection.proto)
-        except CommandError as error:
-            data = error.reply
-        connection.reply(data)
+        if (data := run(connection, lambda _connection, _args: join(results), args)) is not None:
+            connection.reply(data)
 
     connection.block(BlockedOn.PEERS)
     ask(reply)
     return Reply.LATER
 
 
-def reply_for_machine(
-    connection: Session, args: list[bytes], join: Callable[[list[Any]], Value]
-) -> Value | Reply:
-    """Do `reply_with_peers` with the machine's other processes, if they share the client's port."""
-    peers = [] if connection.port.cluster_enabled else connection.front.siblings.linked()
-    return reply_with_peers(connection, peers, args, join)
+def siblings_for(connection: Session, since: int = semantics.RELEASE_0_3) -> list[int]:
+    """Return the other processes that share a client's port, if the cluster has this semantics version."""
+    if connection.port.cluster_enabled or connection.front.node.semantics < since:
+        return []
+    return connection.front.siblings.linked()
+
+
+class MachineCommand(NamedTuple):
+    """The handler of a command that every process executes when it arrives on a machine's shared port."""
+
+    part: Callable[[Services, list[bytes]], Any]
+    """Does one process's work and returns plain data.  A CommandError in the client's own process is the
+    reply, and no other process is asked.  Any other process that raises one is left out."""
+    join: Callable[[Session, list[bytes], list[Any]], Value | Reply] = lambda _connection, _args, _parts: OK
+    """Makes the reply from the parts, of which the first is that of the client's own process."""
+    since: int = semantics.RELEASE_0_4
+    """The semantics version from which other processes understand the question."""
+
+    def __call__(self, connection: Session, args: list[bytes]) -> Value | Reply:
+        """Execute the command for a client."""
+        own = self.part(connection.front, args)
+
+        def join(results: list[int | bytes]) -> Value | Reply:
+            others = [each if isinstance(each, int) else msgspec.msgpack.decode(each) for each in results]
+            return self.join(connection, args, [own, *others])
+
+        return reply_with_peers(connection, siblings_for(connection, self.since), args, join)
+
+    def answer(self, front: Services, args: list[bytes]) -> int | bytes:
+        """Execute this process's part for another one."""
+        part = self.part(front, args)
+        return part if type(part) is int else msgspec.msgpack.encode(part)
 
 
 def container(name: bytes, handlers: Mapping[bytes, Handler], *, alone: Handler | None = None) -> Handler:
