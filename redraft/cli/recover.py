@@ -15,10 +15,18 @@ from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.initial_cluster import initial_cluster_of, known_members_of
 from redraft.node.startup.machine_directory import machine_around
 from redraft.node.storage.engine_conversion import find_checkpoints
-from redraft.node.storage.quorum_recovery import Survivor, check_topology, examine, missing_groups, recover
+from redraft.node.storage.quorum_recovery import (
+    Survivor,
+    check_topology,
+    examine,
+    lost_slots,
+    missing_groups,
+    recover,
+)
 from redraft.snapshot.store import SnapshotStore
 from redraft.snapshot.worker import Worker
 from redraft.topology.records import Topology
+from redraft.topology.slots import format_ranges, ranges_of
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transport.handshake import BootstrapStage
 from redraft.wal.file_system import OsFileSystem
@@ -39,7 +47,9 @@ compare them with `redraft recover --dir DIR --show` on every surviving node."""
 )
 @click.option("--show", is_flag=True, help="Show the node's log entries and change nothing.")
 @click.option(
-    "--lose-groups", is_flag=True, help="Replace the groups that the node has no data for with empty ones."
+    "--lose-groups",
+    is_flag=True,
+    help="Replace the groups and slots that the node has no data for with empty ones.",
 )
 @click.option("--yes", is_flag=True, help="Don't ask for confirmation.")
 def recover_command(path: Path, show: bool, lose_groups: bool, yes: bool) -> None:
@@ -61,10 +71,12 @@ def recover_command(path: Path, show: bool, lose_groups: bool, yes: bool) -> Non
             raise DirectoryError(f"The nodes in {path} were removed from their cluster: nothing to recover.")
         check_topology(survivors, topology)
         _show(survivors)
+        if lost := format_ranges(ranges_of(sorted(lost_slots(survivors)))):
+            click.echo(f"  no keys of: slots {lost}")
         if show:
             return
         who = f"node {format_numbers([each.plan.node_id for each in survivors])}"
-        _confirm(who, missing_groups(survivors), lose_groups=lose_groups, yes=yes)
+        _confirm(who, missing_groups(survivors), lost, lose_groups=lose_groups, yes=yes)
         cluster_id = recover(survivors)
         for each in directories:  # one that was left out hears of its removal only from its own cluster
             if each.identity.cluster_id not in {"", cluster_id}:
@@ -128,11 +140,16 @@ def _show(survivors: list[Survivor]) -> None:
         click.echo(f"  no replica of: group {', '.join(map(str, missing))}")
 
 
-def _confirm(who: str, missing: tuple[int, ...], *, lose_groups: bool, yes: bool) -> None:
+def _confirm(who: str, missing: tuple[int, ...], lost: str, *, lose_groups: bool, yes: bool) -> None:
     if missing and not lose_groups:
         raise DirectoryError(
             f"This node has no data of group {', '.join(map(str, missing))}: recover a node that has all "
             "groups, or use --lose-groups to replace the missing groups with empty ones."
+        )
+    if lost and not lose_groups:
+        raise DirectoryError(
+            f"This node has missed the migration of slots {lost}, and has no complete copy of their keys: "
+            "recover another node, or use --lose-groups to continue with these slots empty."
         )
     click.secho(WARNING.format(who=who), fg="red", err=True)
     if not yes:

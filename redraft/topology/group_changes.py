@@ -4,6 +4,7 @@
     SplitGroup   adds a group and begins a migration of slots to it; in place, if all nodes know how
     SplitDecided the parent's log has begun a split in place, or has declined it: then the slots are copied
     AdoptSplit   records a split in place that only the parent's log knows of (`redraft recover`)
+    AssignSlots  records the slots that the groups' own logs give them (`redraft recover`)
     MergeGroups  begins a migration of all slots to another group, and marks the source as dropping
     DropGroup    marks a group without slots as dropping
     ForgetGroup  removes a dropping group that has no slots and no migration
@@ -70,6 +71,14 @@ class AdoptSplit(msgspec.Struct, frozen=True, tag="adopt_split"):
     child: int
 
 
+class AssignSlots(msgspec.Struct, frozen=True, tag="assign_slots"):
+    """Set the slots of all groups, and forget the `ended` migrations.  From release 0.4 on."""
+
+    slots: dict[int, SlotRanges]
+    ended: tuple[int, ...]
+    next_migration_id: int
+
+
 class MergeGroups(msgspec.Struct, frozen=True, tag="merge_groups"):
     """Move all slots of a group to another one, then drop it.  Answer: the migration's id."""
 
@@ -89,7 +98,9 @@ class ForgetGroup(msgspec.Struct, frozen=True, tag="forget_group"):
     group_id: int
 
 
-GroupCommand = CreateGroup | SplitGroup | SplitDecided | AdoptSplit | MergeGroups | DropGroup | ForgetGroup
+GroupCommand = (
+    CreateGroup | SplitGroup | SplitDecided | AdoptSplit | AssignSlots | MergeGroups | DropGroup | ForgetGroup
+)
 
 
 class Groups(NamedTuple):
@@ -120,6 +131,8 @@ def apply_groups(
             return _decide(known, command), index
         case AdoptSplit():
             return _adopt(known, command, index)
+        case AssignSlots():
+            return _assign(known, command), index
         case MergeGroups():
             return _merge(known, command, index)
         case DropGroup():
@@ -215,6 +228,16 @@ def _adopt(known: Groups, command: AdoptSplit, index: int) -> tuple[Groups, int]
     groups, migrations, refused = apply_migration(grown.groups, grown.migrations, begin, command.migration_id)
     next_migration_id = max(known.next_migration_id, command.migration_id + 1)
     return refused or (_in_place(Groups(groups, migrations, grown.next_id, next_migration_id), index), index)
+
+
+def _assign(known: Groups, command: AssignSlots) -> Groups:
+    groups = tuple(
+        replace(group, slots=slots, initial=group.initial_slots, dropping=group.dropping and not slots)
+        for group in known.groups
+        for slots in [command.slots[group.group_id]]
+    )
+    migrations = tuple(each for each in known.migrations if each.migration_id not in command.ended)
+    return Groups(groups, migrations, known.next_id, max(known.next_migration_id, command.next_migration_id))
 
 
 def _decide(known: Groups, command: SplitDecided) -> Groups:

@@ -30,6 +30,7 @@ from redraft.topology.cluster_map import ClusterMap
 from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import (
     AdoptSplit,
+    AssignSlots,
     CreateGroup,
     DropGroup,
     ForgetGroup,
@@ -209,6 +210,7 @@ Command = (
     | SplitGroup
     | SplitDecided
     | AdoptSplit
+    | AssignSlots
     | MergeGroups
     | DropGroup
     | ForgetGroup
@@ -321,6 +323,7 @@ def apply(
             | SplitGroup()
             | SplitDecided()
             | AdoptSplit()
+            | AssignSlots()
             | MergeGroups()
             | DropGroup()
             | ForgetGroup()

@@ -30,6 +30,7 @@ from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier, topology_request
 from redraft.snapshot.format import Header
 from redraft.topology.group_changes import SplitGroup
+from redraft.topology.slots import slots_in
 from redraft.topology.state import Command, Join, Remove, apply
 from redraft.wal.group_log import GroupLog
 from redraft.wal.write_ahead_log import WriteAheadLog
@@ -282,7 +283,7 @@ def test_group_that_is_split_off_is_lost_if_its_parent_has_deleted_the_slots(
     topology, _answer = apply(first, SplitGroup(1), 2, release_0_3=True)
     directory.save_topology(topology)
     directory.close()
-    (split,), ownership = topology.migrations, SlotOwnership([1])
+    (split,), ownership = topology.migrations, SlotOwnership(slots_in(first.groups[0].slots))
     if has_ended:
         ownership.close(split.migration_id)
     checkpointed(path, "rocksdb", 9, 4, ownership)
@@ -296,3 +297,13 @@ def test_group_that_is_split_off_is_lost_if_its_parent_has_deleted_the_slots(
         assert (begun.group_id, begun.initial_slots, begun.birth) == (4, split.slots, None)
         log.close()
         directory.close()
+
+
+def test_slots_without_a_copy_need_an_option(path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Group 1 has released slots that group 2 never got.  A second run finds them repaired."""
+    log_entries(path, 0, [], HardState(1, 2))
+    checkpointed(path, "btree", 9, 4, SlotOwnership(range(8000)))
+    assert run(["recover", "--dir", str(path), "--yes"]) == 1
+    assert "missed the migration of slots 8000-8191" in capsys.readouterr().err
+    assert run(["recover", "--dir", str(path), "--yes", "--lose-groups"]) == 0
+    assert run(["recover", "--dir", str(path), "--yes"]) == 0

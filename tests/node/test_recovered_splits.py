@@ -12,7 +12,7 @@ import pytest
 
 from redraft.base.errors import CorruptionError
 from redraft.node.storage.engine_conversion import find_checkpoints
-from redraft.node.storage.quorum_recovery import Survivor, examine, recover
+from redraft.node.storage.quorum_recovery import Survivor, examine, lost_slots, recover
 from redraft.snapshot.store import SnapshotStore
 from redraft.snapshot.worker import Worker
 from redraft.topology.group_changes import SplitGroup
@@ -34,22 +34,26 @@ class Identity(msgspec.Struct):
     is_older_copy: bool = False
 
 
-def recover_survivor(cluster: Mixed) -> None:
-    """All nodes lose their power, and one starts as the whole cluster."""
+def recover_survivor(cluster: Mixed) -> set[int]:
+    """All nodes lose their power, and one starts as the whole cluster.  Returns the slots that are lost."""
     for number in list(cluster.nodes):
         cluster.crash(number)
     cluster.incarnations[SURVIVOR] += 1
     known, log = cluster.standing(SURVIVOR), cluster.disks[SURVIVOR]
     identity = Identity(cluster.incarnations[SURVIVOR])
     directory = SimpleNamespace(path="DIR", dropped=set(), identity=identity, save=lambda _identity: None)
+    directory.engine_path = cluster.path / str(SURVIVOR)
     initial = SimpleNamespace(node_id=SURVIVOR, cluster_id="", topology=known.initial_topology)
     with closing(Worker(threaded=False)) as worker:
         store = SnapshotStore(Path("/snapshots"), cluster.snapshot_files[SURVIVOR], worker)
-        checkpoints = find_checkpoints(cluster.path / str(SURVIVOR))
+        checkpoints = find_checkpoints(directory.engine_path)
         plan = examine(directory, initial, known.known_members.topology, log, store, checkpoints)
     assert not plan.missing_groups
-    recover([Survivor(directory, plan, log)])
+    survivors = [Survivor(directory, plan, log)]
+    lost = lost_slots(survivors)
+    recover(survivors)
     cluster.start(SURVIVOR)
+    return lost
 
 
 @pytest.mark.parametrize("engine", first_then_slow(["hash", "rocksdb"]))
@@ -73,7 +77,7 @@ def test_split_that_the_topology_has_missed_goes_on(made: Make, engine: str, is_
     assert not cluster.nodes[1].api.migrations
     assert 2 not in node.topology.records
     assert (node.snapshots.durable_index(parent) == parent.applier.applied_index) == is_saved
-    recover_survivor(cluster)
+    assert not recover_survivor(cluster)
     comes_to(cluster, 1, 2)
     assert read_all(cluster, SURVIVOR) == VALUE
     write_all(cluster, b"w", at=SURVIVOR)
@@ -87,7 +91,7 @@ def test_child_without_a_snapshot_is_made_again(made: Make) -> None:
     check(cluster, 1, 2)
     assert cluster.nodes[SURVIVOR].replicas[2].borrows
     files.capacity = capacity
-    recover_survivor(cluster)
+    assert not recover_survivor(cluster)
     comes_to(cluster, 1, 2)
     assert read_all(cluster, SURVIVOR) == VALUE
 

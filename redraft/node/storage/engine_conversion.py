@@ -48,6 +48,17 @@ def find_checkpoints(path: Path) -> dict[int, bytes]:
     return found
 
 
+def open_engine_at(path: Path, group: int, checkpoint: bytes) -> DiskEngine:
+    """Open the engine in which `find_checkpoints` has found a checkpoint."""
+    return next(
+        DiskEngine(opener(kind)(generation))
+        for kind, number in _groups(path)
+        if number == group
+        for generation in reversed(generations(path / kind, group))
+        if _checkpoint(kind, generation) == checkpoint
+    )
+
+
 def _groups(path: Path) -> Iterator[tuple[str, int]]:
     """The (engine, group) pairs that have a directory."""
     for kind in STORES:

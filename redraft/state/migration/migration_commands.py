@@ -21,6 +21,11 @@ In both:
     REDRAFT MOVE OVER id -> OK                               all migrations with lower ids are over
     REDRAFT MOVE STATUS id -> the group's view, as msgpack   a read
 
+Only `redraft recover` writes these, with the semantics of release 0.4:
+
+    REDRAFT MOVE DROP 0 slots -> OK                          another group has a newer copy of the slots
+    REDRAFT MOVE TAKE 0 slots -> OK                          no group has the slots: they begin empty here
+
 Repeating a command has no effect and returns the same reply.  A command that does not fit the state changes
 nothing and returns one of the `-MOVE` errors below.  Numbers are decimal.  The blob of ACCEPT is a msgpack
 array with the source's clock and its `collections_made`, both as of its FREEZE or later.
@@ -48,8 +53,8 @@ from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.reply import OK, bulk, integer, simple
-from redraft.commands.semantics import RELEASE_0_3
-from redraft.keyspace.group_votes import CLAIM_MS
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
+from redraft.keyspace.group_votes import CLAIM_MS, Phase
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.slot_ownership import (
     ImportDecision,
@@ -284,6 +289,32 @@ def _over(ctx: Context, below: int, _args: list[bytes]) -> bytes:
     return OK
 
 
+def _drop(ctx: Context, _number: int, args: list[bytes]) -> bytes:
+    keyspace, slots = ctx.keyspace, _recovered_slots(ctx, args)
+    for transaction_id, vote in list(keyspace.transactions.votes.items()):
+        if vote.phase is not Phase.COMMITTED and not slots.isdisjoint(vote.slots):
+            keyspace.transactions.remove(transaction_id)  # Its COMMIT would write to another group's slot.
+            keyspace.keys_unlocked(vote.slots)
+    ownership = _ownership(keyspace)
+    keyspace.drop_slots(sorted(slots))
+    ownership.owned = sorted(set(ownership.owned) - slots)
+    keyspace.set_ownership(ownership)
+    return OK
+
+
+def _take(ctx: Context, _number: int, args: list[bytes]) -> bytes:
+    ownership = _ownership(ctx.keyspace)
+    ownership.owned = sorted(_recovered_slots(ctx, args).union(ownership.owned))
+    ctx.keyspace.set_ownership(ownership)
+    return OK
+
+
+def _recovered_slots(ctx: Context, args: list[bytes]) -> set[int]:
+    if ctx.semantics < RELEASE_0_4:
+        raise CommandError(MALFORMED)
+    return set(decode_slots(args[0]))
+
+
 def _status(ctx: Context, number: int, _args: list[bytes]) -> bytes:
     return bulk(msgspec.msgpack.encode(migration_status(ctx.keyspace, number)))
 
@@ -324,6 +355,8 @@ _SUBCOMMANDS: Final[dict[bytes, tuple[int, int, Callable[[Context, int, list[byt
     b"REFUSE": (4, 4, _refuse),
     b"FORGET": (4, 4, _forget),
     b"OVER": (4, 4, _over),
+    b"DROP": (5, 5, _drop),
+    b"TAKE": (5, 5, _take),
     b"STATUS": (4, 4, _status),
 }
 """Minimum and maximum number of words, and the handler, by name."""
