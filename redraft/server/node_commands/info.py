@@ -160,8 +160,8 @@ def _replication(connection: Requester) -> Fields:
         }
     replicas = _replicas(connection) if fields["role"] == "master" else []
     fields["connected_slaves"] = len(replicas)
-    for number, (host, port) in enumerate(replicas):
-        fields[f"slave{number}"] = f"ip={host},port={port},state=online,offset=0,lag=0"
+    for number, (ip, read_port) in enumerate(replicas):
+        fields[f"slave{number}"] = f"ip={ip},port={read_port},state=online,offset=0,lag=0"
     return fields | {
         "master_replid": "0" * 40,
         "master_replid2": "0" * 40,

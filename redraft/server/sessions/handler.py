@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -157,7 +157,7 @@ def siblings_for(connection: Session, since: int = semantics.RELEASE_0_3) -> lis
     return connection.front.siblings.linked()
 
 
-class MachineCommand(NamedTuple):
+class MachineCommand(msgspec.Struct, frozen=True):
     """The handler of a command that every process executes when it arrives on a machine's shared port."""
 
     part: Callable[[Services, list[bytes]], Any]
