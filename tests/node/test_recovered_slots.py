@@ -5,10 +5,12 @@ from itertools import product
 import pytest
 
 from redraft.accel.pyscan import key_slot
+from redraft.state.group_transactions import UNKNOWN, YES
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.slots import SLOTS
 from redraft.topology.state import TOPOLOGY_GROUP, Drain
+from tests.commands.test_group_transactions import ONE, Group
 from tests.node import test_engines
 from tests.node.test_groups import WITHIN_MS, comes_to, put, read_all, write_all
 from tests.node.test_recovered_splits import SURVIVOR, recover_survivor
@@ -118,3 +120,11 @@ def test_after_a_completed_split_each_key_is_in_one_group(made, has_missed_it):
     replicas = cluster.nodes[SURVIVOR].replicas
     assert [len(replicas[group].applier.keyspace.slots) for group in (1, 2)] == [SLOTS // 2] * 2
     write_all(cluster, b"w", at=SURVIVOR)
+
+
+def test_a_prepared_transaction_does_not_write_to_a_dropped_slot():
+    group = Group()
+    assert group.prepare(ONE, "SET b 1") == YES
+    assert group.apply("REDRAFT", "MOVE", "DROP", "0", str(SLOT)) == b"+OK\r\n"
+    assert group.step(b"COMMIT", ONE) == UNKNOWN
+    assert not group.ctx.keyspace.key_count
