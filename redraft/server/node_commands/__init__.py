@@ -33,7 +33,7 @@ from redraft.server.sessions.handler import Handler, MachineCommand, container
 from redraft.server.sessions.services import Services
 from redraft.transport.client_messages import Result
 
-_SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
+SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     b"acl": acl.SUBCOMMANDS,
     b"client": client.SUBCOMMANDS | client_tracking.SUBCOMMANDS,
     b"commandlog": diagnostics.COMMAND_LOG,
@@ -54,7 +54,7 @@ HANDLERS: dict[bytes, Handler] = {
     **pubsub.HANDLERS,
     **multi.HANDLERS,
     **replication.HANDLERS,
-    **{name: container(name, handlers) for name, handlers in _SUBCOMMANDS.items()},
+    **{name: container(name, handlers) for name, handlers in SUBCOMMANDS.items()},
     b"cluster": cluster_probes.unless_hidden(container(b"cluster", cluster.SUBCOMMANDS)),
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),
     b"debug": debug.debug,
@@ -70,7 +70,7 @@ HANDLERS: dict[bytes, Handler] = {
 def machine_command(row_name: bytes) -> MachineCommand | None:
     """Return the handler of a command or subcommand if all processes of a machine execute it."""
     name, _, subcommand = row_name.partition(b"|")
-    handler = _SUBCOMMANDS[name].get(subcommand) if name in _SUBCOMMANDS else HANDLERS.get(name)
+    handler = SUBCOMMANDS[name].get(subcommand) if name in SUBCOMMANDS else HANDLERS.get(name)
     return handler if isinstance(handler, MachineCommand) else None
 
 
