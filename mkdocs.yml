@@ -111,6 +111,7 @@ nav:
           - internals/transactions.md
           - internals/slot-migration.md
           - internals/splits.md
+          - internals/crash-loops.md
           - internals/topology.md
           - internals/controller.md
           - internals/peer-protocol.md

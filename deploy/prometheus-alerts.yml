@@ -27,6 +27,14 @@ groups:
           summary: "{{ $value }} groups of {{ $labels.job }} have no leader."
           runbook_url: docs/operating/runbooks.md#quorum-lost
 
+      - alert: RedraftGroupSetAside
+        expr: count by (job, group, entry, cmd) (redraft_group_set_aside)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.group }} is set aside on {{ $value }} nodes: entry {{ $labels.entry }} ({{ $labels.cmd }}) crashes them."
+          runbook_url: docs/operating/runbooks.md#group-set-aside
+
       - alert: RedraftNodeNotReady
         expr: redraft_ready == 0
         for: 2m

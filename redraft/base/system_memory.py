@@ -16,6 +16,8 @@ MACHINE_PERCENT: Final = 25
 """The default budget on a machine, which other nodes and programs may share."""
 CONTAINER_PERCENT: Final = 40
 """In a container.  The rest is for the interpreter, the allocator's free blocks and the page cache."""
+REACHABLE_PERCENT: Final = 90
+"""A process can take this much of the free memory without the risk that the kernel kills it."""
 _LIMIT_FILES: Final = {"cgroup": ("memory.limit_in_bytes",), "cgroup2": ("memory.max", "memory.high")}
 
 
@@ -48,6 +50,24 @@ def system_memory() -> SystemMemory:
     )
 
 
+def reachable_data_bytes(process: Path) -> int | None:
+    """Return a value for RLIMIT_DATA at which allocations fail shortly before the OOM killer would act."""
+    data_kib = _figure(process / "status", "VmData:")
+    free = _figure(process.parent / "meminfo", "MemAvailable:") * 1024
+    if not (data_kib and free):
+        return None
+    stats = (top / own / "memory.stat" for _kind, top, own in cgroups_of(process, "memory"))
+    used = max((_figure(path, "(?:anon|total_rss)") for path in stats), default=0)
+    free = min([free, *(limit - used for limit in cgroup_limits(process))])
+    return data_kib * 1024 + max(free, 0) * REACHABLE_PERCENT // 100
+
+
+def _figure(path: Path, name: str) -> int:
+    """Return the number after a name in a file of the kernel, or 0."""
+    found = re.search(rf"^{name}\s+(\d+)", read_or_empty(path), re.M)
+    return int(found[1]) if found else 0
+
+
 def cgroup_limits(process: Path) -> Iterator[int]:
     """Yield the memory limits of a process's cgroups and their parents; `process` is its folder in /proc."""
     for kind, top, own in cgroups_of(process, "memory"):
@@ -56,7 +76,5 @@ def cgroup_limits(process: Path) -> Iterator[int]:
                 if (text := read_or_empty(top / folder / name).strip()).isdecimal():
                     yield int(text)
         # Version 1 also reports the limits of parents that a container can't see.
-        if found := re.search(
-            r"^hierarchical_memory_limit (\d+)", read_or_empty(top / own / "memory.stat"), re.M
-        ):
-            yield int(found[1])
+        if limit := _figure(top / own / "memory.stat", "hierarchical_memory_limit"):
+            yield limit

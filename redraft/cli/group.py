@@ -1,8 +1,9 @@
-"""`redraft group`: lists, creates, splits, merges, drops and moves groups."""
+"""`redraft group`: lists, creates, splits, merges, drops and moves groups, and ends their crash loops."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -11,19 +12,26 @@ import trio
 
 from redraft.base.address import parse_address
 from redraft.base.errors import ConfigError
+from redraft.cli.node_client import NoAnswerError
 from redraft.cli.options import at_option, stall_option, timeout_option, wait_option
 from redraft.cli.slots import find_migration, wait_for_migration
 from redraft.cli.status_lags import with_lags
-from redraft.cli.status_report import MigrationRow, Report, fetch_report
+from redraft.cli.status_report import MigrationRow, Report, fetch_merged_report, fetch_report
 from redraft.cli.status_view import groups_table, stdout_console
-from redraft.cli.topology_change import ChangeRefusedError, submit, wait_for_change
+from redraft.cli.topology_change import (
+    POLL_S,
+    ChangeRefusedError,
+    ChangeStalledError,
+    submit,
+    wait_for_change,
+)
 
 FC = TypeVar("FC", bound=Callable[..., object])
 
 
 @click.group()
 def group() -> None:
-    """List, create, split, merge, drop or move groups."""
+    """List, create, split, merge, drop, move or repair groups."""
 
 
 def nodes_option(default: str) -> Callable[[FC], FC]:
@@ -153,6 +161,60 @@ def move(
         pending = partial(_pending_move, group_id=group_id)
         trio.run(partial(wait_for_change, address, epoch, pending, stall_s=stall_s))
         click.echo(f"group {group_id} is on nodes {', '.join(voters)}")
+
+
+@group.command()
+@click.argument("group_id", type=click.IntRange(1), metavar="GROUP")
+@click.argument("entry", type=click.IntRange(1))
+@at_option
+@timeout_option(30.0)
+def retry(group_id: int, entry: int, at: str, timeout_s: float) -> None:
+    """Let a GROUP that is set aside try ENTRY again.
+
+    Use this after you have added memory or installed a fixed release. If the entry still crashes the nodes,
+    they set the group aside again.
+    """
+    trio.run(_resume, at, timeout_s, group_id, entry, "RETRY")
+    click.echo(f"group {group_id} has applied entry {entry}")
+
+
+@group.command()
+@click.argument("group_id", type=click.IntRange(1), metavar="GROUP")
+@click.argument("entry", type=click.IntRange(1))
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Skip it even if it may have been acknowledged, or is part of a transaction over several groups.",
+)
+@at_option
+@timeout_option(30.0)
+def skip(group_id: int, entry: int, accept_loss: bool, at: str, timeout_s: float) -> None:
+    """Let a GROUP that is set aside go on without the request in ENTRY that crashes it.
+
+    All other requests are kept. Every replica of the group must be running, and set aside at that entry.
+    `redraft status` shows the group and the entry.
+    """
+    trio.run(_resume, at, timeout_s, group_id, entry, "ACCEPT-LOSS" if accept_loss else "SKIP")
+    click.echo(f"group {group_id} has applied entry {entry} without the request that crashed it")
+
+
+async def _resume(at: str, timeout_s: float, group_id: int, entry: int, how: str) -> None:
+    """Send a decision, and wait until the group is past the entry."""
+    address = parse_address(at)
+    await submit(address, timeout_s, "RESUME-GROUP", str(group_id), str(entry), how)
+    with trio.move_on_after(timeout_s):
+        while True:
+            await trio.sleep(POLL_S)
+            with suppress(NoAnswerError):  # the entry, or a later one, may have crashed the node
+                report = await fetch_merged_report(address, timeout_s)
+                row = report.group(group_id)
+                is_listed = any((each.group, each.entry) == (group_id, entry) for each in report.set_aside)
+                if row is not None and row.applied_index >= entry and not is_listed:
+                    return
+    raise ChangeStalledError(
+        f"Group {group_id} has not applied entry {entry} within {timeout_s:g} s. The entry may have crashed "
+        "its nodes again: check `redraft status`."
+    )
 
 
 def _ids(nodes: str) -> list[str]:

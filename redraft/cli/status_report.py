@@ -122,6 +122,16 @@ class MigrationRow(msgspec.Struct):
     remaining_s: float | None = None
 
 
+class SetAsideRow(msgspec.Struct):
+    """A replica that has stopped before an entry, because its node kept dying there."""
+
+    group: int
+    node: int
+    entry: int
+    command: str = ""
+    rebuilt_from: int = 0
+
+
 class Report(msgspec.Struct):
     """One node's view of itself and its cluster."""
 
@@ -139,6 +149,7 @@ class Report(msgspec.Struct):
     """Above the ids of all migrations that the node knows of."""
     operations: list[Operation] = []
     semantics: int = 0
+    set_aside: list[SetAsideRow] = []
 
     def group(self, group_id: int) -> GroupRow | None:
         """Return the group with that id, None if there is none."""

@@ -56,6 +56,8 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         console.print(groups_table(report))
     else:
         _print_many_groups(report, console)
+    if report.set_aside:
+        console.print(Text(), set_aside_table(report), sep="\n")
     if any(lock.waits_for for group in report.groups for lock in group.locks):
         console.print(Text(), locks_table(report), sep="\n")
     if report.migrations:
@@ -202,6 +204,21 @@ def groups_table(report: Report) -> Table:
             applied,
             str(group.keys),
             _followers(group, report),
+        )
+    return table
+
+
+def set_aside_table(report: Report) -> Table:
+    """Return a table of the replicas that have stopped before an entry which crashes their nodes."""
+    table = _table("set aside", "on node", "at entry", "command", "way out")
+    for row in report.set_aside:
+        way_out = f"redraft group retry|skip {row.group} {row.entry}"
+        table.add_row(
+            Text(f"group {row.group}", style="bold red"),
+            str(row.node),
+            str(row.entry),
+            Text(row.command),
+            f"rebuilding from node {row.rebuilt_from}" if row.rebuilt_from else way_out,
         )
     return table
 

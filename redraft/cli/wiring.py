@@ -46,6 +46,7 @@ from redraft.node.startup.discovery import find_cluster, form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
 from redraft.node.startup.startup_state import AccessSettings, StartupState
+from redraft.node.startup.witness_file import WitnessFile
 from redraft.node.storage.engine_conversion import convert_engines
 from redraft.node.storage.memory_budget import NoCache, SharedCache
 from redraft.node.storage.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
@@ -147,8 +148,20 @@ async def _serve_as_one_node(
                 password = directory.new_local_password(
                     supervision.assignment.password if supervision else ""
                 )
+                witness = WitnessFile(directory, first_start=bootstrap.first_start)
+                after_worker.callback(witness.close)
                 node = _node(
-                    config, cluster, bootstrap, directory, node_log, store, storage, users, password, readers
+                    config,
+                    cluster,
+                    bootstrap,
+                    directory,
+                    node_log,
+                    store,
+                    storage,
+                    users,
+                    password,
+                    readers,
+                    witness,
                 )
                 reactor.register(readers.fileno(), lambda _mask: readers.take_done(), select.EPOLLIN)
                 node.memory.attach(
@@ -300,6 +313,7 @@ def _node(
     users: Users | None,
     local_password: bytes,
     read_threads: ReadThreads,
+    witness: WitnessFile,
 ) -> Node:
     identity = directory.identity
     descriptor = bootstrap.descriptor()
@@ -334,6 +348,7 @@ def _node(
         rng=random.Random(),
         first_start=bootstrap.first_start,
         read_threads=read_threads,
+        witness=witness,
     )
 
 

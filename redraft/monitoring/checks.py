@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.checks import Check, Verdict
 from redraft.base.plurals import listed
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.node.control.crash_loops import describe
 from redraft.node.peers.peer_progress import index_of
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import DISK_FULL, STOPPING
@@ -172,6 +173,9 @@ class Checks:
         """Return why this node can't serve all keys, "" if it can."""
         if self._node.context.stopping:
             return "the node is stopping"
+        for group, _node_id, report in self._node.crash_loops.listing():
+            if not self._node.api.has_leader(group):
+                return describe(group, report)
         if not self._node.ready:
             return "some groups have no leader that this node can reach"
         return "" if self._has_applied_log else "the node is applying its log"
@@ -238,6 +242,8 @@ class Checks:
         if group not in node.gateways or not self._is_needed_in(group):
             return True
         replica, route = node.replicas.get(group), node.gateways[group].find_route()
+        if node.gateways[group].refusal or (replica is not None and replica.applier.guard.set_aside):
+            return True  # waiting does not help, and the other groups need this node
         if route is not None:
             if replica is None or replica.raft.is_uninitialized or not survey.has_caught_up(self._id, group):
                 return False

@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
+from prometheus_client.samples import Sample
+
 from redraft import __version__
 from redraft.base.histogram import Histogram
 from redraft.monitoring.exposition import Family, histograms, labelled, single
@@ -189,6 +191,13 @@ def _groups(node: Node) -> Iterator[Family]:
         "New leaders that this node's replicas have seen.",
         node.leaders.new_leaders,
     )
+    name = "redraft_group_set_aside"
+    samples = [
+        Sample(name, {"group": str(group), "entry": str(report.index), "cmd": report.command}, 1)
+        for group, node_id, report in node.crash_loops.listing()
+        if node_id == node.context.node_id
+    ]
+    yield Family(name, "gauge", "1 for a replica that stopped at an entry which crashes the node.", samples)
     for name, description, read in _BY_REPLICA:
         values = {group: read(replica) for group, replica in node.replicas.items()}
         yield labelled(f"redraft_group_{name}", description, "group", values)

@@ -26,6 +26,7 @@ from redraft.monitoring.vitals import (
     Overview,
     Vitals,
 )
+from redraft.node.control.crash_loops import describe
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.info import sections
 from redraft.server.node_commands.info_memory import resident_bytes
@@ -156,6 +157,9 @@ class Observer:
             yield "its disk is full"
         elif self.activity.log_stall_s:
             yield f"a write has waited for its disk for {self.activity.log_stall_s:.0f} s"
+        for group, node_id, report in self.node.crash_loops.listing():
+            if node_id == self.node.context.node_id:
+                yield f"its replica of {describe(group, report)}"
         if health.over_memory:
             yield "it is over maxmemory"
         if abs(offset_ms) > CLOCK_OFF_MS:

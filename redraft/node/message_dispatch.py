@@ -22,6 +22,7 @@ from redraft.raft.messages import (
     WithdrawSupport,
 )
 from redraft.transport.client_messages import Answer, Question
+from redraft.transport.crash_messages import Decision, SetAside
 from redraft.transport.keyspace_messages import (
     EvictRequest,
     Hold,
@@ -123,6 +124,8 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         ProgressReply: node.progress.on_reply,
         SplitQuestion: node.splits.on_question,
         SplitAnswer: node.splits.on_answer,
+        SetAside: node.crash_loops.on_report,
+        Decision: node.crash_loops.on_decision,
         VitalsRequest: node.vitals.on_request,
         VitalsReply: node.vitals.on_reply,
         AclVersion: node.users.on_version,

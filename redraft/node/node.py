@@ -16,6 +16,7 @@ from redraft.base.limits import TICK_MS
 from redraft.node.blocking.blocked_keys import BlockedKeys
 from redraft.node.control.cluster_users import ClusterUsers
 from redraft.node.control.controller import Controller
+from redraft.node.control.crash_loops import CrashLoops
 from redraft.node.control.divisions import Divisions
 from redraft.node.control.fills import Fills
 from redraft.node.control.group_lifecycle import GroupLifecycle
@@ -64,6 +65,7 @@ from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
 from redraft.node.storage.weigher import Weigher
 from redraft.raft.messages import Ping, Pong
 from redraft.replica.replica import Replica
+from redraft.replica.witness import Witness
 from redraft.snapshot.store import SnapshotStore
 from redraft.topology.map_builder import topology_group
 from redraft.transport.node_messages import NO_GROUP, LoadReport
@@ -92,6 +94,7 @@ class Node:
         rng: random.Random,
         first_start: bool,
         read_threads: Threads | None = None,
+        witness: Witness | None = None,
     ) -> None:
         """`read_threads` read from stores on disk; by default the worker of the snapshots does."""
         # Groups, links, and who leads what.
@@ -143,6 +146,7 @@ class Node:
             leaders=leaders,
             work=work,
             awake=context.awake,
+            witness=witness or Witness(),
         )
         self.archiver = LogArchiver(context, replicas, self.requests.submit)
         self.snapshots = SnapshotScheduler(
@@ -232,6 +236,9 @@ class Node:
 
         # What a node does by itself, and for its clients.
         self.progress = PeerProgress(context, replicas, links)
+        self.crash_loops = CrashLoops(
+            context, gateways, self.topology, leaders=leaders, links=links, progress=self.progress, work=work
+        )
         self.vitals = PeerVitals(links)
         self.publisher = Publisher(context, links)
         self.blocked_keys = BlockedKeys(context, gateways, replicas, links, self.heartbeat.group_clock_ms)
@@ -266,6 +273,7 @@ class Node:
             heartbeat=heartbeat,
             fills=fills,
             work=work,
+            crash_loops=self.crash_loops,
         )
         self.controller = Controller(
             context,
@@ -421,6 +429,7 @@ class Node:
         if now_ms - self._balanced_ms >= BALANCE_MS:
             self._balanced_ms = now_ms
             self.health.measure_lag()
+            self.crash_loops.review(now_ms)
             self._steady_wall_clock.tick(self.heartbeat.wall_ms(), now_ms, lambda: self.ready)
             self.leader_balance.balance()
         self.blocked_keys.tick()

@@ -57,6 +57,7 @@ class NodeApi:
         self.reloads = node.reloads
         self.backups = node.snapshots.backups
         self.controller = node.controller
+        self.crash_loops = node.crash_loops
         self.replicas = node.replicas
         self.awake_replicas = node.context.awake.replicas
         """Includes all in which a transaction has not ended."""
@@ -81,6 +82,11 @@ class NodeApi:
         """Whether this node can reach a leader of a group."""
         gateway = self._node.gateways.get(group)
         return gateway is not None and gateway.find_route() is not None
+
+    def refusal_of(self, group: int) -> bytes:
+        """Return the reply to all requests for a group that is set aside; it is empty for other groups."""
+        gateway = self._node.gateways.get(group)
+        return gateway.refusal if gateway is not None else b""
 
     def silent_ms_of(self, peer: int) -> float:
         """Return how long ago a peer has answered, or has said that it is busy with a long operation."""

@@ -64,6 +64,17 @@ def status_in_parts(node: Node, *, own: bool = False) -> tuple[dict[str, Any], I
         "groups": [],
         "topology": _group_status(node, node.gateways[TOPOLOGY_GROUP].group, moving),
         "moves": _migrations_status(node),
+        "set_aside": [
+            {
+                "group": group,
+                "node": node_id,
+                "entry": each.index,
+                "command": each.command,
+                "round": each.round,
+                "rebuilt_from": each.ahead,
+            }
+            for group, node_id, each in node.crash_loops.listing()
+        ],
         "operations": msgspec.to_builtins(node.operations.current()),
         "next_move": node.topology.current.next_migration_id,
     }, (_group_status(node, group, moving) for group in groups)

@@ -179,6 +179,16 @@ class Raft(State):
         """
         return install_snapshot.restore(self, index, term, configuration)
 
+    def stall(self, index: int, *, wants_snapshot: bool) -> None:
+        """The driver can't apply a committed entry; index 0 says that it can again.
+
+        With `wants_snapshot` a follower asks its leader, which must have applied the entry, for a snapshot.
+        It keeps its log and its vote meanwhile.
+        """
+        self.stalled_index, self.wants_snapshot = index, wants_snapshot and self.role is FOLLOWER
+        if self.wants_snapshot:
+            follower.reject_uninitialized(self, self.leader_id)
+
     def tick(self, now_ms: float) -> None:
         """Do what is due by time.  Calling it early or late is harmless."""
         self.now_ms = now_ms

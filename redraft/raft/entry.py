@@ -23,6 +23,8 @@ class EntryKind(IntEnum):
     CLOCK_OFFSET = 5
     EVICT = 6
     SPLIT = 7
+    AMENDED = 8
+    """Only backups and archives have this kind (`redraft.replica.crash_guard`)."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):

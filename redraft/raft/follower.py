@@ -20,7 +20,7 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
         state.heard_ms = now_ms
         state.deadline_ms = now_ms + state.timeout_ms
 
-    if state.is_uninitialized:
+    if state.is_uninitialized or state.wants_snapshot:
         reject_uninitialized(state, sender)
         return
     prev_index, prev_term, entries = message.prev_log_index, message.prev_log_term, message.entries
@@ -89,12 +89,12 @@ def reject_stale_term(state: State, sender: int, index: int) -> None:
 
 
 def reject_uninitialized(state: State, sender: int) -> None:
-    """Request a snapshot: this replica has no state to append to.
+    """Request a snapshot: this replica has no state to append to, or one that is stalled.
 
-    It rejects index 0, which every initialized log has.  The hint is the end of the log that it lost, which
-    the snapshot must cover.
+    It rejects index 0, which every initialized log has.  The hint is the entry that the snapshot must cover:
+    the one at which it is stalled, or the end of the log that it lost.
     """
-    index = state.commit_index
+    index = state.stalled_index or state.commit_index
     state.send_after_sync(sender, AppendReply(state.term, False, 0, index, state.log.term(index)))
 
 

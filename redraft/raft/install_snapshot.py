@@ -29,6 +29,8 @@ def on_install_snapshot(state: State, sender: int, message: InstallSnapshot, now
             return True
         reject_uninitialized(state, sender)
         return False
+    if 0 < state.stalled_index <= index:
+        return True
     if index > state.commit_index:
         if not matches_term(state.log, index, message.snapshot_term):
             return True
@@ -42,7 +44,7 @@ def may_restore(state: State, index: int, configuration: Configuration) -> bool:
     """Whether `restore` would use a snapshot: an outdated one could lose entries that were acknowledged."""
     if state.is_uninitialized:
         return index >= state.commit_index and state.node_id in configuration.nodes
-    return state.role is not Role.LEADER and index > state.commit_index
+    return state.role is not Role.LEADER and (index > state.commit_index or 0 < state.stalled_index <= index)
 
 
 def restore(state: State, index: int, term: int, configuration: Configuration) -> bool:
@@ -59,7 +61,8 @@ def restore(state: State, index: int, term: int, configuration: Configuration) -
     else:
         state.log.restore(index, term)
     state.set_configurations(index, configuration, later)
-    state.commit_index = index
+    state.commit_index = max(state.commit_index, index)
+    state.stalled_index, state.wants_snapshot = 0, False
     state.wrote = True
     if state.leader_id:
         acknowledge(state, state.leader_id, index)

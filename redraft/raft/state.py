@@ -98,6 +98,7 @@ class State:
         "replicate_due",
         "role",
         "spare",
+        "stalled_index",
         "term",
         "term_start_index",
         "timeout_ms",
@@ -109,6 +110,7 @@ class State:
         "voted_for",
         "votes",
         "votes_uninitialized",
+        "wants_snapshot",
         "wrote",
     )
 
@@ -133,6 +135,10 @@ class State:
         """Whether this replica has no configuration yet and waits for its first snapshot."""
         self.votes_uninitialized = False
         """Whether it grants votes meanwhile: the driver knows that it has never acknowledged an entry."""
+        self.stalled_index = 0
+        """A committed entry that the driver can't apply, or 0.  A snapshot with it is never outdated."""
+        self.wants_snapshot = False
+        """Whether it rejects the present leader's entries until it has such a snapshot."""
         self.configurations: list[tuple[int, Configuration]] = []
         """(index of the entry, configuration), ascending.  The first one is the snapshot's, or the group's
         first."""
@@ -302,6 +308,7 @@ class State:
             self.spare = ()
             self.needs_snapshot = []
         self.votes = {}
+        self.wants_snapshot = False
         self.leader_id = 0
 
     def become_follower(self, term: int, leader_id: int, now_ms: float) -> None:

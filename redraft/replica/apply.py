@@ -4,12 +4,14 @@ It follows commit in slices of whole entries, limited by bytes, and never waits.
 applied once each, in order; `applied_index` moves only after all of an entry's effects.  Time is the entry's
 clock and randomness its seed.  That time is never earlier than what imported slots saw in their former group
 (`SlotOwnership.clock_ms`).  Sessions decide which request batches execute (`sessions`).
+
+The node's witness is told which entry is being applied, so that a crash loop can be ended (`witness`).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from itertools import accumulate, takewhile
 from math import inf
 
@@ -28,6 +30,7 @@ from redraft.keyspace.observers import ChangeObserver
 from redraft.keyspace.slot_ownership import SplitPoint
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.log_view import LogView
+from redraft.replica.crash_guard import UNGUARDED, RequestFilter, decode_amended
 from redraft.replica.request import postpone_rest
 from redraft.replica.request_batch import (
     PayloadHeader,
@@ -41,6 +44,7 @@ from redraft.replica.request_batch import (
     expired_keys_max,
 )
 from redraft.replica.sessions import ENDED, Sessions
+from redraft.replica.witness import ENTRY, GROUP_BITS, Suspect
 from redraft.state.change_recorder import ChangeRecorder
 from redraft.state.eviction import evict
 from redraft.state.execute import execute_batch
@@ -73,6 +77,7 @@ class Applier:
         "clock_offset_ms",
         "cluster_semantics",
         "evicted_keys",
+        "guard",
         "is_waiting",
         "keyspace",
         "may_end_split",
@@ -99,7 +104,8 @@ class Applier:
         self.may_end_split: Callable[[int], bool] = lambda _child: True
         """Whether the slots of a new group may be deleted: this state is not needed to make that group's."""
         self.is_waiting = False
-        """Whether the next entry waits for that; who has refused it resets this."""
+        """Whether the next entry waits for that, or is set aside.  Whoever ends the wait resets this."""
+        self.guard = UNGUARDED
         self.evicted_keys = 0
         self.usage: Usage | None = None
         """What this node knows of the use of keys, for reads."""
@@ -118,31 +124,42 @@ class Applier:
         `may_apply` is asked just before each entry, and may end the slice.
         """
         assert self._log is not None
-        entries = self._log.slice(self.applied_index + 1, commit_index + 1, bytes_max)
+        first = self.applied_index + 1
+        for index in self.guard.indexes:  # an entry with an incident is a slice of its own
+            if index == first:
+                return self._apply_observed(self._log.slice(first, first + 1, 0)[0])
+            if first < index <= commit_index:
+                commit_index = index - 1
+        entries = self._log.slice(first, commit_index + 1, bytes_max)
         return self.apply_entries(entries if may_apply is None else takewhile(may_apply, entries))
+
+    def _apply_observed(self, entry: Entry) -> list[BatchResult]:
+        """Apply an entry during which this node has died before, unless that has happened too often."""
+        guard = self.guard
+        incident = guard.incident(entry.index)
+        if incident.sets_aside:
+            guard.set_aside, self.is_waiting = incident, True
+            return []
+        with guard.witness.observing(incident):
+            results = self.apply_entries((entry,))
+        guard.survived(incident)
+        return results
 
     def apply_entries(self, entries: Iterable[Entry]) -> list[BatchResult]:
         """Apply the entries that follow `applied_index`; one that requests a digest is the last."""
         results: list[BatchResult] = []
+        guard = self.guard
+        notes = guard.witness.words
         for entry in entries:
             assert entry.index == self.applied_index + 1, "entries are applied in order, once each"
             if entry.kind != _BATCHES and self._has_to_wait(entry):
                 break
             self.keyspace.index = entry.index
-            if entry.kind == _BATCHES:
+            notes[ENTRY] = entry.index << GROUP_BITS | guard.group
+            if entry.kind == _BATCHES and entry.index not in guard.indexes:
                 self._apply_batches(entry.data, results)
-            elif entry.kind == EntryKind.EXPIRE:
-                self._apply_expire(entry.data)
-            elif entry.kind == EntryKind.EVICT:
-                self._advance(decode_header(entry.data))
-                self.evicted_keys += evict(self.keyspace, *decode_evicted(entry.data))
-            elif entry.kind == EntryKind.END_SESSIONS:
-                self._end_sessions(entry.data)
-            elif entry.kind == EntryKind.CLOCK_OFFSET:
-                self._advance(decode_header(entry.data))
-                self.clock_offset_ms = decode_clock_offset(entry.data)
-            elif entry.kind == EntryKind.SPLIT:
-                self._apply_split(entry)
+            else:
+                self._apply_rare(entry, results)
             if self.keyspace.changes is not None:
                 self.keyspace.changes.end_change(entry.index)
             self.keyspace.recent_writes.end_entry(entry.index, len(self.keyspace.slots))
@@ -150,7 +167,35 @@ class Applier:
             self.keyspace.engine.commit(entry.index)
             if self.keyspace.digest_requested:
                 break
+        notes[ENTRY] = 0
+        if notes[guard.applied_word] < self.applied_index:  # noqa: PLR1730 - saves a call
+            notes[guard.applied_word] = self.applied_index
         return results
+
+    def _apply_rare(self, entry: Entry, results: list[BatchResult]) -> None:
+        if entry.kind == _BATCHES:
+            self._apply_filtered(self.guard.incident(entry.index).skipped, entry.data, results)
+        elif entry.kind == EntryKind.AMENDED:
+            self._apply_filtered(*decode_amended(entry.data), results)
+        elif entry.kind == EntryKind.EXPIRE:
+            self._apply_expire(entry.data)
+        elif entry.kind == EntryKind.EVICT:
+            self._advance(decode_header(entry.data))
+            self.evicted_keys += evict(self.keyspace, *decode_evicted(entry.data))
+        elif entry.kind == EntryKind.END_SESSIONS:
+            self._end_sessions(entry.data)
+        elif entry.kind == EntryKind.CLOCK_OFFSET:
+            self._advance(decode_header(entry.data))
+            self.clock_offset_ms = decode_clock_offset(entry.data)
+        elif entry.kind == EntryKind.SPLIT:
+            self._apply_split(entry)
+
+    def _apply_filtered(self, skipped: Collection[int], payload: bytes, results: list[BatchResult]) -> None:
+        witness, inner = self.guard.witness, self.keyspace.interceptor
+        self.keyspace.interceptor = RequestFilter(witness, skipped, inner)
+        self._apply_batches(payload, results)
+        self.keyspace.interceptor = inner
+        witness.note_request(Suspect())
 
     def begin_reads(self, clock_ms: int) -> int:
         """Return the time of reads, given the leader's clock; reservations that are over by then end."""

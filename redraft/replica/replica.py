@@ -299,6 +299,10 @@ class Replica:
             and self.group.group_id != TOPOLOGY_GROUP
         )
 
+    def applied_entries(self, first: int, end: int, bytes_max: int) -> list[Entry]:
+        """Return a slice of the log for replay elsewhere, which must leave out skipped requests too."""
+        return list(map(self.applier.guard.as_applied, self.raft.log.slice(first, end, bytes_max)))
+
     def apply(self, bytes_max: int, may_apply: Callable[[Entry], bool] | None = None) -> list[BatchResult]:
         """Apply one slice of what is committed."""
         results = self.applier.apply_slice(self.raft.commit_index, bytes_max, may_apply)

@@ -14,7 +14,7 @@
       WAIT            ticket u64, waited_ms u64, request
       PUBLISHED       shard u8, length u32 of the channel, channel, message
       LOAD_REPORT     msgpack (`redraft.balancer.load_reports`)
-      rows of _PACKED msgpack (`keyspace_messages`, `client_messages`, `snapshot_messages`)
+      rows of _PACKED msgpack (`keyspace_messages`, `client_messages`, `snapshot_messages`, `crash_messages`)
       replies         count u32, { length u32 } * count, reply * count
                       with flag SAME: count u32, then one reply that all are equal to
       CHUNK           with flag FIRST: total u64; then the next bytes of a frame of `total` bytes,
@@ -65,6 +65,7 @@ from redraft.raft.messages import (
     WithdrawSupport,
 )
 from redraft.transport.client_messages import Answer, ClientMessage, Question
+from redraft.transport.crash_messages import CrashMessage, Decision, SetAside
 from redraft.transport.keyspace_messages import (
     EvictRequest,
     Hold,
@@ -109,6 +110,7 @@ Message: TypeAlias = (
     | NodeMessage
     | KeyspaceMessage
     | ClientMessage
+    | CrashMessage
 )
 Buffer: TypeAlias = bytes | memoryview
 Frame: TypeAlias = bytes | list[Buffer]
@@ -181,6 +183,8 @@ _PACKED: Final[dict[type[Any], int]] = {
     SplitQuestion: 0x64,
     SplitAnswer: 0x65,
     Missed: 0x70,
+    SetAside: 0x72,
+    Decision: 0x73,
 }
 
 URGENT: Final = frozenset(

@@ -25,6 +25,7 @@ from redraft.raft.messages import (
     WithdrawSupport,
 )
 from redraft.transport.client_messages import Answer, CatchUp, ClientCommand, Invalidate, Question, Subscribed
+from redraft.transport.crash_messages import Decision, SetAside
 from redraft.transport.frames import REPLIES_MAX, FrameError, Message, decode, encode
 from redraft.transport.keyspace_messages import (
     EvictRequest,
@@ -124,6 +125,12 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (65535, Answer(7, 1), "3:4 5a 00 65535:2 92 07 01"),
     (65535, ProgressRequest(), "1:4 55 00 65535:2 90"),
     (65535, ProgressReply({1: 2}, 3, 4), "6:4 56 00 65535:2 93 81 01 02 03 04"),
+    (
+        7,
+        SetAside(9, 0, 1, False, "A", 0, True, [2], []),
+        "12:4 72 00 7:2 99 09 00 01 c2 a1 41 00 c3 91 02 90",
+    ),
+    (7, Decision(9, 0, (1,)), "5:4 73 00 7:2 93 09 00 91 01"),
     (65535, Missed([2, 3]), "4:4 70 00 65535:2 91 92 02 03"),
     (65535, VitalsRequest(), "1:4 5e 00 65535:2 90"),
     (65535, VitalsReply(b"k"), "4:4 5f 00 65535:2 91 c4 01 6b"),

@@ -34,6 +34,7 @@ from redraft.topology.state import (
 )
 
 if TYPE_CHECKING:
+    from redraft.node.control.crash_loops import CrashLoops
     from redraft.node.control.fills import Fills
     from redraft.node.control.group_lifecycle import GroupLifecycle
     from redraft.node.control.topology_client import TopologyClient
@@ -73,6 +74,7 @@ class Reconciler:
         "_checked_ms",
         "_client",
         "_context",
+        "_crash_loops",
         "_fills",
         "_heartbeat",
         "_hosted",
@@ -99,6 +101,7 @@ class Reconciler:
         heartbeat: Heartbeat,
         fills: Fills,
         work: PendingWork,
+        crash_loops: CrashLoops,
     ) -> None:
         self._context = context
         self._address = startup.address
@@ -112,6 +115,7 @@ class Reconciler:
         self._heartbeat = heartbeat
         self._fills = fills
         self._work = work
+        self._crash_loops = crash_loops
         self._reconciled_ms = self._checked_ms = 0.0
         self._checked: Topology | None = None
         """The topology as of the last look."""
@@ -214,11 +218,22 @@ class Reconciler:
                 log.info("group %d has moved to other nodes: dropped the local replica", record.group_id)
         elif replica.leads:
             self._end_sessions(replica)
-            if not self._is_being_split(replica) and self._may_fill(record, replica):
+            is_held = self._is_being_split(replica) or self._may_lose_last_copy(record, replica)
+            if not is_held and self._may_fill(record, replica):
                 self._take_step(replica, record.voters, ())
             if record.reconfiguring and raft.is_settled and is_settled(raft.configuration, record.voters):
                 index = max(raft.configuration_index, raft.log.first_index - 1)
                 self._client.put(Settled(record.group_id, record.placed, index, raft.log.term(index)))
+
+    def _may_lose_last_copy(self, record: GroupRecord, replica: Replica) -> bool:
+        """Whether some replicas are set aside, and one that may be the furthest ahead is to leave."""
+        reports = self._crash_loops.reports.get(record.group_id, {})
+        if not (reports or replica.applier.guard.set_aside):
+            return False
+        behind = {node for node, report in reports.items() if report.ahead}
+        leaving = {each.node_id for each in self._topology.current.nodes if each.leaving}
+        lost = {node for node in leaving - {self._context.node_id} if not self._heartbeat.in_touch(node)}
+        return bool(set(replica.raft.configuration.voters).difference(record.voters, behind, lost))
 
     def _is_being_split(self, replica: Replica) -> bool:
         """Whether a new group is to get its first state from this group's present voters."""

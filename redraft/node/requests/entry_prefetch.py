@@ -16,7 +16,9 @@ from redraft.base.limits import MIB
 from redraft.engine.store_reader import NotCachedError
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.raft.entry import Entry, EntryKind
+from redraft.replica.crash_guard import UNGUARDED
 from redraft.replica.request_batch import decode_batches, decode_evicted, decode_header, expired_keys_max
+from redraft.replica.witness import ENTRY, GROUP_BITS
 from redraft.state.preload import preload, preload_expiry
 
 if TYPE_CHECKING:
@@ -36,6 +38,7 @@ class EntryPrefetch:
     __slots__ = (
         "_by_index",
         "_for_expiry",
+        "_guard",
         "_has_expired",
         "_keyspace",
         "_prefetcher",
@@ -48,6 +51,7 @@ class EntryPrefetch:
         """`wake` is called when apply can go on."""
         self._prefetcher = prefetcher
         self._wake = wake
+        self._guard = UNGUARDED
         self._keyspace: Keyspace | None = None
         self._by_index: dict[int, Prefetch] = {}
         self._for_expiry: Prefetch | None = None
@@ -71,7 +75,7 @@ class EntryPrefetch:
     def look_ahead(self, replica: Replica) -> None:
         """Begin to fetch for entries that are in the log, committed or not."""
         engine, log, applied_index = self._engine_of(replica), replica.raft.log, replica.applier.applied_index
-        if not engine.reader.is_cold:
+        if not engine.reader.is_cold or self._guard.set_aside:
             return
         first = max(min(self._seen_index, log.last_index), applied_index, log.first_index - 1) + 1
         last = min(log.last_index, applied_index + AHEAD_ENTRIES_MAX)
@@ -118,6 +122,7 @@ class EntryPrefetch:
         engine = cast("DurableEngine", keyspace.engine)
         if keyspace is not self._keyspace:
             self.reset()
+            self._guard = replica.applier.guard
             self._keyspace, engine.reader.fetcher = keyspace, self._prefetcher
         return engine
 
@@ -130,6 +135,14 @@ class EntryPrefetch:
         return is_loaded
 
     def _load(self, entry: Entry) -> bool:
+        """Call `_preload`, which runs handlers.  An entry at which the node has died does without it."""
+        guard = self._guard
+        guard.witness.words[ENTRY] = entry.index << GROUP_BITS | guard.group
+        is_loaded = entry.index in guard.indexes or self._preload(entry)
+        guard.witness.words[ENTRY] = 0
+        return is_loaded
+
+    def _preload(self, entry: Entry) -> bool:
         """Return whether an entry may be applied now; otherwise threads fetch for it, or it needs a turn."""
         keyspace, prefetch = self._keyspace, self._by_index.get(entry.index)
         assert keyspace is not None

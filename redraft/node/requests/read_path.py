@@ -279,11 +279,12 @@ class ReadPath:
         if not queue.has_room():
             return
         self._request_id += 1
-        if gateway.replica is not None and gateway.replica.is_voter and self._health.has_room(0):
+        replica = gateway.replica
+        if replica and replica.is_voter and not replica.applier.guard.set_aside and self._health.has_room(0):
             if self.delay.is_over(count_connections(queue.pending)):
                 queue.begin(self._request_id, 0, 0, now_ms())
                 self._links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
-                if gateway.replica.applier.applied_index < gateway.replica.raft.commit_index:
+                if replica.applier.applied_index < replica.raft.commit_index:
                     self._work.to_apply[gateway] = None  # while the request is under way
         elif queue.pending and self._context.clients.over_memory:
             _restart_wait(queue.pending, now_ms())  # it is not for a leader

@@ -9,6 +9,7 @@
     DIR/password    the password of the node's local user; a new one at each start
     DIR/flags       in a container, the flags and the file of the last start, in JSON; for commands there
     DIR/duplicate   exists if the node was still linked at another address; only an operator removes it
+    DIR/witness     which log entry is being applied (`witness_file`)
     DIR/reserve     space for a new version of these files on a full disk; unused otherwise
     DIR/log/        the write-ahead log (`redraft.wal`)
     DIR/snapshots/  the newest snapshot of each group (`redraft.snapshot`)
@@ -48,6 +49,7 @@ from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.base.process_config import PROCESSES
 from redraft.commands import semantics
 from redraft.node.startup.topology_file import TOPOLOGY, TOPOLOGY_CHANGES, TopologyFile
+from redraft.replica.witness import Incident
 from redraft.topology.records import Topology
 
 FORMAT: Final = 1
@@ -60,6 +62,7 @@ CLOCK: Final = "clock"
 EXPORT: Final = "export"
 SEMANTICS: Final = "semantics"
 DUPLICATE: Final = "duplicate"
+WITNESS: Final = "witness"
 REPLACED: Final = (
     IDENTITY,
     TOPOLOGY,
@@ -72,16 +75,16 @@ REPLACED: Final = (
     DUPLICATE,
 )
 """Files that are replaced as a whole, by way of NAME.new."""
-OWN: Final = frozenset(
-    (LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, PROCESSES, *REPLACED, *(f"{name}.new" for name in REPLACED))
-)
+OWN: Final = frozenset((LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, PROCESSES, WITNESS, *REPLACED)) | {
+    f"{name}.new" for name in REPLACED
+}
 DAMAGED: Final = "damaged"
 """Name of the folder to which `redraft rebuild` moves a damaged node; later ones get a number."""
 FORMER: Final = "former-"
 """With the beginning of a hex id: the folder to which `retire` moves that node."""
 NODE_FILES: Final = (
     *(LOG, SNAPSHOTS, ENGINE, EXPORT),
-    *(PEERS, CLOCK, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE),
+    *(PEERS, CLOCK, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE, WITNESS),
 )
 """What goes with a node's identity when it is set aside."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -137,6 +140,7 @@ class Identity(msgspec.Struct, frozen=True):
     `protected`: the cluster was founded by a release with protected mode.  `founded_with_users`: nobody gets
     in until the topology has the users of the founders' settings.
     `founding_semantics`: the newest semantics version that all founders knew; 0 before release 0.3.
+    `incidents` are the log entries during which the node has died, with the requests that it must skip.
 
     The rest matters only until the stage is FORMED (`redraft.node.startup.stages`).  `has_waited`: it was
     started with other nodes.  `awaited` are the addresses that it was given and has not found to be new.
@@ -165,6 +169,7 @@ class Identity(msgspec.Struct, frozen=True):
     must_join: bool = False
     withdrawn: bool = False
     abandoned: str = ""
+    incidents: tuple[Incident, ...] = ()
 
     @property
     def member_id(self) -> int:

@@ -103,7 +103,7 @@ class BackupHolds:
         hold.close_stream()
         self._check_log(name, group, replica, after)
         hold.index, last = after, min(last, replica.applier.applied_index)
-        return replica.raft.log.slice(after + 1, last + 1, READ_BYTES) if after < last else []
+        return replica.applied_entries(after + 1, last + 1, READ_BYTES) if after < last else []
 
     def _check_log(self, name: bytes, group: int, replica: Replica, after: int) -> None:
         if after + 1 < replica.raft.log.first_index:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.replica.crash_guard import CrashGuard
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from redraft.raft.configuration import Configuration
     from redraft.replica.apply import Applier
     from redraft.replica.replica import Replica
+    from redraft.replica.witness import Witness
     from redraft.topology.cluster_map import Group
 
 log = logging.getLogger("redraft.node")
@@ -34,7 +36,7 @@ class HostedReplicas:
     """One node's; `replicas` has them by group."""
 
     __slots__ = (
-        "_awake", "_failure", "_gateways", "_leaders", "_loader", "_log", "_metadata", "_work",
+        "_awake", "_failure", "_gateways", "_leaders", "_loader", "_log", "_metadata", "_witness", "_work",
         "before_log_loss", "before_release", "installed_count", "lends", "may_end_split", "replicas",
         "topology_installed",
     )  # fmt: skip
@@ -50,6 +52,7 @@ class HostedReplicas:
         leaders: GroupLeaders,
         work: PendingWork,
         awake: Awake,
+        witness: Witness,
     ) -> None:
         self.replicas = replicas
         self._gateways = gateways
@@ -59,6 +62,8 @@ class HostedReplicas:
         self._leaders = leaders
         self._awake = awake
         self._work = work
+        self._witness = witness
+        self._review_incidents()
         self._failure = ""
         self.installed_count = 0
         """How many snapshots took the place of a replica's state."""
@@ -72,12 +77,27 @@ class HostedReplicas:
         """Whether a group's snapshot and log have to stay as they are (`divisions`)."""
         self.may_end_split: Callable[[int, int], bool] = lambda _parent, _child: True
 
+    def _review_incidents(self) -> None:
+        """Forget the incidents whose entries the log on disk no longer has, and add that of the last run."""
+        for group, index in list(self._witness.incidents):
+            if index < self._log.group(group).first_index:
+                del self._witness.incidents[group, index]
+        if (last := self._witness.take_last_death()) is not None:
+            log.warning("group %d: the last process ended while it applied entry %d", last.group, last.index)
+
     def group(self, number: int) -> Group:
         """Return a group as the node's map has it."""
         return self._gateways[number].group
 
     def watch(self, replica: Replica) -> None:
-        """Let a replica's state ask before it deletes slots that were split off."""
+        """Let a replica's state report to the witness, and ask before it deletes slots of a split."""
+        guard = replica.applier.guard = CrashGuard(self._witness, replica.group.group_id)
+        for index in guard.indexes:
+            is_kept = replica.raft.log.first_index <= index <= replica.applier.applied_index
+            if is_kept and guard.incident(index).sets_aside:
+                # A crash has interrupted the installation of a snapshot.  This node does not know how the
+                # entry was applied, so no backup may get it from here.
+                replica.raft.log.compact(index)
         replica.applier.may_end_split = partial(self._may_end_split, replica.group.group_id)
 
     def _may_end_split(self, parent: int, child: int) -> bool:

@@ -105,7 +105,7 @@ class LogArchiver:
                     break
                 if first > (wanted := index + 1 if index else replica.opened_log.start):
                     self._note_hole(group, wanted)
-                entries = replica.raft.log.slice(first, end + 1, FRAME_BYTES)
+                entries = replica.applied_entries(first, end + 1, FRAME_BYTES)
                 index = entries[-1].index
                 yield Frame(Kind.ENTRIES, encode_entries(entries), group, first, index)
         if watermarks:

@@ -173,6 +173,7 @@ class ReplicaLoader:
         old = replica.applier
         self._storage.release(replica.group.group_id)
         new, _header = self._load(replica.group, replica.raft.log)
+        new.guard = old.guard
         while new.applied_index < old.applied_index:
             new.apply_slice(old.applied_index, APPLY_SLICE_BYTES)
             new.keyspace.digest_requested = False

@@ -194,7 +194,7 @@ class SnapshotReceiver:
         for group, incoming in list(self._incoming.items()):
             raft = incoming.replica.raft
             has_entries = incoming.offer.index <= raft.commit_index and not raft.is_uninitialized
-            if has_entries or now_ms - incoming.heard_ms > KEEP_MS:
+            if (has_entries and not raft.stalled_index) or now_ms - incoming.heard_ms > KEEP_MS:
                 self.drop(group)
         self._advance_all()
 

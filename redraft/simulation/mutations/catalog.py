@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 from redraft.simulation.mutations import (
     busy_mutations,
+    crash_mutations,
     disk_mutations,
     field_mutations,
     migration_mutations,
@@ -19,6 +20,7 @@ from redraft.simulation.mutations.registry import MUTATIONS, Mutation
 from redraft.simulation.scenarios import (
     blocking,
     busy_nodes,
+    crash_loops,
     disks,
     expiring_fields,
     layouts,
@@ -41,6 +43,7 @@ MODULES = (
     raft_mutations,
     node_mutations,
     busy_mutations,
+    crash_mutations,
     disk_mutations,
     field_mutations,
     migration_mutations,
@@ -65,6 +68,10 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "membership-change-in-one-step": (raft.only_new_voters_answer, Checker.MEMBERSHIP),
     "replica-without-log-takes-part": (raft.replica_returns, Checker.LINEARIZABILITY),
     "semantics-unknown-to-a-member": (raft.one_old_node, Checker.SEMANTICS),
+    "skip-without-all-replicas": (crash_loops.only_survivor_is_down, Checker.CRASH_LOOPS),
+    "earlier-apply-forgotten": (crash_loops.applied_request_crashes_at_replay, Checker.CRASH_LOOPS),
+    "kill-counts-as-crash": (crash_loops.kills_during_one_entry, Checker.CRASH_LOOPS),
+    "set-aside-replica-not-rebuilt": (crash_loops.request_crashes_some_replicas, Checker.CONVERGENCE),
     "stale-fetch-kept": (disks.fetch_overtaken_by_checkpoint, Checker.LINEARIZABILITY),
     "read-before-apply": (requests.lagging_follower, Checker.LINEARIZABILITY),
     "read-index-before-noop": (requests.new_leader_is_read, Checker.LINEARIZABILITY),

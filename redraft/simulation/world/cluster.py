@@ -199,6 +199,8 @@ class Cluster:
         process.close_connections()
         machine.process = None
         reverted = machine.files.crash(power=process.loses_power)
+        if process.loses_power:
+            machine.witness.reset(machine.clock.wall_ms())
         silent = process.loses_power and self.rng.random() < 0.5
         event = f"power cut, {reverted} sectors reverted" if process.loses_power else why
         self.trace_event(number, event)

@@ -38,6 +38,7 @@ from redraft.raft.log_view import LogView
 from redraft.raft.messages import Busy
 from redraft.replica.apply import Applier
 from redraft.replica.request import Request
+from redraft.replica.witness import Witness
 from redraft.server.execution.redirects import Redirects
 from redraft.simulation.world.clock import SimulatedClock
 from redraft.simulation.world.cold_reads import COLD_SHARE, ColdReads
@@ -130,6 +131,10 @@ class KilledError(BaseException):
     """The process was killed.  A BaseException, so that no handler in the node catches it."""
 
 
+class PlantedError(MemoryError):
+    """A scenario has planted a fatal bug in a handler."""
+
+
 class ClusterHooks(Protocol):
     """What machines and processes use of `redraft.simulation.world.cluster.Cluster`."""
 
@@ -178,6 +183,7 @@ class Machine:
         "semantics",
         "sync_latency_us",
         "turn_duration_us",
+        "witness",
     )
 
     def __init__(self, number: int, member: Member, clock: SimulatedClock, rng: random.Random) -> None:
@@ -198,6 +204,7 @@ class Machine:
         self.file_format = "tables"
         """Of the stores that it opens; machines with the same send each other their files."""
         self.metadata = SimulatedMetadata()
+        self.witness = Witness()
         self.corrupted = False
         """Whether its disk may have other data than was written."""
         self.load_fails = False
@@ -317,6 +324,7 @@ class Process:
                 rng=random.Random(rng.getrandbits(64)),
                 first_start=machine.incarnation == 1,
                 read_threads=self.cold_reads,
+                witness=machine.witness,
             )
         Checker.RECOVERY.require(
             machine.corrupted or not any(path.endswith(SUFFIX_DAMAGED) for path in files.paths()),
@@ -459,6 +467,8 @@ class Process:
             action()
         except KilledError:
             self._cluster.process_died(self, "killed before an effect")
+        except PlantedError:
+            self._cluster.process_died(self, "crashed in a planted bug")
         except RedraftError as error:
             self.found_corruption = isinstance(error, CorruptionError)
             Checker.RECOVERY.require(

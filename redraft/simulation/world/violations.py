@@ -18,6 +18,7 @@ class Checker(Enum):
     SLOTS = "slots"
     SEMANTICS = "semantics"
     LOCK_RULES = "lock rules"
+    CRASH_LOOPS = "crash loops"
     ASSERTIONS = "assertions"
     """The node's own, and any other exception."""
 

@@ -1,0 +1,103 @@
+"""The witness of a real process (`redraft.replica.witness`), in a memory-mapped file of the data directory.
+
+    file = the witness's memory, the machine's boot id, what faulthandler wrote about a fatal signal
+
+The file is never synced, so it counts only until the machine restarts.  Incidents are part of the identity.
+
+The kernel's OOM killer and a liveness probe end a process in the same way as an operator's `kill -9`.  To
+tell them apart, an entry that keeps being interrupted runs under limits that the process notices first.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import logging
+import mmap
+import os
+import resource
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from redraft.base.cgroups import read_or_empty
+from redraft.base.errors import DirectoryError
+from redraft.base.system_memory import reachable_data_bytes
+from redraft.node.startup.data_directory import BOOT_ID, WITNESS, DataDirectory, describe_failure
+from redraft.replica.witness import DIED, KILLS_BEFORE_LIMITS, WITNESS_BYTES, Incident, Witness
+
+ENTRY_CPU_S_MAX: Final = 90.0
+"""An entry under limits counts as an endless loop after this time.  The chart's probe waits for 120 s."""
+TRACE_BYTES_MAX: Final = 16 * 1024
+
+log = logging.getLogger("redraft.node")
+
+
+class WitnessFile(Witness):
+    """Opens or creates the file; raises DirectoryError."""
+
+    def __init__(self, directory: DataDirectory, *, first_start: bool) -> None:
+        self._directory = directory
+        boot_id = read_or_empty(BOOT_ID).encode()
+        with self._reporting_errors():
+            self._file = os.open(directory.path / WITNESS, os.O_RDWR | os.O_CREAT, 0o600)
+            os.posix_fallocate(self._file, 0, WITNESS_BYTES)
+            super().__init__(memoryview(mmap.mmap(self._file, WITNESS_BYTES)), directory.identity.incidents)
+            tail = os.pread(self._file, TRACE_BYTES_MAX, WITNESS_BYTES)
+            if first_start or not tail.startswith(boot_id):
+                self.reset(0 if first_start else time.time() * 1000)
+            elif trace := tail.removeprefix(boot_id).decode(errors="replace"):
+                log.error("the last process of this node was ended by a signal:\n%s", trace.rstrip())
+                self.words[DIED] = "Bus error" not in trace  # a failing disk causes that in a mapped file
+            os.pwrite(self._file, boot_id, WITNESS_BYTES)
+            os.ftruncate(self._file, os.lseek(self._file, WITNESS_BYTES + len(boot_id), os.SEEK_SET))
+
+    @contextmanager
+    def _reporting_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise DirectoryError(describe_failure(self._directory.path, error)) from error
+
+    def save(self, incident: Incident) -> None:
+        """See `Witness.save`; raises DirectoryError."""
+        super().save(incident)
+        with self._reporting_errors():
+            self._directory.save(replace(self._directory.identity, incidents=tuple(self.incidents.values())))
+
+    @contextmanager
+    def observing(self, incident: Incident, /) -> Iterator[None]:
+        """Also record fatal signals, and an exit that bypasses exceptions."""
+        exit_now = os._exit
+
+        def record_exit(status: int) -> None:
+            self.words[DIED] = True
+            exit_now(status)
+
+        with super().observing(incident), ExitStack() as undo:
+            undo.callback(faulthandler.enable if faulthandler.is_enabled() else faulthandler.disable)
+            faulthandler.enable(self._file, all_threads=False)
+            undo.callback(setattr, os, "_exit", exit_now)
+            os._exit = record_exit  # type: ignore[assignment]
+            if incident.kills >= KILLS_BEFORE_LIMITS:
+                self._set_limits(undo)
+            yield
+
+    def _set_limits(self, undo: ExitStack) -> None:
+        soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
+        reachable = reachable_data_bytes(Path("/proc/self"))
+        if reachable is not None and (soft == resource.RLIM_INFINITY or reachable < soft):
+            undo.callback(resource.setrlimit, resource.RLIMIT_DATA, (soft, hard))
+            resource.setrlimit(resource.RLIMIT_DATA, (reachable, hard))
+        undo.callback(faulthandler.unregister, signal.SIGPROF)
+        faulthandler.register(signal.SIGPROF, self._file, chain=True)  # the default action ends the process
+        undo.callback(signal.setitimer, signal.ITIMER_PROF, 0)
+        signal.setitimer(signal.ITIMER_PROF, ENTRY_CPU_S_MAX)
+
+    def close(self) -> None:
+        """Close the file.  The mapping lasts as long as a replica refers to it."""
+        os.close(self._file)

@@ -1,0 +1,77 @@
+"""A fatal bug in one command's handler, and the checker of the rules for crash loops.
+
+The checker compares what nodes have recorded with what the handler has really done:
+
+- A replica is set aside only after the bug has crashed its node often enough.  Kills don't count.
+- No request is both executed and skipped, whichever nodes do so and in whichever order.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from redraft.commands.context import Context
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.replica.witness import DEATHS_MAX
+from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.simulation.world.cluster import Cluster
+from redraft.simulation.world.machine import KilledError, PlantedError, Process
+from redraft.simulation.world.violations import Checker
+
+GROUP: Final = 1
+_COMMAND: Final = COMMANDS_BY_NAME[b"bitfield"]
+"""This command has no version in C, so its handler always runs."""
+
+
+class PlantedBug:
+    """Makes `request` crash the nodes in `crashes`.  The nodes in `kills` are killed while they run it."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._handler = _COMMAND.handler
+        self.key = b"poison" + tags_of_group(cluster, GROUP)[0]
+        self.request = [b"BITFIELD", self.key, b"INCRBY", b"u8", b"0", b"1"]
+        self.crashes: set[int] = set()
+        self.kills: set[int] = set()
+        self.crashed = Counter[int]()
+        self.executed_by: set[int] = set()
+        self.index = 0
+        """The entry with the request, once a node has come to it."""
+        cluster.on_turn.append(self._check)
+
+    @contextmanager
+    def planted(self) -> Iterator[None]:
+        """Replace the handler for a while."""
+        object.__setattr__(_COMMAND, "handler", self._handle)
+        try:
+            yield
+        finally:
+            object.__setattr__(_COMMAND, "handler", self._handler)
+
+    def _handle(self, ctx: Context, words: list[bytes]) -> bytes:
+        for process in self._cluster.processes if words == self.request else ():
+            if process.node.api.keyspace_of(GROUP) is ctx.keyspace:
+                self.index = ctx.keyspace.index
+                if process.number in self.kills:
+                    raise KilledError
+                if process.number in self.crashes:
+                    self.crashed[process.number] += 1
+                    raise PlantedError
+                self.executed_by.add(process.number)
+        assert self._handler is not None
+        return self._handler(ctx, words)
+
+    def _check(self, process: Process) -> None:
+        number = process.number
+        for incident in process.machine.witness.incidents.values():
+            Checker.CRASH_LOOPS.require(
+                not incident.sets_aside or self.crashed[number] >= DEATHS_MAX,
+                f"node {number} has set a replica aside after {self.crashed[number]} crashes",
+            )
+            Checker.CRASH_LOOPS.require(
+                not (incident.skipped and self.executed_by),
+                f"node {number} skips a request that nodes {sorted(self.executed_by)} have executed",
+            )
