@@ -273,6 +273,8 @@ class Commit:
 
     def _obstacle(self, *, in_order: bool) -> bytes | None:
         if not all(map(self._node.has_leader, self._branches)):
+            if refusal := max(map(self._node.refusal_of, self._branches)):
+                raise AbortError(refusal)
             return error(NO_LEADER)
         for group, own in self._branches.items() if in_order else ():
             if stalled_by := self._coordinator.lock_waits.stalled_by(group, *locks_of(own)):

@@ -153,6 +153,8 @@ _REDRAFT = (
     _manage("redraft|merge-groups", 4, _ADMIN,
             summary="Migrates all slots of a group to another group, then drops it",
             usage="from-group-id group-id", no_multi=True),
+    _manage("redraft|resume-group", 5, _ADMIN, usage="group-id entry RETRY|SKIP|ACCEPT-LOSS", no_multi=True,
+            summary="Lets a group that is set aside retry an entry, or skip the request that crashes it"),
     _manage("redraft|drop-group", 3, _ADMIN, summary="Drops a group that has no slots",
             usage="group-id", no_multi=True),
     _manage("redraft|defrag", -2, _ADMIN, usage="[STATUS]",

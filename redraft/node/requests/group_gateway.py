@@ -91,6 +91,7 @@ class GroupGateway:
         "group",
         "group_id",
         "reads",
+        "refusal",
         "replica",
         "route",
         "writes",
@@ -104,6 +105,8 @@ class GroupGateway:
         self.replica = replica
         self.route: Route | None = None
         """As of the last `pump`."""
+        self.refusal = b""
+        """The reply to all requests while the group is set aside (`redraft.node.control.crash_loops`)."""
         self._expiry_index = 0
         """The entry that removes expired keys; another is proposed once it is applied."""
         self._expiry_keys_left = 0
@@ -171,6 +174,8 @@ class GroupGateway:
 
     def find_route(self) -> Route | None:
         """Return the way to the group's leader as of now, None while there is none."""
+        if self.refusal:
+            return None
         services, replica = self._services, self.replica
         if replica is None:
             leader, term = services.liveness.claimed_leader(self.group_id)
@@ -260,6 +265,9 @@ class GroupGateway:
 
     def tick(self, now_ms: float) -> None:
         """While requests are unanswered: see to those that wait too long, or whose answer was lost."""
+        if self.refusal:
+            for request in (*self.reads.take_all(), *self.writes.proposals.close()):
+                request.fail(self.refusal)
         self.writes.tick(now_ms)
         self.reads.tick(now_ms)
         if self.writes.was_refused:

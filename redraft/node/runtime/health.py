@@ -106,7 +106,8 @@ class Health:
         before, replicas = self._committed, self._context.awake.replicas
         self._committed = {group: replica.raft.commit_index for group, replica in replicas.items()}
         self.is_lagging = before is None or any(
-            replica.applier.applied_index < before.get(group, 0) for group, replica in replicas.items()
+            replica.applier.applied_index < before.get(group, 0) and not replica.applier.guard.set_aside
+            for group, replica in replicas.items()
         )
 
     def used_bytes(self) -> int:

@@ -13,9 +13,9 @@ import msgspec
 from redraft.base.recent_log import RECENT_LOG
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX, not_upgraded
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from redraft.replica.topology_applier import topology_request
-from redraft.server.protocol.resp_encoder import Value
+from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import Handler, Reply
 from redraft.server.sessions.session import Session
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
@@ -91,6 +91,16 @@ def _drop_group(connection: Session, args: list[bytes]) -> Value | Reply:
     return _submit(connection, DropGroup(group))
 
 
+def _resume_group(connection: Session, args: list[bytes]) -> Value:
+    node, (group, index), how = connection.front.node, _parse_ids(args[2:4]), args[4].upper()
+    if how not in {b"RETRY", b"SKIP", b"ACCEPT-LOSS"}:
+        raise CommandError(SYNTAX)
+    if node.semantics < RELEASE_0_4:
+        raise CommandError(not_upgraded(b"redraft resume-group"))
+    node.crash_loops.decide(group, index, skips=how != b"RETRY", accepts_loss=how == b"ACCEPT-LOSS")
+    return OK
+
+
 def _defrag(connection: Session, args: list[bytes]) -> Value:
     defrag = connection.front.node.defrag
     if len(args) == 2:
@@ -157,6 +167,7 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"move-slots": _move_slots,
     b"recent-log": _recent_log,
     b"remove-node": _remove_node,
+    b"resume-group": _resume_group,
     b"split-group": _split_group,
     b"undrain-node": _drain_node,
 }
