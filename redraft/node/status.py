@@ -59,7 +59,7 @@ def status_in_parts(node: Node, *, own: bool = False) -> tuple[dict[str, Any], I
         "uptime_s": round((context.now_ms() - context.started_ms) / 1000, 3),
         "over_memory": node.health.over_memory,
         "disk_full": node.health.is_full,
-        "clock_offset_ms": round(node.heartbeat.wall_offset_ms, 1),
+        "clock_offset_ms": round(0 - node.heartbeat.wall_offset_ms, 1),
         **({} if own else _members_status(node)),
         "groups": [],
         "topology": _group_status(node, node.gateways[TOPOLOGY_GROUP].group, moving),
@@ -215,7 +215,7 @@ def info_of(node: Node) -> dict[str, dict[str, object]]:
         "raft_groups_led": sum(replica.leads for replica in replicas.values()),
         "raft_peers_connected": sum(1 for _peer in node.links.by_peer),
         "raft_read_rounds": node.read_rounds.count,
-        "raft_clock_offset_ms": round(node.heartbeat.wall_offset_ms, 1),
+        "raft_clock_offset_ms": round(0 - node.heartbeat.wall_offset_ms, 1),
     }
     for group_id, replica in replicas.items():
         core = replica.raft

@@ -88,6 +88,8 @@ def test_overview_and_metrics_tell_of_disks_and_clocks(site, monkeypatch):
         assert words in text
     assert site.metrics(1)["redraft_log_stall_seconds"] >= 2
     assert site.metrics(2)["redraft_clock_offset_seconds"] == pytest.approx(5, abs=0.5)
+    assert float(site.client(2).info("raft_clock_offset_ms")) == pytest.approx(5000, abs=500)
+    assert site.fronts[2].node.status()["clock_offset_ms"] == pytest.approx(5000, abs=500)
     assert site.metrics(site.cluster.leader(2))["redraft_peer_lag_entries", "1"] > 0
     assert site.metrics(3)["redraft_disk_full"] == 1
 
