@@ -27,6 +27,7 @@ from redraft.base.setting_types import (
     SAVE_POINTS,
     SIZE,
     Setting,
+    local_path,
 )
 from redraft.base.settings import SETTING_BY_NAME
 
@@ -162,7 +163,7 @@ def _set_paths(values: dict[str, object], lines: dict[str, Directive]) -> list[s
     directory = Path(str(values.get("dir", "")))
     for name, value in values.items():
         if SETTING_BY_NAME[name].kind in (OPTIONAL_PATH, OPTIONAL_DIRECTORY) and value:
-            values[name] = directory / str(value)
+            values[name] = directory / local_path(str(value))
     values["dir"] = directory / SETTING_BY_NAME["dir"].default
     files = [
         directory / (_text(lines[name]) if name in lines else IMMUTABLE[name])

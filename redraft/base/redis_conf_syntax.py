@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from redraft.base.errors import ConfigError
+from redraft.base.setting_types import local_path
 
 INCLUDE_DEPTH_MAX: Final = 8
 _WORD: Final = re.compile(r"""([^\s"']*)(?:"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*+)')?(?:\s+|$)""", re.ASCII)
@@ -50,7 +51,7 @@ def directives_in(path: Path, text: str, read: Callable[[Path], str]) -> Iterato
         for number, line in _lines(text):
             found = _directive(line, f"{path}:{number}")
             if found.name == "dir":
-                directory /= " ".join(found.words)
+                directory /= local_path(" ".join(found.words))
                 yield found._replace(words=[str(directory)])
             elif found.name != "include":
                 yield found

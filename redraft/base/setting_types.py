@@ -167,9 +167,18 @@ def _log_format(value: str) -> str:
     return "text" if word in ("legacy", "logfmt") else word  # Valkey's names
 
 
+def local_path(text: str) -> Path:
+    """Return a path, or raise ConfigError for a URL.  The error omits the URL, which may have a password."""
+    if url := re.match(r"\s*([A-Za-z][A-Za-z0-9+.:-]*://)", text):
+        raise ConfigError(
+            f"A URL ({url[1]}...) can't be used here. Give a path on a local or mounted file system."
+        )
+    return Path(text)
+
+
 def _optional_path(text: str) -> Path | None:
     try:
-        return Path(text).expanduser() if text.strip() else None
+        return local_path(text).expanduser() if text.strip() else None
     except RuntimeError:  # ~name, and there is no such user
         raise ValueError(text) from None
 
@@ -259,7 +268,7 @@ ADDRESSES = SettingType(
 OPTIONAL_ANNOUNCED = SettingType(
     "HOST[:PORT[:PRIMARY:REPLICA]]", "HOST[:PORT...]", _optional_announced, _show_optional
 )
-PATH = SettingType("a path", "DIR", lambda text: Path(text).expanduser())
+PATH = SettingType("a path", "DIR", lambda text: local_path(text).expanduser())
 OPTIONAL_PATH = SettingType("a path", "FILE", _optional_path, _show_optional)
 OPTIONAL_DIRECTORY = OPTIONAL_PATH._replace(placeholder="DIR")
 

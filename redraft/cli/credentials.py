@@ -20,6 +20,7 @@ from redraft.base.address import Address
 from redraft.base.config_loader import read_password
 from redraft.base.errors import ConfigError
 from redraft.base.local_login import LOCAL_LOGIN, LOCAL_USER
+from redraft.cli.local_path import LocalPath
 from redraft.cli.own_node import own_node
 
 HOW_TO_LOG_IN: Final = (
@@ -51,7 +52,7 @@ def login_options(command: Any) -> Any:
     def keep(context: click.Context, option: click.Parameter, value: object) -> None:
         context.meta.setdefault(_OPTIONS, {})[option.name] = value
 
-    path = click.Path(path_type=Path)
+    path = LocalPath()
     options: dict[str, dict[str, Any]] = {
         "--user": {
             "envvar": "REDRAFT_USER",

@@ -26,6 +26,7 @@ from redraft import __version__
 from redraft.base.address import Address, parse_address
 from redraft.base.errors import DirectoryError, RedraftError
 from redraft.base.settings import SETTINGS
+from redraft.cli.local_path import LocalPath
 from redraft.cli.node_client import NoAnswerError, send_command
 from redraft.cli.options import at_option, timeout_option
 from redraft.cli.status_report import AT_ONCE_MAX, fetch_report
@@ -72,12 +73,12 @@ _PARTS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
 
 
 @click.command()
-@click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("file", required=False, type=LocalPath(dir_okay=False))
 @at_option
 @click.option(
     "--dir",
     "directory",
-    type=click.Path(path_type=Path, file_okay=False),
+    type=LocalPath(file_okay=False),
     help="Also list the files in this data directory. This works even if no node responds.",
 )
 @timeout_option(5.0)

@@ -12,6 +12,7 @@ from redraft.base.plurals import counted
 from redraft.base.units import format_size
 from redraft.cli.backup import file_errors, work_dir_option
 from redraft.cli.endpoint import node_endpoint
+from redraft.cli.local_path import LocalPath
 from redraft.cli.options import at_option, timeout_option
 from redraft.cli.progress import Progress
 from redraft.commands.generic.dialects import Dialect
@@ -21,7 +22,7 @@ from redraft.transfer.reporter import Reporter
 
 
 @click.command("export")
-@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@click.argument("file", type=LocalPath(dir_okay=False))
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option(
     "--for",

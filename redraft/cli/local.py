@@ -17,6 +17,7 @@ from redraft.base.config_loader import settings_in_file
 from redraft.base.errors import ConfigError
 from redraft.base.settings import SETTING_BY_NAME
 from redraft.cli.local_directory import OWN_SETTINGS, PORT_SETTINGS, LocalDirectory, ignored_variables
+from redraft.cli.local_path import LocalPath
 from redraft.cli.local_view import LocalView
 from redraft.cli.node_process import NodeProcess, node_command
 from redraft.cli.port_checks import check_ports
@@ -56,7 +57,7 @@ DOUBLE_SIGNAL_S = 0.5  # a terminal and a supervisor may both pass on the same C
 @click.option(
     "--dir",
     "path",
-    type=click.Path(path_type=Path),
+    type=LocalPath(),
     metavar="DIR",
     default=Path("redraft-data"),
     help="The directory for data, logs and the cluster secret.  [default: ./redraft-data]",
@@ -70,7 +71,7 @@ DOUBLE_SIGNAL_S = 0.5  # a terminal and a supervisor may both pass on the same C
 @click.option(
     "--config",
     "config_file",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=LocalPath(dir_okay=False),
     metavar="FILE",
     envvar="REDRAFT_CONFIG",
     help="A TOML file with other settings for all nodes.",

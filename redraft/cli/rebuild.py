@@ -10,6 +10,7 @@ import trio
 
 from redraft.base.address import parse_address
 from redraft.base.errors import DirectoryError
+from redraft.cli.local_path import LocalPath
 from redraft.cli.node import pending_removal
 from redraft.cli.options import at_option, stall_option, timeout_option
 from redraft.cli.status_report import fetch_report
@@ -19,9 +20,7 @@ from redraft.cli.topology_change import submit, wait_for_change
 
 
 @click.command()
-@click.option(
-    "--dir", "path", required=True, type=click.Path(path_type=Path), help="The node's data directory."
-)
+@click.option("--dir", "path", required=True, type=LocalPath(), help="The node's data directory.")
 @at_option
 @timeout_option(10.0)
 @stall_option

@@ -27,6 +27,7 @@ from redraft.base.limits import PORT_MAX
 from redraft.base.settings import SETTING_BY_NAME
 from redraft.cli.free_ports import describe_ports, with_free_ports
 from redraft.cli.local_directory import SHAPE_FILE
+from redraft.cli.local_path import LocalPath
 from redraft.cli.logs import reopen_log_file, start_logging
 from redraft.cli.node_process import until_stdin_closes
 from redraft.cli.options import SectionedCommand, setting_flags
@@ -52,7 +53,7 @@ log = logging.getLogger("redraft.server")
 @click.option(
     "--config",
     "config_file",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=LocalPath(dir_okay=False),
     metavar="FILE",
     help="A TOML file or a redis.conf. REDRAFT_* variables and flags override it.",
 )
@@ -64,7 +65,7 @@ log = logging.getLogger("redraft.server")
 )
 @click.option("--stop-with-stdin", is_flag=True, hidden=True, help="Stop when standard input closes.")
 @click.option("--process", type=int, hidden=True, help="Run as this process of a supervisor.")
-@click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("file", required=False, type=LocalPath(dir_okay=False))
 def server(
     file: Path | None,
     config_file: Path | None,

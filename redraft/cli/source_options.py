@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
@@ -12,6 +11,7 @@ import click
 
 from redraft.base.address import Address
 from redraft.base.config_loader import read_password
+from redraft.cli.local_path import LocalPath
 from redraft.cli.tls_options import client_context
 from redraft.transfer.client import Endpoint
 
@@ -21,7 +21,7 @@ _HOW_TO_LOG_IN: Final = (
     "REDRAFT_SOURCE_PASSWORD."
 )
 _HOW_TO_USE_TLS: Final = "If that is a TLS port, use rediss://."
-_FILE: Final = {"type": click.Path(path_type=Path), "metavar": "FILE"}
+_FILE: Final = {"type": LocalPath(), "metavar": "FILE"}
 _DECLARED: Final[dict[str, dict[str, Any]]] = {
     "askpass": {"is_flag": True, "help": "Ask for the source's password."},
     "password-file": {

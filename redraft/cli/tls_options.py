@@ -12,11 +12,12 @@ from typing import Any, Final
 import click
 import trio
 
+from redraft.cli.local_path import LocalPath
 from redraft.cli.own_node import needs_tls, node_context, own_node
 from redraft.transport.certificates import load_authorities, load_certificate
 
 _OPTIONS: Final = "redraft.tls_options"
-_FILE: Final = {"type": click.Path(path_type=Path), "metavar": "FILE"}
+_FILE: Final = {"type": LocalPath(), "metavar": "FILE"}
 _DECLARED: Final[dict[str, dict[str, Any]]] = {
     "tls": {"is_flag": True, "help": "Connect with TLS. The next four options imply this."},
     "cacert": {**_FILE, "help": "The CA that signed the nodes' certificates. Default: the system's CAs."},

@@ -28,6 +28,7 @@ from redraft.base.local_login import LOCAL_LOGIN
 from redraft.base.plurals import counted, plural
 from redraft.cli.credentials import given_credentials, login_options
 from redraft.cli.endpoint import node_endpoint
+from redraft.cli.local_path import LocalPath
 from redraft.cli.options import timeout_option
 from redraft.cli.own_node import choose_node
 from redraft.cli.progress import Progress
@@ -89,7 +90,7 @@ _COLOURS: Final = {Verdict.PASSED: "green", Verdict.VIOLATED: "red", Verdict.INC
 )
 @click.option(
     "--report",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=LocalPath(dir_okay=False),
     metavar="FILE",
     help="Where to write the HTML report.  [default: redraft-verify-RUN.html]",
 )

@@ -15,6 +15,7 @@ from redraft.base.address import Address, parse_address
 from redraft.base.config_loader import load_config
 from redraft.base.errors import ConfigError
 from redraft.base.locality import parse_locality
+from redraft.cli.local_path import LocalPath
 from redraft.cli.logs import reopen_log_file, start_logging
 from redraft.cli.pod.api import Api
 from redraft.cli.pod.life import Options, Pod
@@ -91,7 +92,7 @@ def _parse_tiers(_context: click.Context, _option: click.Parameter, texts: tuple
 @click.option(
     "--service-account",
     "account",
-    type=click.Path(path_type=Path, file_okay=False),
+    type=LocalPath(file_okay=False),
     default=SERVICE_ACCOUNT,
     show_default=True,
     metavar="DIR",

@@ -1,0 +1,22 @@
+"""The type of every argument and option that names a file or a directory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from redraft.base.errors import ConfigError
+from redraft.base.setting_types import local_path
+
+
+class LocalPath(click.Path):
+    """A path on this machine.  A URL is refused, as it is in a setting."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Path:
+        """Return the path, or fail with a usage error."""
+        try:
+            return local_path(str(super().convert(value, param, ctx)))
+        except ConfigError as error:
+            self.fail(str(error), param, ctx)
