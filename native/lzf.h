@@ -7,8 +7,9 @@
 #include <stdint.h>
 
 /* cffi: begin */
-/* Returns whether the data is valid and has filled exactly the `size` bytes of `out`. */
-bool redraft_lzf_decompress(const uint8_t *data, size_t length, char *out, size_t size);
+/* Goes on at `ends[0]` of the data and `ends[1]` of `out` while the next item fits into `size` bytes,
+ * and advances both.  Returns false if the data is invalid. */
+bool redraft_lzf_decompress(const uint8_t *data, size_t length, char *out, size_t size, size_t *ends);
 /* cffi: end */
 
 #endif

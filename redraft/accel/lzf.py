@@ -5,7 +5,7 @@
     copy    = 3 bits length, 5 bits distance; one more byte of length if it is 7; one byte of distance
 
 A copy is two bytes longer than its length, and its source is one byte further back than its distance.
-`decompress_python` is the specification of `native/lzf.c`.
+`decompress_part_python` is the specification of `native/lzf.c`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from typing import Final
 
 from redraft.accel.native import NATIVE
 
-_GROWTH_MAX: Final = 88  # three bytes stand for up to 264
+DISTANCE_MAX: Final = 8192
+GROWTH_MAX: Final = 88  # three bytes stand for up to 264
 _LITERAL_END: Final = 0x20
 _LONG: Final = 7
 _REPEAT: Final = b"\xe0\xff\0"
@@ -47,40 +48,47 @@ def _literals(data: bytes) -> bytes:
 
 def decompress(data: bytes, size: int) -> bytes | None:
     """Return the decompressed data, None if it is not exactly `size` bytes."""
-    if size > _GROWTH_MAX * len(data):
+    if size > GROWTH_MAX * len(data):
         return None
+    part = decompress_part(data, 0, b"", size)
+    return part[0] if part is not None and (len(part[0]), part[1]) == (size, len(data)) else None
+
+
+def decompress_part(data: bytes, at: int, before: bytes, room: int) -> tuple[bytes, int] | None:
+    """Return the output of the items from `at` on that fit into `room`, and the offset of the next item.
+
+    `before` has the last DISTANCE_MAX bytes of the earlier output.  The result is None for invalid data.
+    """
     if NATIVE is None:
-        return decompress_python(data, size)
-    out = NATIVE.ffi.new("char[]", size)
-    if not NATIVE.lib.redraft_lzf_decompress(data, len(data), out, size):
+        return decompress_part_python(data, at, before, room)
+    ffi, start = NATIVE.ffi, len(before)
+    out, ends = ffi.new("char[]", start + room), ffi.new("size_t[]", (at, start))
+    ffi.memmove(out, before, start)
+    if not NATIVE.lib.redraft_lzf_decompress(data, len(data), out, start + room, ends):
         return None
-    value: bytes = NATIVE.ffi.unpack(out, size)
-    return value
+    return ffi.unpack(out + start, ends[1] - start), ends[0]
 
 
-def decompress_python(data: bytes, size: int) -> bytes | None:
-    """Do what `decompress` does, in Python."""
-    out = bytearray()
-    at = 0
-    end = len(data)
-    while at < end and len(out) <= size:
+def decompress_part_python(data: bytes, at: int, before: bytes, room: int) -> tuple[bytes, int] | None:
+    """Do what `decompress_part` does, in Python."""
+    out = bytearray(before)
+    while at < len(data):
         control = data[at]
-        at += 1
-        if control < _LITERAL_END:
-            out += data[at : at + control + 1]
-            at += control + 1
-            continue
-        length = control >> 5
-        if length == _LONG and at < end:
-            length += data[at]
-            at += 1
-        if at >= end:
+        is_literal, is_long = control < _LITERAL_END, control >> 5 == _LONG
+        end = at + 2 + (control if is_literal else is_long)
+        if end > len(data):
             return None
-        start = len(out) - ((control & 0x1F) << 8 | data[at]) - 1
-        at += 1
-        if start < 0:
-            return None
-        length += 2
-        run = bytes(out[start : start + length])
-        out += (run * (length // len(run) + 1))[:length]  # a copy may overlap its source
-    return bytes(out) if at == end and len(out) == size else None
+        if is_literal:
+            run = data[at + 1 : end]
+        else:
+            length = 2 + (control >> 5) + (data[at + 1] if is_long else 0)
+            start = len(out) - ((control & 0x1F) << 8 | data[end - 1]) - 1
+            if start < 0:
+                return None
+            run = bytes(out[start : start + length])
+            run = (run * (length // len(run) + 1))[:length]  # a copy may overlap its source
+        if len(out) + len(run) > len(before) + room:
+            break
+        out += run
+        at = end
+    return bytes(out[len(before) :]), at

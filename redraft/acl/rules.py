@@ -227,11 +227,14 @@ def rules_by_subject(selector: SelectorRecord) -> dict[str, bytes]:
 
 def describe(user: UserRecord) -> bytes:
     """Return a user's line in ACL LIST and in an ACL file."""
+    return b" ".join((b"user", user.name, *rules_of(user)))
+
+
+def rules_of(user: UserRecord) -> list[bytes]:
+    """Return the rules that make this user of a new one.  Each further selector is one rule."""
     root, *others = map(_describe_selector, user.selectors)
     hashes = [b"#" + each for each in user.password_hashes]
-    return b" ".join(
-        (b"user", user.name, *flags_of(user), *hashes, root, *(b"(%b)" % each for each in others))
-    )
+    return [*flags_of(user), *hashes, *root.split(b" "), *(b"(%b)" % each for each in others)]
 
 
 def _describe_selector(selector: SelectorRecord) -> bytes:

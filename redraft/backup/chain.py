@@ -31,7 +31,7 @@ from redraft.backup.manifest import (
 from redraft.base.errors import CorruptionError, RedraftError
 from redraft.base.progress import BYTES
 from redraft.engine.interface import Chunk
-from redraft.snapshot.format import DatabaseState, Decoder, Footer, Item, SnapshotCorruptionError
+from redraft.snapshot.format import Decoder, Footer, Item, SnapshotCorruptionError
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transfer.reporter import SILENT, Reporter
 
@@ -54,7 +54,6 @@ class Extent(NamedTuple):
     """How much a group has, without what its log adds and deletes."""
 
     keys: int
-    last_database: int
     memory_bytes: int
 
 
@@ -128,13 +127,10 @@ class Chain:
         logged = EXPANSION * log_path(self.directory, group).stat().st_size
         if not self.manifest.salt:
             size = max((frame.last for frame in frames_of(snapshot_path(self.directory, group))), default=0)
-            return Extent(0, 0, EXPANSION * size + logged)
+            return Extent(0, EXPANSION * size + logged)
         contents = self._file(0, group).contents()
-        databases = [
-            each.database for each in Decoder().feed(self.state_of(group)) if isinstance(each, DatabaseState)
-        ]
         size = contents.size + ITEM_BYTES * sum(contents.counts.values())
-        return Extent(contents.keys, max(databases, default=0), size + logged)
+        return Extent(contents.keys, size + logged)
 
     def items(self, group: int) -> Iterator[Item]:
         """Yield the items of a group's snapshot."""

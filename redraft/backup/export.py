@@ -16,7 +16,7 @@ from redraft.transfer.client import Client, Endpoint, TransferError
 from redraft.transfer.rdb_file import write_rdb
 from redraft.transfer.records import KeyRecord
 from redraft.transfer.reporter import Reporter
-from redraft.transfer.target import POSITION_KEY
+from redraft.transfer.target import is_position
 
 PROGRESS_KEYS: Final = 4096
 _NEEDED: Final = {
@@ -72,7 +72,7 @@ def export(
 def exported_records(state: BackupState, recipient: Recipient) -> Iterator[KeyRecord]:
     """Yield all keys; raises TransferError, also if they are those of an unfinished import."""
     for record in state.records():
-        if record.key == POSITION_KEY and not record.database:
+        if is_position(record):
             raise TransferError(
                 "An import is unfinished, so keys or their deadlines may be wrong: finish it."
             )

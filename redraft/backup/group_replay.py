@@ -12,7 +12,7 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
 from redraft.commands.generic.dump_restore import payload_of
 from redraft.commands.rdb.payload import add_footer
-from redraft.commands.strings.uploads import is_upload
+from redraft.commands.strings.uploads import is_stored_upload
 from redraft.engine.interface import is_durable
 from redraft.engine.value_record import STRINGS, body_of, deadline_of, payload
 from redraft.raft.entry import Entry, EntryKind
@@ -94,7 +94,7 @@ class GroupReplay:
         for slot in filter(keyspace.engine.slot_size, slots):
             context.slot = slot
             for key, record in keyspace.engine.items(slot):
-                if is_upload(key):
+                if is_stored_upload(slot, key, record):
                     continue
                 deadline_ms, body = deadline_of(record), body_of(record)
                 if deadline_ms is not None and (deadline_ms := context.to_unix(deadline_ms)) <= unix_ms:

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from functools import partial
+from functools import partial, reduce
 from typing import Any, Final
 
-from redraft.acl.rules import describe
+from redraft.acl.rules import apply_rules, rules_of
 from redraft.backup.manifest import BackupError
 from redraft.backup.state import BackupState
+from redraft.base.limits import ACL_RULES_MAX
 from redraft.base.plurals import counted
+from redraft.base.resp import CommandError
 from redraft.topology.users import UserRecord
 from redraft.transfer.client import Client, Endpoint, Word
 from redraft.transfer.loader import load_in_parallel, load_libraries
+from redraft.transfer.records import quoted
+from redraft.transfer.rehearsal import Capacity, Rehearsal, check_permissions
+from redraft.transfer.reporter import Reporter
 
 _AFTER_KEYS: Final = ("maxmemory", "notify_")
 """Settings that would evict or announce the keys while they are written."""
@@ -31,36 +36,44 @@ def check_is_empty(client: Client) -> None:
             )
 
 
+def check_restorable(state: BackupState, reporter: Reporter) -> int:
+    """Return the number of keys, or raise a RedraftError if no cluster would take all of the state."""
+    _check_users(state.topology.acl.users)
+    with reporter.phase("verify", state.key_count, "keys") as meter:
+        return Rehearsal(Capacity()).run(state.records(), meter.update)
+
+
 def restore(
     state: BackupState,
     endpoint: Endpoint,
     *,
     flushes: bool,
     with_configuration: bool,
-    on_progress: Callable[[int], None],
+    reporter: Reporter,
 ) -> int:
     """Write keys, functions and scripts, and perhaps settings and users; return the number of keys."""
     settings = (state.topology.settings or {}) if with_configuration else {}
+    users = state.topology.acl.users if with_configuration and state.topology.acl.version else ()
+    _check_users(users)
     with Client(endpoint) as client:
-        if state.last_database >= _databases(client):
-            raise BackupError(
-                f"The backup has keys in database {state.last_database}: raise the cluster's `databases` "
-                "setting."
-            )
+        rehearsal = Rehearsal(Capacity.of(client, settings))
+        with reporter.phase("verify", state.key_count, "keys") as meter:
+            count = rehearsal.run(state.records(), meter.update)
+        check_permissions(client, rehearsal.examples.values())
         if flushes:
             _call(client, "FLUSHALL")
             _call(client, "FUNCTION", "FLUSH")
         else:
             check_is_empty(client)
         _configure(client, settings, after_keys=False)
-        with _without_eviction(client):
-            count = load_in_parallel(endpoint, state.records(), on_progress)
+        with _without_eviction(client), reporter.phase("restore", count, "keys") as meter:
+            load_in_parallel(endpoint, state.records(), meter.update)
         load_libraries(endpoint, state.libraries())
         for script in state.scripts():
             _call(client, "SCRIPT", "LOAD", script)
         _configure(client, settings, after_keys=True)
-        if with_configuration and state.topology.acl.version:
-            _set_users(client, state.topology.acl.users)
+        if users:
+            _set_users(client, users)
     return count
 
 
@@ -88,7 +101,32 @@ def _set_users(client: Client, users: Iterable[UserRecord]) -> None:
         present = _call(client, "ACL", "GETUSER", user.name)
         is_protected = present is not None and not {b"on", b"nopass"}.issubset(present[1])
         if not (user.enabled and user.nopass and is_protected):
-            _call(client, "ACL", "SETUSER", user.name, "reset", *describe(user).split(b" ")[2:])
+            for rules in _rules_in_parts(user):
+                _call(client, "ACL", "SETUSER", user.name, *rules)
+
+
+def _rules_in_parts(user: UserRecord) -> Iterator[list[bytes]]:
+    """Yield the rules for each ACL SETUSER.  Those on commands come early, so that the client can go on."""
+    part, count = [b"reset"], 1
+    for rule in sorted(rules_of(user), key=lambda rule: rule[:1] in b"#~%&(" or rule == b"resetchannels"):
+        words = 1 + rule.count(b" ")
+        if count + words > ACL_RULES_MAX:
+            yield part
+            part, count = [], 0
+        part.append(rule)
+        count += words
+    yield part
+
+
+def _check_users(users: Iterable[UserRecord]) -> None:
+    for user in users:
+        try:
+            reduce(apply_rules, _rules_in_parts(user), user)
+        except CommandError:
+            raise BackupError(
+                f"ACL SETUSER would refuse the rules of the user {quoted(user.name)}, so this backup can be "
+                "restored only with --data-only."
+            ) from None
 
 
 def _databases(client: Client) -> int:

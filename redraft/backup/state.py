@@ -161,13 +161,6 @@ class BackupState:
             return sum(each.keys for each in self._extents.values())
         return sum(replay.keyspace.count(slots) for replay, slots in self._slots())
 
-    @property
-    def last_database(self) -> int:
-        """The highest one that has keys; according to the snapshots while the groups are not loaded."""
-        if self._unloaded:
-            return max(each.last_database for each in self._extents.values())
-        return max(max(replay.keyspace.counts_by_database) for replay in self.groups.values())
-
     def records(self) -> Iterator[KeyRecord]:
         """Yield all keys; those of different databases alternate."""
         for replay, slots in self._groups_in_turn() if self._unloaded else self._slots():

@@ -16,12 +16,13 @@ from redraft.backup.chain import Chain, Link
 from redraft.backup.download import InterruptedBackupError, take_backup
 from redraft.backup.manifest import BackupError, show_time
 from redraft.backup.point_in_time import Replay
-from redraft.backup.restore import check_is_empty, restore
+from redraft.backup.restore import check_is_empty, check_restorable, restore
 from redraft.backup.rotation import rotate_backups
 from redraft.backup.state import BackupState, open_backup
 from redraft.base.plurals import counted
 from redraft.base.units import format_size
 from redraft.cli.endpoint import node_endpoint
+from redraft.cli.local_path import LocalPath
 from redraft.cli.options import at_option, timeout_option
 from redraft.cli.progress import Progress
 from redraft.transfer.client import Client
@@ -29,7 +30,8 @@ from redraft.transfer.reporter import Reporter
 
 LATEST: Final = "latest"
 
-_DIRECTORY: Final = click.Path(file_okay=False, path_type=Path)
+_REPORTER: Final = Reporter(click.echo, Progress)
+_DIRECTORY: Final = LocalPath(file_okay=False)
 _archive_option = click.option(
     "--archive",
     "archives",
@@ -132,7 +134,7 @@ def rotate(directory: Path, keep: int, at: str, work_dir: Path | None, timeout_s
                 f"{error.cause} No backup was added, and the next run starts a new one."
             ) from None
         with open_backup(_chain(place, ()), work_dir) as state:
-            _read_all_keys(state)
+            _verify(state)
 
     with file_errors(directory):
         added, deleted = rotate_backups(directory, keep, take)
@@ -141,17 +143,13 @@ def rotate(directory: Path, keep: int, at: str, work_dir: Path | None, timeout_s
         click.echo(f"Deleted {each}.")
 
 
-def _read_all_keys(state: BackupState) -> None:
-    count = 0
-    with Progress("verify", state.key_count) as progress:
-        for count, _record in enumerate(state.records(), 1):
-            if not count % 4096:
-                progress.update(count)
+def _verify(state: BackupState) -> None:
+    count = check_restorable(state, _REPORTER)
     click.echo(f"The backup as of {show_time(state.unix_ms)} is intact: {counted(count, 'key')}.")
 
 
 def _chain(directory: Path, parents: Sequence[Path]) -> Chain:
-    return Chain(directory, parents, Reporter(click.echo, Progress))
+    return Chain(directory, parents, _REPORTER)
 
 
 def _say_needed(links: Sequence[Link]) -> None:
@@ -164,17 +162,18 @@ def _say_needed(links: Sequence[Link]) -> None:
 @_archive_option
 @work_dir_option
 def verify(directory: Path, parents: Sequence[Path], archives: Sequence[Path], work_dir: Path | None) -> None:
-    """Check a backup and read every key in it, without a cluster.
+    """Check a backup and rehearse the restore of every key in it, without a cluster.
 
-    With --archive, also report the latest time that can be restored. Exits with 1 if a file is damaged or
-    the archive has a hole.
+    With --archive, also report the latest time that can be restored. Exits with 1 if a file is damaged, a
+    key can't be restored, or the archive has a hole.
     """
     with file_errors(directory), open_backup(chain := _chain(directory, parents), work_dir) as state:
-        _read_all_keys(state)
+        _verify(state)
         if chain.links[1:]:
             _say_needed(chain.links[1:])
         if archives:
             archive = _replay(state, archives, None)
+            check_restorable(state, _REPORTER)
             click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
             if archive.damage:
                 raise BackupError("The archive has damaged files: take a new backup.")
@@ -236,14 +235,7 @@ def restore_command(
     with file_errors(directory), open_backup(_chain(directory, parents), work_dir) as state:
         if archives:
             _replay(state, archives, to_ms)
-        with Progress("restore", state.key_count) as progress:
-            count = restore(
-                state,
-                endpoint,
-                flushes=flush,
-                with_configuration=not data_only,
-                on_progress=progress.update,
-            )
+        count = restore(state, endpoint, flushes=flush, with_configuration=not data_only, reporter=_REPORTER)
         click.echo(f"Restored {counted(count, 'key')} as of {show_time(state.unix_ms)}.")
         if state.topology.acl.version and not data_only:
             click.echo("The backup's users were restored too; ACL LIST shows all users.")

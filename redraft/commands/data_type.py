@@ -57,7 +57,10 @@ class DataType(NamedTuple):
     dump: Callable[[Context, bytes], bytes]
     """Returns the RDB type and value of a key."""
     parse: Callable[[int, PayloadReader], StoreValue]
-    """Reads a value of one of `rdb_types` to its end; raises FormatError."""
+    """Reads a value of one of `rdb_types` to its end; raises FormatError, or LimitError for a valid one.
+
+    It must take whatever `dump` returns, so no limit on the work of one command may apply to it.
+    """
     rdb_types: tuple[int, ...]
     """As `PayloadReader.value_type` returns them; a new type has a `rdb.module_value.module_type`."""
     newer_rdb_types: tuple[int, ...] = ()
@@ -65,13 +68,15 @@ class DataType(NamedTuple):
     semantics: int = OLDEST
     """The version from which on RESTORE takes the type at all."""
     dumped_bytes: Callable[[bytes], int] | None = None
-    """Returns about the size of a record's payload, if that may be far more than is stored."""
+    """Returns about the size of a record's uncompressed payload, if that may be far more than is stored."""
     added_by: bytes = b""
     """The command with which an import adds `elements` in batches; without it, it sends RESTORE."""
     elements: Callable[[int, PayloadReader], Iterable[tuple[bytes, ...]]] | None = None
     """Reads a value as that command's arguments for each element; raises FormatError."""
     import_commands: Callable[[int, PayloadReader, bytes], Iterable[Words]] | None = None
     """Instead of those two: reads a value as the commands that create a missing key; raises FormatError."""
+    parse_part: Callable[[int, PayloadReader], StoreValue] | None = None
+    """Reads a payload that is added to a key's value, if neither one payload nor commands can carry all."""
     comparable: Callable[[int, PayloadReader], object] | None = None
     """Reads a value for comparison, if equal ones may have different payloads; raises FormatError."""
     edits: Callable[[Context, KeyDifference, ChangedMembers], list[Words] | None] | None = None

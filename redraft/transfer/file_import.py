@@ -30,10 +30,15 @@ from redraft.transfer.rdb_file import BLOCK_BYTES, COMMANDS_BEGIN, RdbFile, chec
 from redraft.transfer.records import KeyRecord
 from redraft.transfer.replicated_commands import keys_of, translate
 from redraft.transfer.reporter import Reporter
-from redraft.transfer.target import PROGRESS_STEP, Phase, Position, Target, check_name, unfinished
-
-EXAMPLE_BYTES_MAX: Final = 1024
-"""Of each word of a command that is only sent to test the user's permissions."""
+from redraft.transfer.target import (
+    POSITION_KEY,
+    PROGRESS_STEP,
+    Phase,
+    Position,
+    Target,
+    check_name,
+    unfinished,
+)
 
 _LOADING: Final = (Phase.FILE, Phase.BASE, Phase.REPLAY)
 
@@ -55,6 +60,8 @@ def import_file(path: Path, target: Target, reporter: Reporter, *, flush: bool, 
         phase = Phase.BASE if job.command_bytes else Phase.FILE
         position = Position(phase, path.name.encode(errors="replace").decode(), f"{job.checksum:016x}")
         position = replaced(position, holds_fields=job.has_expiring_fields)
+        if phase is Phase.FILE:
+            target.spare_name = b"{%b}%016x" % (POSITION_KEY, job.checksum)
         if before is not None and before.history == position.history and before.phase in _LOADING:
             target.claim()  # until then, a process that was killed could still move the position
             position = target.position() or before
@@ -163,7 +170,7 @@ class _FileImport:
             examples.pop(b"function", None)
             target.check_permissions([*map(str.split, OWN_COMMANDS.split("|"))])
             for command in examples.values():
-                target.check_permissions([[word[:EXAMPLE_BYTES_MAX] for word in command]])
+                target.check_permissions([command])
         if ignored := self._log.ignored_bytes:
             self._reporter.say(
                 f"The append-only file ends within a command or transaction: its last {ignored:,} "

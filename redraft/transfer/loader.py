@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import Final
 
 from redraft.base.limits import CLIENT_READ_BYTES, MIB
-from redraft.transfer.client import Client, Endpoint, encode_command
+from redraft.transfer.client import Client, Command, Endpoint, encode_command
 from redraft.transfer.records import KeyRecord, quoted
 from redraft.transfer.values import commands_for
 
@@ -44,7 +44,7 @@ def load_with(
 ) -> int:
     """Do what `load` does, with a client that `records` and `on_progress` may use too."""
     written = 0
-    for window in _windows(records):
+    for window in windows(records):
         _write_window(client, window)
         written += len(window)
         on_progress(written)
@@ -68,7 +68,7 @@ def load_in_parallel(
             on_progress(written := written + count)
 
     with ExitStack() as clients, ThreadPoolExecutor(CONNECTIONS) as threads:
-        for window in _windows(records, share=CONNECTIONS // 4):
+        for window in windows(records, share=CONNECTIONS // 4):
             if len(under_way) == CONNECTIONS:
                 wait_for_one()
             client = idle.pop() if idle else clients.enter_context(closing(Client(endpoint)))
@@ -79,9 +79,15 @@ def load_in_parallel(
 
 
 def _write_window(client: Client, window: list[KeyRecord]) -> None:
+    for database, alike in by_database(window):
+        client.retry(partial(_write, client, database, alike))
+
+
+def by_database(window: list[KeyRecord]) -> Iterator[tuple[int, list[KeyRecord]]]:
+    """Yield each database of a window with its records."""
     database_of = attrgetter("database")
     for database, alike in groupby(sorted(window, key=database_of), database_of):
-        client.retry(partial(_write, client, database, list(alike)))
+        yield database, list(alike)
 
 
 def load_libraries(endpoint: Endpoint, sources: Iterable[bytes]) -> None:
@@ -91,7 +97,8 @@ def load_libraries(endpoint: Endpoint, sources: Iterable[bytes]) -> None:
             client.retry(partial(client.call, "FUNCTION", "LOAD", "REPLACE", source))
 
 
-def _windows(records: Iterable[KeyRecord], share: int = 1) -> Iterator[list[KeyRecord]]:
+def windows(records: Iterable[KeyRecord], share: int = 1) -> Iterator[list[KeyRecord]]:
+    """Yield the records in windows, of which `share` together have the usual size."""
     window: list[KeyRecord] = []
     size = 0
     for record in records:
@@ -105,31 +112,38 @@ def _windows(records: Iterable[KeyRecord], share: int = 1) -> Iterator[list[KeyR
 
 
 def _write(client: Client, database: int, records: list[KeyRecord]) -> None:
-    def confirm(keys: list[bytes]) -> None:
-        for key, reply in zip(keys, client.receive(len(keys)), strict=True):
+    def confirm(owners: list[KeyRecord]) -> None:
+        for record, reply in zip(owners, client.receive(len(owners)), strict=True):
             if isinstance(reply, Exception):
-                client.checked(reply, f"the key {quoted(key)} of database {database}")
+                client.checked(reply, f"the key {quoted(record.key)} of database {database}")
 
     client.select(database)
-    under_way: list[bytes] = []
-    for keys, requests in _pipelines(records):
+    under_way: list[KeyRecord] = []
+    for owners, requests in pipelines(records):
         confirm(under_way)
         client.send(requests)
-        under_way = keys
+        under_way = owners
     confirm(under_way)
 
 
-def _pipelines(records: list[KeyRecord]) -> Iterator[tuple[list[bytes], bytes]]:
-    """Yield the key of each command of a pipeline, and its bytes."""
-    keys: list[bytes] = []
+def pipelines(
+    records: list[KeyRecord], on_command: Callable[[bytes, Command, int], None] | None = None
+) -> Iterator[tuple[list[KeyRecord], bytes]]:
+    """Yield the record of each command of a pipeline, and its bytes.
+
+    `on_command` is told the key, the words and the size of each command.
+    """
+    owners: list[KeyRecord] = []
     requests: list[bytes] = []
     size = 0
     for record in records:
-        for request in map(encode_command, commands_for(record)):
-            size += len(request)
-            if size > PIPELINE_BYTES and keys:
-                yield keys, b"".join(requests)
-                keys, requests, size = [], [], len(request)
-            keys.append(record.key)
+        for words in commands_for(record, checks=False):
+            size += len(request := encode_command(words))
+            if on_command is not None:
+                on_command(record.key, words, len(request))
+            if size > PIPELINE_BYTES and owners:
+                yield owners, b"".join(requests)
+                owners, requests, size = [], [], len(request)
+            owners.append(record)
             requests.append(request)
-    yield keys, b"".join(requests)
+    yield owners, b"".join(requests)

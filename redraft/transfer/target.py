@@ -10,22 +10,28 @@ An import calls the methods `check_…` first: `begin` is the first that changes
 
 from __future__ import annotations
 
+import re
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum, auto
 from functools import cached_property, partial
 from typing import Any, Final
 
 import msgspec
 
-from redraft.commands.rdb.payload import FOOTER_BYTES, MODULE_VALUE
-from redraft.commands.semantics import RELEASE_0_3
-from redraft.commands.streams import stream_payload
 from redraft.scripting.programs import dump_libraries
-from redraft.transfer.client import Client, Command, RefusedError, TransferError, UnavailableError
+from redraft.transfer.client import (
+    Client,
+    Command,
+    RefusedError,
+    TransferError,
+    UnavailableError,
+    encode_command,
+)
 from redraft.transfer.loader import load_with
-from redraft.transfer.records import KeyRecord, quoted
+from redraft.transfer.records import KeyRecord
+from redraft.transfer.rehearsal import Capacity, Rehearsal, check_permissions
 from redraft.transfer.values import commands_for
 
 POSITION_KEY: Final = b"redraft:import"
@@ -87,81 +93,52 @@ class Target:
         self.client = client
         self._owner = secrets.token_hex(8).encode()
         self._commits = 0
+        self.spare_name = b""
+        """If it is set, a source's key named POSITION_KEY is not refused, but has this name until the end."""
         info = client.retry(partial(client.info, "server", "memory"))
         if "redraft_version" not in info or info["redis_mode"] != "standalone":
             raise TransferError(f"{client.endpoint.address.client} is not the client port of a redraft node.")
-        self._node_bytes_max = int(info["maxmemory"])
-        if self._node_bytes_max and info["maxmemory_policy"] != "noeviction":
+        if int(info["maxmemory"]) and info["maxmemory_policy"] != "noeviction":
             raise TransferError(
                 "The cluster could evict imported keys: set maxmemory-policy to noeviction for the import."
             )
 
     @cached_property
+    def _capacity(self) -> Capacity:
+        return Capacity.of(self.client, {})
+
+    @property
     def databases(self) -> range:
         """The numbers of its databases."""
-        [(_, count)] = self.client.call_in(0, [("CONFIG", "GET", "databases")])
-        return range(int(count))
+        return range(self._capacity.databases)
 
     def check_database(self, database: int) -> None:
         """Raise unless the cluster has this database."""
-        if database not in self.databases:
-            raise TransferError(
-                f"The source uses database {database}, but the cluster has only {len(self.databases)} "
-                "databases: raise its `databases` setting."
-            )
+        self._capacity.check_database(database)
 
     def check_records(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> None:
         """Raise for a key that `load` or the cluster would refuse; `on_progress` is told the count."""
-        total = 0
-        for count, record in enumerate(records, 1):
-            check_name(record.key)
-            for words in commands_for(record):
-                self.check_words(record.key, words)
-                if record.payload[0] == MODULE_VALUE or _is_newer(words):
-                    self._check_upgraded(record.key)
-            total += len(record.key) + len(record.payload) - FOOTER_BYTES
-            if not count % PROGRESS_STEP:
-                on_progress(count)
-        if self._node_bytes_max and total > self._bytes_max():
-            raise TransferError(
-                f"The keys need at least {total:,} bytes, but the nodes' maxmemory allows "
-                f"{self._bytes_max():,}: raise it."
-            )
-
-    def _check_upgraded(self, key: bytes) -> None:
-        if self._status.get("semantics", 0) < RELEASE_0_3:
-            raise TransferError(
-                f"The key {quoted(key)} needs release 0.3: complete the upgrade of the cluster first."
-            )
+        rehearsal = Rehearsal(self._capacity)
+        rehearsal.run(map(self._named, records), on_progress)
+        self.check_permissions(rehearsal.examples.values())
 
     def check_words(self, key: bytes, words: Command) -> None:
-        """Raise if a command for a key has a word that is too long for the cluster."""
-        for word in words:
-            if isinstance(word, bytes) and len(word) > self._word_bytes_max:
-                raise TransferError(
-                    f"The key {quoted(key)} has a string of {len(word):,} bytes, but the cluster's "
-                    f"proto-max-bulk-len is {self._word_bytes_max:,}."
-                )
+        """Raise if a node would not read a command for a key."""
+        self._capacity.check_words(key, words, len(encode_command(words)))
 
-    @cached_property
-    def _word_bytes_max(self) -> int:
-        [(_, size)] = self.client.call_in(0, [("CONFIG", "GET", "proto-max-bulk-len")])
-        return int(size)
-
-    @cached_property
-    def _status(self) -> dict[str, Any]:
-        return dict(msgspec.json.decode(self.client.call_in(0, [("REDRAFT", "STATUS")])[0]))
-
-    def _bytes_max(self) -> int:
-        """Return how much fits if all nodes have the limit of this one."""
-        status = self._status
-        replicas = min(len(group["voters"]) for group in status["groups"])
-        return self._node_bytes_max * len(status["nodes"]) // replicas
+    def _named(self, record: KeyRecord) -> KeyRecord:
+        """Return a record under the name that it has during the import."""
+        if record.key != POSITION_KEY:
+            return record
+        if not self.spare_name or is_position(record):
+            check_name(record.key)
+        return record if record.database else record._replace(key=self.spare_name)
 
     def sizes(self) -> dict[int, int]:
         """Return the exact number of keys of each database that has some, without the import's own."""
         sizes = {each: self.client.call_in(each, [("DBSIZE",)])[0] for each in self.databases}
-        sizes[0] -= self.client.call_in(0, [("EXISTS", POSITION_KEY)])[0]
+        if not self._has_namesake():
+            sizes[0] -= self.client.call_in(0, [("EXISTS", POSITION_KEY)])[0]
         return {database: size for database, size in sizes.items() if size}
 
     def is_empty(self) -> bool:
@@ -179,6 +156,8 @@ class Target:
 
     def position(self) -> Position | None:
         """Return that of the unfinished import, if there is one."""
+        if self._has_namesake():
+            return None
         [stored] = self.client.call_in(0, [("HGET", POSITION_KEY, "position")])
         try:
             return msgspec.json.decode(stored, type=Position) if stored else None
@@ -186,6 +165,13 @@ class Target:
             raise TransferError(
                 f"The key {POSITION_KEY.decode()} does not contain a valid import position. {START_AGAIN}"
             ) from None
+
+    def _has_namesake(self) -> bool:
+        """Whether the cluster has a key named POSITION_KEY that no import has written."""
+        exists, owner = self.client.pipeline_in(
+            0, [("EXISTS", POSITION_KEY), ("HGET", POSITION_KEY, "owner")]
+        )
+        return exists == 1 and not _is_owner(owner)
 
     def claim(self, *, take_over: bool = False) -> None:
         """Become the owner; only with `take_over` in place of a process that is running."""
@@ -252,54 +238,63 @@ class Target:
         """
         if flush:
             self.check_permissions([*map(str.split, _LOADING_COMMANDS.split("|"))])
-        self.claim()
+        if has_namesake := self._has_namesake():
+            if not flush:
+                raise TransferError(f"An import needs the cluster's key {POSITION_KEY.decode()}: rename it.")
+        else:
+            self.claim()
         restore = ("FUNCTION", "RESTORE", dump_libraries(libraries), "FLUSH" if flush else "REPLACE")
         try:
             self.client.call_in(0, [restore])
         except RefusedError as error:
-            if self.position() is None:
+            if not has_namesake and self.position() is None:
                 self.finish()
             raise TransferError(
                 f"The cluster rejected the function libraries, so nothing was changed. {error}"
             ) from None
+        if has_namesake:
+            self.client.call_in(0, [("DEL", POSITION_KEY)])
+            self.claim()
         for reply in self.commit(position, [("FLUSHALL",)] if flush else []):
             self.client.checked(reply)
 
-    def check_permissions(self, commands: Sequence[Command]) -> None:
+    def check_permissions(self, commands: Iterable[Command]) -> None:
         """Raise if the user may not run one of the commands; they are only queued."""
-
-        def attempt() -> None:
-            self.client.call("MULTI")
-            self.client.call_all([*commands, ("DISCARD",)])
-
-        self.client.retry(attempt)
+        check_permissions(self.client, commands)
 
     def load(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None) -> int:
         """Write keys as `redraft.transfer.loader` does, as long as this process is the owner."""
-
-        def checked() -> Iterator[KeyRecord]:
-            for record in records:
-                check_name(record.key)
-                yield record
 
         def progressed(written: int) -> None:
             self.check_owner()
             on_progress(written)
 
-        return load_with(self.client, checked(), progressed)
+        return load_with(self.client, map(self._named, records), progressed)
 
     def finish(self) -> None:
-        """Delete the import's own key."""
+        """Delete the import's own key, or replace it with the source's key of that name."""
         self.check_owner()
-        self.client.call_in(0, [("DEL", POSITION_KEY)])
+
+        def rename() -> None:
+            if self.spare_name and self.client.call("EXISTS", self.spare_name):
+                self.client.call("RENAME", self.spare_name, POSITION_KEY)
+
+        self.client.retry(rename)
+        if not self._has_namesake():
+            self.client.call_in(0, [("DEL", POSITION_KEY)])
 
 
-def _is_newer(words: Command) -> bool:
-    """Whether a command that loads a hash or a stream needs release 0.3."""
-    match words:
-        case (b"RESTORE", _, _, bytes(payload), *_):
-            return payload[0] in stream_payload.NEWER_TYPES
-    return words[0] == b"HPEXPIREAT"
+def is_position(record: KeyRecord) -> bool:
+    """Whether a key is that of an unfinished import, and does not merely have its name."""
+    if record.key != POSITION_KEY or record.database:
+        return False
+    hsets = [words for words in commands_for(record) if words[0] == b"HSET"]
+    fields = {name: value for words in hsets for name, value in zip(words[2::2], words[3::2], strict=True)}
+    return _is_owner(fields.get(b"owner"))
+
+
+def _is_owner(value: object) -> bool:
+    return isinstance(value, bytes) and re.fullmatch(rb"[0-9a-f]{16}", value) is not None
 
 
 def check_name(key: bytes) -> None:

@@ -16,8 +16,10 @@ from itertools import chain, zip_longest
 from typing import Final, TypeVar
 
 from redraft.base.limits import KIB
+from redraft.commands.arguments import INT64_MAX
 from redraft.commands.data_type import DataType
 from redraft.commands.generic.data_types import BY_RDB_TYPE
+from redraft.commands.generic.dump_restore import PART
 from redraft.commands.hashes import hash_payload
 from redraft.commands.hashes.table import HASHES
 from redraft.commands.lists import list_payload
@@ -26,12 +28,13 @@ from redraft.commands.rdb.payload import (
     VERSION_7_2,
     VERSION_VALKEY_9,
     FormatError,
+    LimitError,
     PayloadReader,
     add_footer,
     version_in,
 )
 from redraft.commands.streams import stream_payload
-from redraft.commands.streams.stream_id import MIN_ID, format_id
+from redraft.commands.streams.stream_id import format_id
 from redraft.transfer.client import Command, TransferError
 from redraft.transfer.records import KeyRecord, quoted
 
@@ -61,10 +64,13 @@ def _lacking(key: bytes, kind: str) -> TransferError:
     )
 
 
-def commands_for(record: KeyRecord) -> Iterator[Command]:
-    """Yield the commands that replace a key; raises TransferError."""
+def commands_for(record: KeyRecord, *, checks: bool = True) -> Iterator[Command]:
+    """Yield the commands that replace a key; raises TransferError.
+
+    Without `checks`, a payload that is sent whole is not parsed, so only RESTORE finds a fault in it.
+    """
     _, key, expires_at_ms, _ = record
-    deadline = 0 if expires_at_ms is None else max(1, expires_at_ms)
+    deadline = 0 if expires_at_ms is None else min(max(1, expires_at_ms), INT64_MAX)
     try:
         type_, reader = _open(record)
         if type_ == STRING:
@@ -82,14 +88,15 @@ def commands_for(record: KeyRecord) -> Iterator[Command]:
             yield (b"DEL", key)
             yield from import_commands(type_, reader, key)
         elif (elements := _elements(type_, reader)) is None:
-            _data_type(type_).parse(type_, reader)  # so that damage is found before the first write
+            if checks:
+                _data_type(type_).parse(type_, reader)
             yield (b"RESTORE", key, 0, add_footer(record.contents, VERSION_7_2), b"REPLACE")
         else:
             yield (b"DEL", key)
             for part in _parts(elements):
                 yield (_data_type(type_).added_by, key, *chain.from_iterable(part))
-    except FormatError:
-        raise _unreadable(record) from None
+    except FormatError as failure:
+        raise _unreadable(record, failure) from None
     if deadline:
         yield (b"PEXPIREAT", key, deadline)
 
@@ -108,8 +115,8 @@ def timed_fields(record: KeyRecord) -> list[hash_payload.TimedField]:
         return []
     try:
         return list(hash_payload.read_timed_fields(*_open(record)))
-    except FormatError:
-        raise _unreadable(record) from None
+    except FormatError as failure:
+        raise _unreadable(record, failure) from None
 
 
 def have_same_value(one: KeyRecord, other: KeyRecord) -> bool:
@@ -118,8 +125,8 @@ def have_same_value(one: KeyRecord, other: KeyRecord) -> bool:
         return True
     try:
         return all(a == b for a, b in zip_longest(_canonical(one), _canonical(other)))
-    except FormatError:
-        raise _unreadable(one) from None
+    except FormatError as failure:
+        raise _unreadable(one, failure) from None
 
 
 def _canonical(record: KeyRecord) -> Iterator[object]:
@@ -155,7 +162,9 @@ def _open(record: KeyRecord) -> tuple[int, PayloadReader]:
     return type_, reader
 
 
-def _unreadable(record: KeyRecord) -> TransferError:
+def _unreadable(record: KeyRecord, failure: FormatError) -> TransferError:
+    if isinstance(failure, LimitError):
+        return TransferError(f"The value of the key {quoted(record.key)} is beyond a limit. {failure}.")
     return TransferError(f"The value of the key {quoted(record.key)} is damaged.")
 
 
@@ -203,21 +212,25 @@ def _stream_commands(record: KeyRecord) -> Iterator[Command]:
         payload = add_footer(stream_payload.encode(type_, entries, metadata), VERSION_7_2)
         return (b"RESTORE", key, 0, payload, b"REPLACE")
 
-    if len(record.payload) <= PART_BYTES:
-        entries = list(stream_payload.read_entries(reader))
-        found = stream_payload.read_metadata(type_, reader)
-        yield restore(entries, stream_payload.repaired(found, (entry_id for entry_id, _ in entries)))
-        return
     stream_payload.skip_entries(reader)
     found = stream_payload.read_metadata(type_, reader)
-    yield restore([], stream_payload.StreamMetadata(0, MIN_ID, groups=found.groups, idmp=found.idmp))
+    first, *others = stream_payload.MetadataParts(found).parts
+    if len(record.payload) <= PART_BYTES and not others:
+        entries = list(stream_payload.read_entries(_open(record)[1]))
+        yield restore(entries, stream_payload.repaired(found, (entry_id for entry_id, _ in entries)))
+        return
+    if found.added > INT64_MAX:  # XSETID can't set such a count, but XADD counts up to it.
+        first.added = max(0, found.added - found.length)
+    yield restore([], first)
+    yield from ((*restore([], part), PART) for part in others)
     ids = []
     for entry_id, words in stream_payload.read_entries(_open(record)[1]):
         ids.append(entry_id)
         yield (b"XADD", key, format_id(entry_id), *words)
     found = stream_payload.repaired(found, ids)
     last, max_deleted = format_id(found.last), format_id(found.max_deleted)
-    yield (b"XSETID", key, last, b"ENTRIESADDED", found.added, b"MAXDELETEDID", max_deleted)
+    added = () if first.added else (b"ENTRIESADDED", found.added)
+    yield (b"XSETID", key, last, *added, b"MAXDELETEDID", max_deleted)
     for group in found.groups:
         if group.entries_read is None:  # RESTORE has estimated it for an empty stream
             yield (b"XGROUP", b"SETID", key, group.name, format_id(group.last))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel.lzf import decompress, decompress_python
+from redraft.accel.lzf import decompress, decompress_part, decompress_part_python
 
 _literals = st.binary(min_size=1, max_size=32).map(lambda text: (bytes([len(text) - 1]) + text, len(text)))
 _short = st.builds(lambda n, back: (bytes([n << 5, back]), n + 2), st.integers(1, 6), st.integers(0, 9))
@@ -21,7 +21,11 @@ def test_lzf_c_and_python_agree(
     whole = b"".join(parts)
     for data in (whole, whole[:-1], whole[:-2], whole + noise, noise + whole):
         for size in (0, sum(sizes) - 1, sum(sizes), sum(sizes) + 1):
-            assert decompress(data, size) == decompress_python(data, size)
+            for at, before in ((0, b""), (len(first[0]), first[0][1:])):
+                arguments = data, at, before, size
+                assert decompress_part(*arguments) == decompress_part_python(*arguments)
+    for size in (sum(sizes) - 1, sum(sizes) + 1):
+        assert decompress(whole, size) is None
 
 
 def test_lzf_reaches_its_highest_ratio() -> None:

@@ -77,7 +77,7 @@ def test_every_type_is_as_dump_gives_it(tmp_path, on_disk):
         }
         with open_backup(site.backup_dir, tmp_path if on_disk else None) as opened:
             assert set(opened.records()) == expected
-            assert (len(expected), opened.last_database) == (9, 3)
+            assert (len(expected), max(each.database for each in opened.records())) == (9, 3)
         assert not any(node.snapshots.backups for node in site.cluster.nodes.values())
 
 

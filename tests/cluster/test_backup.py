@@ -8,10 +8,13 @@ import click
 import pytest
 import redis
 
+from redraft.base.limits import ACL_RULES_MAX
 from redraft.cli.backup import parse_time
 from redraft.cli.main import run
 from tests.cluster.harness import HOST, Cluster
+from tests.cluster.test_import_export import at
 from tests.cluster.wait import wait_until
+from tests.transfer.real_redis import client_of
 
 LIBRARY = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
 
@@ -89,6 +92,30 @@ def test_restore_to_the_moment_before_a_flush(tmp_path, capsys):
         client.config_set("maxmemory", 1, "maxmemory-policy", "allkeys-lru")
         assert "OOM" in redraft("restore", backup, "--flush", at=new)[1]
         assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "allkeys-lru"}
+
+
+@pytest.mark.slow
+def test_verify_and_restore_agree_before_anything_is_deleted(tmp_path, capsys, monkeypatch):
+    """The user has more rules than one command takes, and a pattern that ends like its selector."""
+    backup = str(tmp_path / "backup")
+    with Cluster(tmp_path, size=1) as cluster, client_of(cluster.nodes[0].port) as node:
+        for part in "abc":
+            node.call("ACL", "SETUSER", "ada", *(f"~{part}{each}" for each in range(ACL_RULES_MAX // 3)))
+        node.call("ACL", "SETUSER", "ada", "&news", "+@read", "-get", "(~f(x) +get)")
+        node.call("JSON.SET", "document", "$", "[1,2,3]")
+        users = node.call("ACL", "LIST")
+        assert at(node, "backup", backup) == 0
+        node.call_all([("SET", "later", 1), ("ACL", "DELUSER", "ada")])
+        with monkeypatch.context() as patched:
+            patched.setattr("redraft.commands.json.payload.JSON_BYTES_MAX", 5)
+            assert run(["backup", "verify", backup]) == at(node, "restore", backup, "--flush") == 1
+        said = "".join(capsys.readouterr())
+        assert (said.count("'document' is beyond a limit"), "intact" in said) == (2, False)
+        node.call("ACL", "SETUSER", "default", "-restore")
+        assert (at(node, "restore", backup, "--flush"), node.call("DBSIZE")) == (1, 2)
+        node.call("ACL", "SETUSER", "default", "+@all")
+        assert at(node, "restore", backup, "--flush") == 0
+        assert (node.call("KEYS", "*"), node.call("ACL", "LIST")) == ([b"document"], users)
 
 
 def test_times():

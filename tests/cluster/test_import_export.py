@@ -384,7 +384,7 @@ def test_the_counters_of_consumer_groups_are_read_on_a_new_connection(
 @pytest.mark.parametrize(
     ("at_source", "at_node", "cause"),
     [
-        ([("SET", "redraft:import", 1)], "", "marks an unfinished import"),
+        ([("HSET", "redraft:import", "owner", "0" * 16)], "", "marks an unfinished import"),
         ([("FUNCTION", "LOAD", library("long") + " " * SCRIPT_BYTES_MAX)], "", "function libraries"),
         ([("SETRANGE", "k", 1 << 20, "v")], "proto-max-bulk-len 1mb", "proto-max-bulk-len"),
         ([("SET", "k", random.Random(1).randbytes(200_000))], "maxmemory 100000", "maxmemory allows"),

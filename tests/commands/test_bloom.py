@@ -156,7 +156,10 @@ def test_filter_of_a_gigabyte_costs_only_the_pieces_of_its_items(ctx: Context) -
     assert ask(ctx, "MEMORY USAGE f") < 300
     assert ask(ctx, "BF.ADD f a") == ask(ctx, "BF.EXISTS f a") == 1
     assert 8 * PIECE_BYTES < ask(ctx, "MEMORY USAGE f") < 10 * PIECE_BYTES
-    assert ask(ctx, "DUMP f") == "ERR The valu"
+    payload = ask(ctx, "DUMP f")
+    assert (ask(ctx, "RESTORE g 0", payload), ask(ctx, "BF.EXISTS g a")) == (b"OK", 1)
+    ctx.begin(now_ms=1000, write=True, version=semantics.RELEASE_0_3)
+    assert (ask(ctx, "DUMP f"), ask(ctx, "RESTORE h 0", payload)) == ("ERR The valu", "ERR Bad data")
 
 
 def test_limits_refuse_a_command_and_change_nothing(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -237,7 +240,7 @@ def test_damaged_header_or_payload_is_refused_or_works(ctx: Context, seed: int) 
             ask(ctx, "DEL g")
             words = ("BF.LOADCHUNK g 1", damaged) if data is header else ("RESTORE g 0", add_footer(damaged))
             reply = ask(ctx, *words)
-            assert reply in (b"OK", "ERR received", "ERR Bad data")
+            assert reply in (b"OK", "ERR received", "ERR Bad data", "ERR A Bloom ")
             refused += reply != b"OK"
             for line in ("BF.MADD g 1 2 3 4 5 6", "BF.INFO g", "BF.SCANDUMP g 1"):
                 ask(ctx, line)

@@ -11,9 +11,8 @@ from hypothesis import strategies as st
 
 from redraft.accel.payload import encode_length, encode_string
 from redraft.commands import semantics
-from redraft.commands.lists import list_payload
 from redraft.commands.rdb import compact_encodings
-from redraft.commands.rdb.payload import UNPACKED_BYTES_MAX, FormatError, add_footer
+from redraft.commands.rdb.payload import UNPACKED_BYTES_MAX, FormatError, SparseString, add_footer
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import MIN_ID
 from redraft.commands.strings.string_payload import TYPES
@@ -87,6 +86,9 @@ def test_restore_limits_the_unpacked_size() -> None:
     assert restored(add_footer(bomb)) == BAD
     half = b"\xc3" + encode_length(3) + struct.pack(">BI", 0x80, UNPACKED_BYTES_MAX // 2 + 1) + b"\x00a\x00"
     assert restored(add_footer(b"\4\1" + half + half)) == BAD
+    zeros = add_footer(b"\0" + SparseString(UNPACKED_BYTES_MAX + 1, []).encode())
+    assert restored(zeros).startswith(b"-ERR A payload is limited to")
+    assert restored_as_before(zeros) == BAD
 
 
 def test_restore_options() -> None:
@@ -144,9 +146,9 @@ ZIPLIST = encode_string(struct.pack("<IIH", 23, 20, 6) + b"\0\xf1\2\xf2\2\xf3\2\
 )
 def test_restore_limits_packed_elements(monkeypatch: pytest.MonkeyPatch, contents: bytes, count: int) -> None:
     """A few compressed megabytes can have hundreds of millions.  Entries of older semantics take them."""
-    for limit, reply in ((count, b"+OK\r\n"), (count - 1, BAD)):
-        for module in (compact_encodings, list_payload):
-            monkeypatch.setattr(module, "ELEMENTS_MAX", limit)
+    beyond = b"-ERR A listpack, a ziplist or a list of them is limited to %d elements\r\n" % (count - 1)
+    for limit, reply in ((count, b"+OK\r\n"), (count - 1, beyond)):
+        monkeypatch.setattr(compact_encodings, "ELEMENTS_MAX", limit)
         assert (restored(add_footer(contents)), restored_as_before(add_footer(contents))) == (
             reply,
             b"+OK\r\n",

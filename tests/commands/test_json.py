@@ -392,7 +392,7 @@ def test_large_value_costs_about_the_same_at_any_depth() -> None:
 
 def test_bad_payload_is_refused(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is only too large gets an error that says so."""
-    monkeypatch.setattr("redraft.commands.json.document.JSON_BYTES_MAX", 3000)
+    monkeypatch.setattr("redraft.commands.json.payload.JSON_BYTES_MAX", 3000)
 
     def restored(*fields: bytes | int) -> object:
         payload = add_footer(module_value(module_type(b"ReJSON-RL", 3), *fields))

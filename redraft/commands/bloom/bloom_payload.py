@@ -1,7 +1,9 @@
 """Bloom filters in DUMP payloads and RDB files, as RedisBloom writes them, and the chunks of BF.SCANDUMP.
 
-    value = items layers options expansion layer*        fields of a module; version 3 has no expansion
+    value = items layers options expansion layer*        fields of a module; only version 4 has expansion
     layer = capacity error_rate hashes bits_per_item bits power string(bits) items
+
+Versions 0 and 1 have no options, and always use hashes of 32 bits, which redraft lacks.
 
 The first chunk is the header, with the iterator 1.  Each other one has bytes of one layer; its iterator is 1
 plus the offset of its end, counted through all layers.
@@ -13,18 +15,19 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import Final
 
+from redraft.accel.bloom import PIECE_BYTES, piece_name
 from redraft.base.limits import MIB
-from redraft.commands.bloom.bloom_filter import BloomFilter, pieces_of
-from redraft.commands.bloom.layout import LAYERS_MAX, Layer, Layout
+from redraft.commands.bloom.bloom_filter import BloomFilter
+from redraft.commands.bloom.layout import FILTER_BYTES_MAX, LAYERS_MAX, LONG_HASHES, Layer, Layout
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
-from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value
-from redraft.commands.rdb.payload import FormatError, PayloadReader, SparseString
+from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value, version_of
+from redraft.commands.rdb.payload import LimitError, PayloadReader, SparseString
+from redraft.commands.semantics import RELEASE_0_4
 
 _TYPE: Final = module_type(b"MBbloom--", 4)
-_WITHOUT_EXPANSION: Final = module_type(b"MBbloom--", 3)
-TYPES: Final = _TYPE, _WITHOUT_EXPANSION
+TYPES: Final = _TYPE, *(module_type(b"MBbloom--", version) for version in range(4))
 HEADER_ITERATOR: Final = 1
 CHUNK_BYTES: Final = 1 * MIB
 
@@ -49,18 +52,22 @@ def _bits(bloom: BloomFilter, at: int, size: int) -> bytes | SparseString:
     return bloom.read(at, size)
 
 
-def _read(type_: int, reader: PayloadReader) -> tuple[Layout, list[bytes]]:
-    """Return the layout, and the bytes of each layer."""
-    fields = ModuleReader(reader)
-    items, count, options = fields.unsigned(), fields.unsigned(), fields.unsigned()
+def _read(type_: int, reader: PayloadReader) -> tuple[Layout, list[SparseString]]:
+    """Return the layout, and the pieces of each layer that have a set bit."""
+    fields, version, is_older = ModuleReader(reader), version_of(type_), reader.semantics < RELEASE_0_4
+    items, count = fields.unsigned(), fields.unsigned()
+    if version < (3 if is_older else 2) or not (options := fields.unsigned()) & LONG_HASHES:
+        raise LimitError("A Bloom filter needs hashes of 64 bits, which early releases of RedisBloom lack")
     if count > LAYERS_MAX:
-        raise FormatError
-    layout, contents = Layout(options, 2 if type_ == _WITHOUT_EXPANSION else fields.unsigned(), []), []
+        raise LimitError(f"A Bloom filter is limited to {LAYERS_MAX} layers")
+    layout, contents = Layout(options, fields.unsigned() if type_ == _TYPE else 2, []), []
     for _ in range(count):
         capacity, error_rate, hashes = fields.unsigned(), fields.double(), fields.unsigned()
         bits_per_item, bits, power = fields.double(), fields.unsigned(), fields.unsigned()
-        contents.append(data := fields.string())
-        layer = Layer(len(data), bits, fields.unsigned(), error_rate, bits_per_item, hashes, capacity, power)
+        if layout.size + (size := bits // 8) > FILTER_BYTES_MAX:
+            raise LimitError(f"A Bloom filter is limited to {FILTER_BYTES_MAX} bytes")
+        contents.append(fields.sparse_string(size, PIECE_BYTES))
+        layer = Layer(size, bits, fields.unsigned(), error_rate, bits_per_item, hashes, capacity, power)
         layout.layers.append(layer)
     fields.end()
     return layout.checked(items), contents
@@ -69,21 +76,28 @@ def _read(type_: int, reader: PayloadReader) -> tuple[Layout, list[bytes]]:
 def read(type_: int, reader: PayloadReader) -> StoreValue:
     """Parse a value; raises FormatError."""
     layout, contents = _read(type_, reader)
+    pieces: dict[bytes, bytes] = {}
+    first = 0
+    for size, parts in contents:
+        pieces |= {piece_name(first + offset // PIECE_BYTES): piece for offset, piece in parts}
+        first += -(-size // PIECE_BYTES)
 
     def store(ctx: Context, key: bytes) -> None:
-        BloomFilter.new(ctx, key, layout, dict(pieces_of(contents)))
+        BloomFilter.new(ctx, key, layout, pieces)
 
     return store
 
 
 def import_commands(type_: int, reader: PayloadReader, key: bytes) -> Iterator[Words]:
-    """Yield the commands that load a value in chunks; raises FormatError."""
+    """Yield the commands that load a value, with a chunk for each run of pieces; raises FormatError."""
     layout, contents = _read(type_, reader)
     yield [b"BF.LOADCHUNK", key, b"%d" % HEADER_ITERATOR, layout.header]
-    iterator = HEADER_ITERATOR
-    for data in contents:
-        for at in range(0, len(data), CHUNK_BYTES):
-            chunk = data[at : at + CHUNK_BYTES]
-            iterator += len(chunk)
-            if chunk != bytes(len(chunk)):
-                yield [b"BF.LOADCHUNK", key, b"%d" % iterator, chunk]
+    start = HEADER_ITERATOR
+    for size, parts in contents:
+        offsets, run = {offset for offset, _ in parts}, []
+        for offset, piece in parts:
+            run.append(piece)
+            if (end := offset + len(piece)) not in offsets or not end % CHUNK_BYTES:
+                yield [b"BF.LOADCHUNK", key, b"%d" % (start + end), b"".join(run)]
+                run = []
+        start += size

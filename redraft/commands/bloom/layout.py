@@ -33,7 +33,7 @@ COUNT_MAX: Final = 1 << 48
 TIGHTENING: Final = 0.5
 """A layer's error rate over that of the one before."""
 
-_EXACT_SIZES, _LONG_HASHES, _NONSCALING = 1, 4, 8
+_EXACT_SIZES, LONG_HASHES, _NONSCALING = 1, 4, 8
 """The options.  Filters of RedisBloom 1 lack the second, and have another hash function."""
 _LN2, _LN2_SQUARED = 0.693147180559945, 0.480453013918201
 """With RedisBloom's digits, so that the sizes are its own."""
@@ -92,7 +92,7 @@ class Layout(NamedTuple):
     @classmethod
     def new(cls, capacity: int, error_rate: float, expansion: int, *, scales: bool) -> Layout | None:
         """Return that of an empty filter; None if it would pass a limit."""
-        layout = cls(_EXACT_SIZES | _LONG_HASHES | (0 if scales else _NONSCALING), expansion, [])
+        layout = cls(_EXACT_SIZES | LONG_HASHES | (0 if scales else _NONSCALING), expansion, [])
         return layout if layout._add(capacity, error_rate * TIGHTENING if scales else error_rate) else None
 
     @classmethod
@@ -114,7 +114,7 @@ class Layout(NamedTuple):
     def checked(self, items: int) -> Layout:
         """Return a layout that came from outside with its number of items; raises FormatError."""
         if not (
-            self.options & ~(_EXACT_SIZES | _NONSCALING) == _LONG_HASHES
+            self.options & ~(_EXACT_SIZES | _NONSCALING) == LONG_HASHES
             and self.expansion < 1 << 32
             and self.layers
             and all(map(Layer.is_valid, self.layers))

@@ -22,6 +22,7 @@ from redraft.commands.rdb.payload import (
     VERSION_MAX,
     VERSION_VALKEY_9,
     FormatError,
+    LimitError,
     PayloadReader,
     add_footer,
     verify_footer,
@@ -36,27 +37,35 @@ from redraft.engine.value_record import (
 )
 
 WRONG_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
+PART: Final = MARK + b" part"
+"""With this option, which only redraft's tools send, RESTORE adds to a value (`DataType.parse_part`)."""
+SPARSE_BYTES_MAX: Final = VALUE_BYTES_MAX // 4
+"""A value that is too large for an uncompressed payload is still dumped if it stores no more than this."""
 
 
-def read_payload(ctx: Context, data: bytes) -> StoreValue:
+def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreValue:
     """Parse a payload; raises CommandError if it is invalid or its type is not supported."""
     takes_newer = ctx.semantics >= semantics.RELEASE_0_3
     contents = verify_footer(data, VERSION_MAX if takes_newer else VERSION_7_2)
     if contents is None:
         raise CommandError(WRONG_FOOTER)
     reader = PayloadReader(contents, takes_newer=takes_newer)
+    reader.semantics = ctx.semantics
     reader.is_of_valkey = version_in(data) >= VERSION_VALKEY_9
     try:
         type_ = reader.value_type(reader.byte())
         known = BY_RDB_TYPE.get(type_)
         if (
             not known
+            or not (parse := known.parse_part if is_part else known.parse)
             or known.semantics > ctx.semantics
             or (type_ in known.newer_rdb_types and not takes_newer)
         ):
             raise FormatError
-        return known.parse(type_, reader)
-    except FormatError:
+        return parse(type_, reader)
+    except FormatError as failure:
+        if isinstance(failure, LimitError) and ctx.semantics >= semantics.RELEASE_0_4:
+            raise CommandError(f"ERR {failure}") from None
         raise CommandError(b"ERR Bad data format") from None
 
 
@@ -69,7 +78,9 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
         ctx.keyspace.visit(collection_size(record)[0])
     dumped_bytes = data_type_of(record).dumped_bytes
     if dumped_bytes is not None and dumped_bytes(record) > VALUE_BYTES_MAX:
-        raise CommandError(b"ERR The value is too large for DUMP, as RESTORE could not take it")
+        is_sparse = collection_size(record)[1] <= SPARSE_BYTES_MAX
+        if not is_sparse or ctx.semantics < semantics.RELEASE_0_4:
+            raise CommandError(b"ERR The value is too large for DUMP, as RESTORE could not take it")
     return bulk(payload_of(ctx, args[1], record))
 
 
@@ -87,7 +98,7 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
     rest = iter(args[4:])
     for word in rest:
         option = word.lower()
-        if option in {b"replace", b"absttl"}:
+        if option in {b"replace", b"absttl"} or (word == PART and ctx.semantics >= semantics.RELEASE_0_4):
             seen.add(option)
         elif option == b"idletime" and b"freq" not in seen and (argument := next(rest, None)) is not None:
             if arguments.integer(argument) < 0:
@@ -108,7 +119,7 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
     time_ms = arguments.integer(args[2])
     if time_ms < 0:
         raise CommandError(b"ERR Invalid TTL value, must be >= 0")
-    store = read_payload(ctx, args[3])
+    store = read_payload(ctx, args[3], is_part=PART in seen)
     if b"absttl" in seen:
         time_ms = max(1, ctx.from_unix(time_ms)) if time_ms else 0
     elif time_ms:

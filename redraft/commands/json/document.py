@@ -7,7 +7,7 @@ so a command that fails, also at a limit, changes nothing.  The key keeps its de
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from struct import Struct
 from typing import Final, Self, TypeVar, cast
 
@@ -92,7 +92,18 @@ def outermost(locations: Iterable[Location]) -> list[Location]:
 class Document:
     """Use `find` or `new`."""
 
-    __slots__ = ("_ctx", "_key", "_record", "_root", "_values", "collection", "item", "pieces", "work")
+    __slots__ = (
+        "_ctx",
+        "_is_limited",
+        "_key",
+        "_record",
+        "_root",
+        "_values",
+        "collection",
+        "item",
+        "pieces",
+        "work",
+    )
 
     def __init__(self, ctx: Context, key: bytes, record: bytes | None, work: Work) -> None:
         self._ctx = ctx
@@ -100,6 +111,7 @@ class Document:
         self._record = record
         self._root: Value = DELETED
         self._values = 0
+        self._is_limited = True
         self.work = work
         self.collection: Collection | None = None
         """Has the pieces that are stored."""
@@ -169,6 +181,11 @@ class Document:
         self.collection, self.pieces = None, Pieces(self.work)
         self._save(item_of(self.pieces, value))
 
+    def load(self, value: Value, large: Container[int]) -> None:
+        """Store a payload's value in a new document; `redraft.commands.json.payload` has checked its size."""
+        self._is_limited = False
+        self._save(item_of(self.pieces, value, large))
+
     def change(self, locations: Sequence[Location], change: Change[T]) -> list[T]:
         """Change the values at some locations, and save the document; return the result for each.
 
@@ -198,7 +215,8 @@ class Document:
         else:
             changes = {name: piece for name, piece in self.pieces.changes().items() if piece is not None}
             values = values_in_pieces(changes.values())
-            _check_size(len(changes), sum(map(len, changes)) + sum(map(len, changes.values())), values)
+            size = sum(map(len, changes)) + sum(map(len, changes.values()))
+            self._check_size(len(changes), size, values)
             collection = Collection.new(ctx, key, JSON)
             collection.fill(list(changes), list(changes.values()))
             self._save_collection(collection, item, values)
@@ -223,7 +241,13 @@ class Document:
         collection.extra = _COUNTS.pack(self.pieces.last_number, values) + item
         collection.save()
         record = self._ctx.keyspace.engine.get(self._ctx.slot_of(self._key), self._key)
-        _check_size(*collection_size(cast("bytes", record)), values)
+        self._check_size(*collection_size(cast("bytes", record)), values)
+
+    def _check_size(self, pieces: int, size: int, values: int) -> None:
+        if self._is_limited and (size > JSON_BYTES_MAX or values > JSON_VALUES_MAX):
+            raise CommandError(TOO_LARGE)
+        if self._is_limited and pieces > JSON_PIECES_MAX:
+            raise CommandError(TOO_MANY_PIECES)
 
 
 def _changed(
@@ -252,10 +276,3 @@ def _changed(
 def _settle(value: Value) -> None:
     if type(value) is LargeArray:
         value.settle()
-
-
-def _check_size(pieces: int, size: int, values: int) -> None:
-    if size > JSON_BYTES_MAX or values > JSON_VALUES_MAX:
-        raise CommandError(TOO_LARGE)
-    if pieces > JSON_PIECES_MAX:
-        raise CommandError(TOO_MANY_PIECES)

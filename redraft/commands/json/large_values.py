@@ -9,7 +9,7 @@ Invariant: exactly one reference leads to each large value.  Whoever drops a ref
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import repeat
 from typing import Final
 
@@ -150,10 +150,27 @@ def _ordered_entries(pieces: Pieces, number: int, count: int) -> Iterator[Iterat
 # ---- writing ----
 
 
-def item_of(pieces: Pieces, value: Value) -> bytes:
-    """Return the item of a plain value; a large one is stored in pieces."""
-    if type(value) in {dict, list} and 2 * len(value) > PIECE_BYTES:
-        return _cut(pieces, value)
+def measure(value: Value, large: dict[int, int]) -> int:
+    """Return the length of a plain value's text.
+
+    The `id` of each container that has to be cut is added to `large`, with the fewest pieces that it needs.
+    """
+    if type(value) is not dict and type(value) is not list:
+        return len(repr(value) if value is None or isinstance(value, int) else text.write(value))
+    parts = value if type(value) is list else [*value, *value.values()]
+    size = max(2, 1 + len(parts)) + sum(map(measure, parts, repeat(large)))
+    if size > PIECE_BYTES:
+        large[id(value)] = 1 if type(value) is list else 1 + len(value)
+    return size
+
+
+def item_of(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
+    """Return the item of a plain value; a large one is stored in pieces.
+
+    With `large` from `measure` no text is written in vain, so the work is linear at any depth.
+    """
+    if id(value) in large or (type(value) in {dict, list} and 2 * len(value) > PIECE_BYTES):
+        return _cut(pieces, value, large)
     return _fitting(pieces, value, text.write(value)) or _cut(pieces, value)
 
 
@@ -167,17 +184,17 @@ def _fitting(pieces: Pieces, value: Value, written: bytes) -> bytes:
     return b""
 
 
-def _cut(pieces: Pieces, value: Value) -> bytes:
-    """Store a large object or array, and return its reference."""
+def _cut(pieces: Pieces, value: Value, large: Container[int] = ()) -> bytes:
+    """Store a large object or array, and return its reference.  `large` is as for `item_of`."""
     if type(value) is list:
-        return _reference(_ARRAY, PageTree.new(pieces, ARRAY_LEAF, _items_of(pieces, value)).number)
+        return _reference(_ARRAY, PageTree.new(pieces, ARRAY_LEAF, _items_of(pieces, value, large)).number)
     pieces.entries_left -= len(value)
     if pieces.entries_left < 0:
         raise CommandError(TOO_MANY_PIECES)
     number = pieces.new_number()
     own = name_of(number)
     names = [b"%b%b:" % (own, name) for name in _write_each(list(value))]
-    items = _items_of(pieces, list(value.values()))
+    items = _items_of(pieces, list(value.values()), large)
     pieces.put_entries(number, zip(names, map((_POSITION + b"%b").__mod__, enumerate(items)), strict=True))
     pieces.put(number, b"%x %x" % (len(value), len(value)))
     return _reference(_OBJECT, number)
@@ -200,7 +217,10 @@ def _must_be_cut(pieces: Pieces, value: Value) -> bool:
     return False
 
 
-def _items_of(pieces: Pieces, values: Sequence[Value]) -> list[bytes]:
+def _items_of(pieces: Pieces, values: Sequence[Value], large: Container[int] = ()) -> list[bytes]:
+    if large:
+        others = iter(_items_of(pieces, [value for value in values if id(value) not in large]))
+        return [_cut(pieces, value, large) if id(value) in large else next(others) for value in values]
     if len(values) <= _MEASURED_MAX:
         stores = [_cut if _must_be_cut(pieces, value) else item_of for value in values]
         if len(values) < _TOGETHER_MIN or _cut in stores:

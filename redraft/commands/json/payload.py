@@ -1,9 +1,14 @@
 """Documents in payloads, as RedisJSON writes them (`redraft.commands.rdb.module_value`).
 
+    version 4    string                                CBOR: see `binary_encodings`
     version 3    string                                the text
     version 2    string unsigned [string string]       then the names of an index, if the number is not 0
+    version 0    node                                  see `binary_encodings`
 
-Version 3 is written.
+Version 3 is written, because both RedisJSON and valkey-json load it.
+
+Commands limit a document as it is stored, which depends on the order in which it was built.  A payload is
+measured by its value alone.  That is never more than any stored form of it, so every document can be loaded.
 """
 
 from __future__ import annotations
@@ -11,20 +16,24 @@ from __future__ import annotations
 import json
 from typing import Final
 
+from redraft.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_PIECES_MAX
 from redraft.base.resp import CommandError, error
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
+from redraft.commands.json.binary_encodings import BEYOND_BYTES, BEYOND_DEPTH, BEYOND_VALUES, Decoder
 from redraft.commands.json.document import TOO_LARGE, Argument, Document
+from redraft.commands.json.large_values import TOO_MANY_PIECES, measure
 from redraft.commands.json.matches import existing
-from redraft.commands.json.paths.values import Work
-from redraft.commands.json.text import TOO_MANY_VALUES, parse
+from redraft.commands.json.paths.values import Value, Work
+from redraft.commands.json.text import TOO_MANY_VALUES, depth_of, parse
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value
-from redraft.commands.rdb.payload import FormatError, PayloadReader
+from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
+from redraft.commands.semantics import RELEASE_0_4
 
 NAME: Final = b"ReJSON-RL"
-_WITH_INDEX, _PLAIN = module_type(NAME, 2), module_type(NAME, 3)
-TYPES: Final = (_WITH_INDEX, _PLAIN)
+TYPES: Final = tuple(module_type(NAME, version) for version in (0, 2, 3, 4))
+_TREE, _WITH_INDEX, _PLAIN, _CBOR = TYPES
 
 
 def write(ctx: Context, key: bytes) -> bytes:
@@ -33,7 +42,7 @@ def write(ctx: Context, key: bytes) -> bytes:
     return module_value(_PLAIN, document.expand(document.item))
 
 
-def _read_text(type_: int, reader: PayloadReader) -> bytes:
+def _read_string(type_: int, reader: PayloadReader) -> bytes:
     fields = ModuleReader(reader)
     data = fields.string()
     if type_ == _WITH_INDEX and fields.unsigned():
@@ -43,18 +52,50 @@ def _read_text(type_: int, reader: PayloadReader) -> bytes:
     return data
 
 
+def _read_value(type_: int, reader: PayloadReader) -> Value:
+    if type_ == _TREE:
+        value = Decoder().tree(fields := ModuleReader(reader))
+        fields.end()
+        return value
+    data = _read_string(type_, reader)
+    return Decoder().cbor(PayloadReader(data)) if type_ == _CBOR else _parse(data)
+
+
+def _parse(data: bytes) -> Value:
+    if len(data) > JSON_BYTES_MAX:
+        raise LimitError(BEYOND_BYTES)
+    try:
+        return parse(data, counts_root=False)
+    except CommandError as refused:
+        if refused.reply == error(TOO_MANY_VALUES):
+            raise LimitError(BEYOND_VALUES) from None
+        if data.endswith((b"]", b"}")) and depth_of(data) > JSON_DEPTH_MAX:
+            raise LimitError(BEYOND_DEPTH) from None
+        raise FormatError from None
+
+
 def comparable(type_: int, reader: PayloadReader) -> object:
     """Return the text with sorted names: Redis changes their order when it deletes one."""
-    data = _read_text(type_, reader)
-    try:
-        return json.dumps(parse(data), sort_keys=True)
-    except CommandError:
-        return data
+    return json.dumps(_read_value(type_, reader), sort_keys=True)
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
-    """Parse a document; raises FormatError.  One that is too large is refused when it is to be stored."""
-    data, work = _read_text(type_, reader), Work()
+    """Parse a document; raises FormatError."""
+    if reader.semantics < RELEASE_0_4:
+        return _read_as_argument(type_, reader)
+    value, large = _read_value(type_, reader), dict[int, int]()
+    if measure(value, large) > JSON_BYTES_MAX:
+        raise LimitError(BEYOND_BYTES)
+    if sum(large.values()) > JSON_PIECES_MAX:
+        raise LimitError(TOO_MANY_PIECES.removeprefix(b"ERR ").decode())
+    return lambda ctx, key: Document.new(ctx, key, Work(INT64_MAX)).load(value, large)
+
+
+def _read_as_argument(type_: int, reader: PayloadReader) -> StoreValue:
+    """Entries of release 0.3 take only text, and load it under the limits of JSON.SET."""
+    if type_ in {_TREE, _CBOR}:
+        raise FormatError
+    data, work = _read_string(type_, reader), Work()
     try:
         value = Argument(data, work).value
     except CommandError as refused:

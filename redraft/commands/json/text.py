@@ -58,14 +58,14 @@ _encode: Final = json.JSONEncoder(
 ).encode
 
 
-def parse(data: bytes, depth_max: int = JSON_DEPTH_MAX) -> Value:
+def parse(data: bytes, depth_max: int = JSON_DEPTH_MAX, *, counts_root: bool = True) -> Value:
     """Return the value of a client's text, with at most `depth_max` levels of containers.
 
-    Raises CommandError.
+    Raises CommandError.  A stored document does not always count its root among its values.
     """
     try:
         if len(data) > depth_max:
-            _check_size(data, depth_max)
+            _check_size(data, depth_max, counts_root=counts_root)
         if b"\\u" in data and _LONE_SURROGATE.search(_mask_escapes(data)):
             raise ValueError
         text = data.strip(_WHITE_SPACE).decode()
@@ -78,14 +78,14 @@ def parse(data: bytes, depth_max: int = JSON_DEPTH_MAX) -> Value:
     return value
 
 
-def _check_size(data: bytes, depth_max: int) -> None:
+def _check_size(data: bytes, depth_max: int, *, counts_root: bool) -> None:
     """Of an invalid text, this measures at least the part that the decoder would read."""
     if len(data) <= JSON_VALUES_MAX and data.count(b"[") + data.count(b"{") <= depth_max:
         return
     if (marks := _marks(data)).count(b'"') > 4 * JSON_VALUES_MAX:
         raise CommandError(TOO_MANY_VALUES)
     structure = _unquoted(marks)
-    if 1 + len(structure) - structure.count(b"]") - structure.count(b"}") > JSON_VALUES_MAX:
+    if counts_root + len(structure) - structure.count(b"]") - structure.count(b"}") > JSON_VALUES_MAX:
         raise CommandError(TOO_MANY_VALUES)
     if len(structure) > 2 * JSON_VALUES_MAX or _depth(structure) > depth_max:
         raise ValueError

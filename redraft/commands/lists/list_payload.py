@@ -18,7 +18,7 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.lists.elements import Elements, find_list
 from redraft.commands.rdb.compact_encodings import (
-    ELEMENTS_MAX,
+    check_count,
     declared_elements,
     read_listpack,
     read_ziplist,
@@ -67,8 +67,8 @@ def _limited(type_: int, reader: PayloadReader) -> Iterator[bytes]:
     """Count the elements of all parts before any is unpacked."""
     parts = list(_parts(type_, reader))
     counts = (declared_elements(data, is_ziplist=type_ != _NODES) for kind, data in parts if kind == _PACKED)
-    if reader.takes_newer and sum(counts) > ELEMENTS_MAX:
-        raise FormatError
+    if reader.takes_newer:
+        check_count(sum(counts))
     return _unpacked(type_, parts, reader)
 
 

@@ -33,7 +33,7 @@ from typing import Final
 
 from redraft.accel.payload import encode_back_size, encode_elements
 from redraft.base.limits import MIB
-from redraft.commands.rdb.payload import FormatError, PayloadReader
+from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
 
 ELEMENTS_MAX: Final = 16 * MIB
 """Of a listpack or ziplist, and of a list that RESTORE gets in such parts (`semantics.RELEASE_0_3`).
@@ -59,13 +59,21 @@ def declared_elements(data: bytes, *, is_ziplist: bool) -> int:
     return len(data) // 2 if counted == _UNCOUNTED else counted
 
 
+def check_count(elements: int) -> None:
+    """Raise LimitError if a payload packs too many elements."""
+    if elements > ELEMENTS_MAX:
+        raise LimitError(f"A listpack, a ziplist or a list of them is limited to {ELEMENTS_MAX} elements")
+
+
 def read_listpack(data: bytes, *, takes_newer: bool = True) -> list[bytes]:
     """Return the elements of a listpack."""
     reader = PayloadReader(data)
     size, counted = _read_integer(reader, 4), _read_integer(reader, 2)
     most = declared_elements(data, is_ziplist=False)
-    if size != len(data) or (takes_newer and most > ELEMENTS_MAX):
+    if size != len(data):
         raise FormatError
+    if takes_newer:
+        check_count(most)
     elements: list[bytes] = []
     at = _HEADER_BYTES
     while (first := reader.byte()) != _END:
@@ -117,8 +125,10 @@ def read_ziplist(data: bytes, *, takes_newer: bool = True) -> list[bytes]:
     reader = PayloadReader(data)
     size, last, counted = _read_integer(reader, 4), _read_integer(reader, 4), _read_integer(reader, 2)
     most = declared_elements(data, is_ziplist=True)
-    if size != len(data) or (takes_newer and most > ELEMENTS_MAX):
+    if size != len(data):
         raise FormatError
+    if takes_newer:
+        check_count(most)
     elements: list[bytes] = []
     at, before, start = 10, 0, 10
     while (first := reader.byte()) != _END:

@@ -83,6 +83,11 @@ class ModuleReader:
         self._expect(_STRING)
         return self._reader.string()
 
+    def sparse_string(self, size: int, part_bytes: int) -> SparseString:
+        """Return a string as `PayloadReader.sparse_string` does."""
+        self._expect(_STRING)
+        return self._reader.sparse_string(size, part_bytes)
+
     def end(self) -> None:
         """Read the end of the value."""
         self._expect(_END)

@@ -17,13 +17,15 @@ uncompressed (`redraft.accel.payload`), but for a `SparseString`.  Nothing here 
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from mmap import mmap
 from typing import Any, Final, NamedTuple
 
 from redraft.accel.crc64 import crc64
-from redraft.accel.lzf import compress_sparse, decompress
+from redraft.accel.lzf import DISTANCE_MAX, GROWTH_MAX, compress_sparse, decompress, decompress_part
 from redraft.accel.payload import encode_length
-from redraft.base.limits import VALUE_BYTES_MAX
+from redraft.base.limits import KIB, VALUE_BYTES_MAX
+from redraft.commands.semantics import NEWEST, RELEASE_0_4
 
 VERSION: Final = 10
 """The version that is written, unless the type needs a newer one: Redis 7.0's."""
@@ -49,6 +51,7 @@ UNPACKED_BYTES_MAX: Final = VALUE_BYTES_MAX
 MODULE_VALUE: Final = 7
 """The type of the values of all modules; each begins with a length that identifies its own type."""
 
+_BLOCK_BYTES: Final = 64 * KIB
 _INT8, _INT16, _INT32, _LZF = 0xC0, 0xC1, 0xC2, 0xC3
 _LENGTH_32, _LENGTH_64 = 0x80, 0x81
 _INTEGERS: Final = {
@@ -67,6 +70,10 @@ class FormatError(Exception):
     """A payload has a valid checksum but invalid contents."""
 
 
+class LimitError(FormatError):
+    """A value may be valid, but redraft can't store it.  The message names the limit."""
+
+
 class SparseString(NamedTuple):
     """A string of zeros but for some parts, which is written without being put together."""
 
@@ -83,13 +90,15 @@ class SparseString(NamedTuple):
 class PayloadReader:
     """Reads the parts of a payload; all methods raise FormatError."""
 
-    __slots__ = ("_at", "_data", "_room", "is_of_valkey", "takes_newer")
+    __slots__ = ("_at", "_data", "_room", "is_of_valkey", "semantics", "takes_newer")
 
     def __init__(
         self, data: bytes | mmap, room: float = UNPACKED_BYTES_MAX, *, takes_newer: bool = True
     ) -> None:
         self.takes_newer = takes_newer
         """Whether the rules of `semantics.RELEASE_0_3` apply: newer encodings, and stricter checks."""
+        self.semantics = NEWEST
+        """RESTORE sets it to the version of its entry."""
         self.is_of_valkey = False
         """Whether the payload or file has VERSION_VALKEY_9 or a later one."""
         self._data = data
@@ -153,11 +162,45 @@ class PayloadReader:
         if first != _LZF:
             return self.take(self._length(first))
         packed, size = self.length(), self.length()
+        if size > GROWTH_MAX * packed:  # This is damage, and must not be reported as a limit.
+            raise FormatError
         self.reserve(size)
         value = decompress(self.take(packed), size)
         if value is None:
             raise FormatError
         return value
+
+    def sparse_string(self, size: int, part_bytes: int) -> SparseString:
+        """Return a string that must have a size, without ever holding or counting its parts of zeros."""
+        is_packed = self._data[self._at : self._at + 1] == _LZF.to_bytes()
+        in_blocks = is_packed and self.semantics >= RELEASE_0_4  # Older entries count the zeros too.
+        parts, start, zeros = [], 0, bytes(part_bytes)
+        for block in self._unpacked_blocks(size, part_bytes) if in_blocks else [self.string()]:
+            for at in range(0, len(block), part_bytes) if block != bytes(len(block)) else ():
+                if not zeros.startswith(part := block[at : at + part_bytes]):
+                    self.reserve(len(part) if in_blocks else 0)
+                    parts.append((start + at, part))
+            start += len(block)
+            if start > size:
+                break
+        if start != size:
+            raise FormatError
+        return SparseString(size, parts)
+
+    def _unpacked_blocks(self, size: int, part_bytes: int) -> Iterator[bytes]:
+        """Yield a compressed string in blocks, of which all but the last consist of whole parts."""
+        _, packed, declared = self.byte(), self.length(), self.length()
+        if declared != size:
+            raise FormatError
+        data, at, block, rest = self.take(packed), 0, b"", b""
+        while at < packed:
+            if (found := decompress_part(data, at, block[-DISTANCE_MAX:], _BLOCK_BYTES)) is None:
+                raise FormatError
+            block, at = rest + found[0], found[1]
+            end = len(block) - len(block) % part_bytes
+            yield block[:end]
+            rest = block[end:]
+        yield rest
 
     def skip_string(self) -> None:
         """Go past a string without copying or decompressing it."""
@@ -176,7 +219,7 @@ class PayloadReader:
         """Count bytes that the value needs in addition to those in the payload."""
         self._room -= size
         if self._room < 0:
-            raise FormatError
+            raise LimitError(f"A payload is limited to {UNPACKED_BYTES_MAX} bytes once it is unpacked")
 
     def _length(self, first: int) -> int:
         if first < 0x40:

@@ -31,13 +31,20 @@ from typing import Final
 
 from redraft.accel.payload import encode_length, encode_string
 from redraft.base.entry_settings import DEFAULT_SETTINGS, IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
+from redraft.base.limits import MIB
 from redraft.commands.arguments import INT64_MAX, parse_integer
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.rdb.compact_encodings import read_listpack, write_listpack
 from redraft.commands.rdb.payload import FormatError, PayloadReader
-from redraft.commands.streams.consumer_group import ConsumerGroup, PendingEntry, create_group, groups_of
+from redraft.commands.streams.consumer_group import (
+    ConsumerGroup,
+    PendingEntry,
+    create_group,
+    find_group,
+    groups_of,
+)
 from redraft.commands.streams.idempotence import Producers, Remembered
 from redraft.commands.streams.stream import UNKNOWN, Stream
 from redraft.commands.streams.stream_id import ID_BYTES, MIN_ID, UINT64_MAX, pack, signed, unpack
@@ -51,6 +58,9 @@ _DELETED, _SAME_FIELDS = 1, 2
 _NODE_ENTRIES_MAX: Final = 100
 _NODE_BYTES_MAX: Final = 4096
 """Redis's defaults of stream-node-max-entries and stream-node-max-bytes."""
+
+METADATA_BYTES_MAX: Final = 16 * MIB
+"""Groups and producers that take more memory than this are loaded in parts of at most about this size."""
 
 _TIME: Final = struct.Struct("<q")
 _WORD_OVERHEAD_BYTES: Final = 16
@@ -120,6 +130,55 @@ def encode(type_: int, entries: list[tuple[bytes, list[bytes]]], metadata: Strea
         type_ = _TYPE_8_8 if metadata.is_newer else _TYPE_7_2
     nodes = list(_nodes(entries))
     return b"".join((bytes((type_,)), encode_length(len(nodes)), *nodes, *_encode_metadata(type_, metadata)))
+
+
+class MetadataParts:
+    """Divides the groups and producers of a stream among `parts`, which are streams without entries."""
+
+    def __init__(self, found: StreamMetadata) -> None:
+        self.parts = [StreamMetadata(0, MIN_ID)]
+        self._size = 0
+        for group in found.groups:
+            self._group(group, len(group.name))
+            for consumer in group.consumers:
+                self._add_consumer(group, consumer)
+            for entry_id in group.released:
+                own = self._group(group, 0)
+                own.pending[entry_id] = group.pending[entry_id]
+                own.released.append(entry_id)
+        if found.idmp is not None:
+            self._producers(found.idmp, 0)
+            for producer, ids in found.idmp.producers.items():
+                for iid, entry_id in ids.items():
+                    producers = self._producers(found.idmp, len(producer) + len(iid))
+                    producers.setdefault(producer, {})[iid] = entry_id
+
+    def _part(self, name_bytes: int) -> StreamMetadata:
+        """Return the part for one more item, which is stored as up to three members that repeat its name."""
+        if self._size > METADATA_BYTES_MAX:
+            self.parts.append(StreamMetadata(0, MIN_ID))
+            self._size = 0
+        self._size += 3 * (MEMBER_BYTES + name_bytes)
+        return self.parts[-1]
+
+    def _group(self, group: _ParsedGroup, name_bytes: int) -> _ParsedGroup:
+        groups = self._part(name_bytes).groups
+        if not groups or groups[-1].name != group.name:
+            groups.append(replace(group, pending={}, consumers=[], released=[]))
+        return groups[-1]
+
+    def _add_consumer(self, group: _ParsedGroup, consumer: _ParsedConsumer) -> None:
+        self._group(group, len(consumer.name)).consumers.append(replace(consumer, ids=[]))
+        for entry_id in consumer.ids:
+            own = self._group(group, len(consumer.name))
+            own.consumers = own.consumers or [replace(consumer, ids=[])]
+            own.consumers[-1].ids.append(entry_id)
+            own.pending[entry_id] = group.pending[entry_id]
+
+    def _producers(self, idmp: Remembered, name_bytes: int) -> dict[bytes, dict[bytes, bytes]]:
+        part = self._part(name_bytes)
+        part.idmp = part.idmp or Remembered(idmp.duration_s, idmp.iids_max, {}, idmp.added, idmp.duplicates)
+        return part.idmp.producers
 
 
 def for_redis_7(contents: bytes) -> bytes:
@@ -250,6 +309,14 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
     if repaired(found, ids, above=MIN_ID if reader.takes_newer else b"") != found:
         raise FormatError
     return lambda ctx, key: _store(ctx, key, entries, found)
+
+
+def read_part(type_: int, reader: PayloadReader) -> StoreValue:
+    """Parse one of `MetadataParts`, which is added to an existing stream; raises FormatError."""
+    if reader.length():
+        raise FormatError
+    found = read_metadata(type_, reader)
+    return lambda ctx, key: _add_metadata(ctx, Stream.existing(ctx, key), found)
 
 
 def repaired(found: StreamMetadata, ids: Iterable[bytes], *, above: bytes = MIN_ID) -> StreamMetadata:
@@ -422,17 +489,23 @@ def _store(ctx: Context, key: bytes, entries: list[tuple[bytes, list[bytes]]], f
     for entry_id, words in entries:
         stream.append(entry_id, words)
     stream.last_id, stream.max_deleted_id, stream.entries_added = found.last, found.max_deleted, found.added
+    _add_metadata(ctx, stream, found)
+
+
+def _add_metadata(ctx: Context, stream: Stream, found: StreamMetadata) -> None:
+    """Add groups and producers to a stream, and save it.  What the stream already has stays as it is."""
     for each in found.groups:
         read = each.entries_read
-        group = create_group(
+        group = find_group(stream, each.name) or create_group(
             stream, each.name, each.last, read if read is not None else stream.entries_added_up_to(each.last)
         )
         for one in each.consumers:
-            consumer = group.create_consumer(one.name, one.seen_ms, is_restored=True)
+            consumer = group.consumer(one.name)
+            consumer = consumer or group.create_consumer(one.name, one.seen_ms, is_restored=True)
             consumer.active_ms = one.active_ms
-            for entry_id in one.ids:
+            for entry_id in group.not_pending(one.ids):
                 group.assign(PendingEntry(entry_id, one.name, *each.pending[entry_id]), consumer, None)
-        for entry_id in each.released:
+        for entry_id in group.not_pending(each.released):
             group.release(entry_id, each.pending[entry_id][1], None)
         group.save()
     if found.idmp is not None:

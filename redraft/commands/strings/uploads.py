@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from redraft.accel.scan import key_slot
 from redraft.base.resp import error
 from redraft.commands.command import Command
 from redraft.commands.context import Context
@@ -50,6 +51,15 @@ def upload_name(node_id: int, incarnation: int, number: int) -> bytes:
 def is_upload(key: bytes) -> bool:
     """Whether a key is an upload."""
     return key.startswith(_PREFIX)
+
+
+def is_stored_upload(slot: int, key: bytes, record: bytes) -> bool:
+    """Whether a stored key is an upload, and not a client's key that merely has such a name."""
+    if not is_upload(key):
+        return False
+    is_numbered = key.removeprefix(_PREFIX).replace(b" ", b"").isdigit()
+    is_expiring_string = body_of(record)[0] == LONG_STRING and deadline_of(record) is not None
+    return slot != key_slot(key) or (is_numbered and is_expiring_string)
 
 
 class UploadedValue(bytes):

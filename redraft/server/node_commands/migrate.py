@@ -18,6 +18,7 @@ from redraft.base.databases import has_prefix, name_of, prefix_of
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands import arguments
+from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Words
 from redraft.commands.errors import SYNTAX
 from redraft.commands.generic.dialects import Dialect, in_dialect
@@ -41,6 +42,8 @@ from redraft.transactions.read_set import ReadSet
 from redraft.transactions.retries import Retries
 from redraft.transactions.workspace import Workspace
 
+TTL_MS_MAX: Final = INT64_MAX - (1 << 43)
+"""A longer time to live is cut to this, so that the target can add its clock to it without overflow."""
 TRANSFERS_MAX: Final = 32
 """Of one node at a time."""
 TRANSFER_MS_MAX: Final = 60_000
@@ -223,7 +226,7 @@ def _restores(
             raise CommandError(TOO_LARGE)
         if dump not in NIL:
             time_ms = max(0, int(_execute(workspace, b"pttl", key, fiber)[1:]))
-            words = [b"RESTORE", name_of(key), b"%d" % time_ms, payload(dump)]
+            words = [b"RESTORE", name_of(key), b"%d" % min(time_ms, TTL_MS_MAX), payload(dump)]
             requests[key] = [*words, b"REPLACE"] if replace else words
     return requests
 
