@@ -26,6 +26,7 @@ from redraft.backup.manifest import (
 from redraft.backup.state import open_backup
 from redraft.base.errors import CorruptionError
 from redraft.cli.main import run
+from redraft.commands.semantics import NEWEST
 from redraft.engine.interface import Chunk
 from tests import campaign
 from tests.backup.site import Site
@@ -108,7 +109,7 @@ def test_what_watch_needs_is_not_stored_again(site):
 
 def test_release_0_2_can_restore_what_is_taken_before_the_switch(site, monkeypatch):
     site.client().call("MSET", "a", 1, "b", 1)
-    monkeypatch.setattr(download, "RELEASE_0_3", download.RELEASE_0_3 + 1)
+    monkeypatch.setattr(download, "RELEASE_0_3", NEWEST + 1)
     site.back_up()
     fields = json.loads((site.backup_dir / MANIFEST).read_text())
     assert (fields["format"], list(fields)[-1]) == (1, "checksum")

@@ -111,8 +111,9 @@ def test_a_file_is_resumed_and_overwrites_only_on_request(
     assert (at(node, "import", file), at(node, "import", cut, "--flush")) == (1, 1)
     assert node.call_all([("DBSIZE",), ("GET", "key:1")]) == [1, b"own"]
 
-    def interrupt(*_: object) -> None:
-        raise KeyboardInterrupt
+    def interrupt(meter: Any, *_: object) -> None:
+        if meter._title == "Loading":
+            raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
         patch.setattr(loader, "WINDOW_KEYS_MAX", 10)

@@ -98,6 +98,7 @@ def test_damaged_documents_are_refused_or_work(ctx):
     assert replies == {"OK", "-ERR Bad da", "-ERR A JSON"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make", "cause"),
     [
@@ -106,6 +107,7 @@ def test_damaged_documents_are_refused_or_work(ctx):
         (lambda: document(3, text.write(dict.fromkeys(range(JSON_PIECES_MAX)))), "pieces"),
         (lambda: document(3, b"[" * 128 + b"]" * 128), "127 levels"),
         (lambda: cbor("81" * 5000), "127 levels"),
+        (lambda: cbor(f"9a{JSON_VALUES_MAX:08x}" + "80" * JSON_VALUES_MAX), "values"),
         (lambda: document(0, 64, 2**60), "values"),
         (lambda: bloom(4, 0, 257, 5), "256 layers"),
         (lambda: bloom(4, 0, 1, 5, 2, 1, 0.1, 4, 4.8, 2**36, 0), "4294967296 bytes"),

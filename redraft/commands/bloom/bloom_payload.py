@@ -24,7 +24,6 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value, version_of
 from redraft.commands.rdb.payload import LimitError, PayloadReader, SparseString
-from redraft.commands.semantics import RELEASE_0_4
 
 _TYPE: Final = module_type(b"MBbloom--", 4)
 TYPES: Final = _TYPE, *(module_type(b"MBbloom--", version) for version in range(4))
@@ -54,9 +53,9 @@ def _bits(bloom: BloomFilter, at: int, size: int) -> bytes | SparseString:
 
 def _read(type_: int, reader: PayloadReader) -> tuple[Layout, list[SparseString]]:
     """Return the layout, and the pieces of each layer that have a set bit."""
-    fields, version, is_older = ModuleReader(reader), version_of(type_), reader.semantics < RELEASE_0_4
+    fields, version = ModuleReader(reader), version_of(type_)
     items, count = fields.unsigned(), fields.unsigned()
-    if version < (3 if is_older else 2) or not (options := fields.unsigned()) & LONG_HASHES:
+    if version < (3 if reader.is_before_0_4 else 2) or not (options := fields.unsigned()) & LONG_HASHES:
         raise LimitError("A Bloom filter needs hashes of 64 bits, which early releases of RedisBloom lack")
     if count > LAYERS_MAX:
         raise LimitError(f"A Bloom filter is limited to {LAYERS_MAX} layers")

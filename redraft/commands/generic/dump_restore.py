@@ -50,7 +50,7 @@ def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreVa
     if contents is None:
         raise CommandError(WRONG_FOOTER)
     reader = PayloadReader(contents, takes_newer=takes_newer)
-    reader.semantics = ctx.semantics
+    reader.is_before_0_4 = ctx.semantics < semantics.RELEASE_0_4
     reader.is_of_valkey = version_in(data) >= VERSION_VALKEY_9
     try:
         type_ = reader.value_type(reader.byte())

@@ -51,7 +51,7 @@ class Decoder:
         self._shown_half = cache(_shown_half)
 
     def _children(self, count: int, depth: int) -> range:
-        self._values_left -= count
+        self._values_left -= max(1, count)  # The text that DUMP will make is counted in this way too.
         if self._values_left < 0:
             raise LimitError(BEYOND_VALUES)
         if depth >= JSON_DEPTH_MAX:
@@ -156,10 +156,14 @@ def _finite(number: float) -> float | None:
 
 def _shown_single(number: float) -> float:
     """Return the shortest decimal that rounds to a float of 32 bits.  Up to 6 digits survive rounding."""
-    for digits in (".6g", ".7g", ".8g"):
-        if array("f", (shown := float(format(number, digits)),))[0] == number:
-            return shown
-    return float(f"{number:.9g}")
+    seven = float(f"{number:.7g}")
+    if _single(seven) == number:
+        return six if _single(six := float(f"{number:.6g}")) == number else seven
+    return eight if _single(eight := float(f"{number:.8g}")) == number else float(f"{number:.9g}")
+
+
+def _single(number: float) -> float:
+    return array("f", (number,))[0]
 
 
 def _shown_half(tag: int, bits: int) -> float:

@@ -158,7 +158,10 @@ def measure(value: Value, large: dict[int, int]) -> int:
     if type(value) is not dict and type(value) is not list:
         return len(repr(value) if value is None or isinstance(value, int) else text.write(value))
     parts = value if isinstance(value, list) else [*value, *value.values()]
-    size = max(2, 1 + len(parts)) + sum(map(measure, parts, repeat(large)))
+    if len(parts) >= _TOGETHER_MIN and {dict, list}.isdisjoint(map(type, parts)):
+        size = len(text.write(value))
+    else:
+        size = max(2, 1 + len(parts)) + sum(map(measure, parts, repeat(large)))
     if size > PIECE_BYTES:
         large[id(value)] = 1 if type(value) is list else 1 + len(value)
     return size

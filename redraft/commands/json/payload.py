@@ -29,7 +29,6 @@ from redraft.commands.json.paths.values import Value, Work
 from redraft.commands.json.text import TOO_MANY_VALUES, depth_of, parse
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value
 from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
-from redraft.commands.semantics import RELEASE_0_4
 
 NAME: Final = b"ReJSON-RL"
 TYPES: Final = tuple(module_type(NAME, version) for version in (0, 2, 3, 4))
@@ -81,7 +80,7 @@ def comparable(type_: int, reader: PayloadReader) -> object:
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
     """Parse a document; raises FormatError."""
-    if reader.semantics < RELEASE_0_4:
+    if reader.is_before_0_4:
         return _read_as_argument(type_, reader)
     value, large = _read_value(type_, reader), dict[int, int]()
     if measure(value, large) > JSON_BYTES_MAX:

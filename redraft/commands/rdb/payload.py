@@ -25,7 +25,6 @@ from redraft.accel.crc64 import crc64
 from redraft.accel.lzf import DISTANCE_MAX, GROWTH_MAX, compress_sparse, decompress, decompress_part
 from redraft.accel.payload import encode_length
 from redraft.base.limits import KIB, VALUE_BYTES_MAX
-from redraft.commands.semantics import NEWEST, RELEASE_0_4
 
 VERSION: Final = 10
 """The version that is written, unless the type needs a newer one: Redis 7.0's."""
@@ -90,15 +89,15 @@ class SparseString(NamedTuple):
 class PayloadReader:
     """Reads the parts of a payload; all methods raise FormatError."""
 
-    __slots__ = ("_at", "_data", "_room", "is_of_valkey", "semantics", "takes_newer")
+    __slots__ = ("_at", "_data", "_room", "is_before_0_4", "is_of_valkey", "takes_newer")
 
     def __init__(
         self, data: bytes | mmap, room: float = UNPACKED_BYTES_MAX, *, takes_newer: bool = True
     ) -> None:
         self.takes_newer = takes_newer
         """Whether the rules of `semantics.RELEASE_0_3` apply: newer encodings, and stricter checks."""
-        self.semantics = NEWEST
-        """RESTORE sets it to the version of its entry."""
+        self.is_before_0_4 = False
+        """Whether it reads for an entry that is older than `semantics.RELEASE_0_4`."""
         self.is_of_valkey = False
         """Whether the payload or file has VERSION_VALKEY_9 or a later one."""
         self._data = data
@@ -173,7 +172,7 @@ class PayloadReader:
     def sparse_string(self, size: int, part_bytes: int) -> SparseString:
         """Return a string that must have a size, without ever holding or counting its parts of zeros."""
         is_packed = self._data[self._at : self._at + 1] == _LZF.to_bytes()
-        in_blocks = is_packed and self.semantics >= RELEASE_0_4  # Older entries count the zeros too.
+        in_blocks = is_packed and not self.is_before_0_4  # Older entries count the zeros too.
         parts, start, zeros = [], 0, bytes(part_bytes)
         for block in self._unpacked_blocks(size, part_bytes) if in_blocks else [self.string()]:
             for at in range(0, len(block), part_bytes) if block != bytes(len(block)) else ():
