@@ -9,6 +9,7 @@ import click
 import msgspec
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.cli.local_path import LocalPath
 from redraft.cli.status_view import format_numbers
 from redraft.cli.stopped_processes import open_processes
 from redraft.node.startup.data_directory import DataDirectory
@@ -42,9 +43,7 @@ compare them with `redraft recover --dir DIR --show` on every surviving node."""
 
 
 @click.command(name="recover")
-@click.option(
-    "--dir", "path", required=True, type=click.Path(path_type=Path), help="The node's data directory."
-)
+@click.option("--dir", "path", required=True, type=LocalPath(), help="The node's data directory.")
 @click.option("--show", is_flag=True, help="Show the node's log entries and change nothing.")
 @click.option(
     "--lose-groups",

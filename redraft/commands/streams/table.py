@@ -210,5 +210,5 @@ STREAMS = DataType(
     event_class="t", events=b"xadd xtrim xdel xsetid xgroup-create xgroup-setid xgroup-destroy "
     b"xgroup-createconsumer xgroup-delconsumer", edits=stream_edits.edits,
     dump=stream_payload.write, parse=stream_payload.read, rdb_types=stream_payload.TYPES,
-    newer_rdb_types=stream_payload.NEWER_TYPES,
+    newer_rdb_types=stream_payload.NEWER_TYPES, parse_part=stream_payload.read_part,
 )  # fmt: skip
