@@ -11,8 +11,8 @@
 #include "batch.h"
 
 enum { MANY = WORDS_MAX };
-/* BUILDS is for a write whose cost in the command table says so (redraft/commands/costs.py). */
-enum effect { READS, WRITES, BUILDS };
+/* HEAVY is for a write whose cost in the command table is not light (redraft/commands/costs.py). */
+enum effect { READS, WRITES, HEAVY };
 
 /* The keys begin with the second word, except that of XREAD and XREADGROUP: these get all words after the name. */
 enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
@@ -46,7 +46,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(decrby, WRITES, ONE, 1, 1, STRINGS)                     \
     ROW(incrbyfloat, WRITES, ONE, 1, 1, STRINGS)                \
     ROW(append, WRITES, ONE, 1, 1, STRINGS)                     \
-    ROW(setbit, BUILDS, ONE, 2, 2, STRINGS)                     \
+    ROW(setbit, HEAVY, ONE, 2, 2, STRINGS)                     \
     ROW(getbit, READS, ONE, 1, 1, STRINGS)                      \
     ROW(pfadd, WRITES, ONE, 0, MANY, STRINGS)                   \
     ROW(del, WRITES, ALL, 0, MANY, ANY)                         \
@@ -74,7 +74,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(hkeys, READS, ONE, 0, 0, ALL_HASHES)                    \
     ROW(hvals, READS, ONE, 0, 0, ALL_HASHES)                    \
     ROW(hsetex, WRITES, ONE, 6, MANY, EXPIRING_HASHES)          \
-    ROW(hgetex, WRITES, ONE, 5, MANY, EXPIRING_HASHES)          \
+    ROW(hgetex, HEAVY, ONE, 5, MANY, EXPIRING_HASHES)          \
     ROW(hexpire, WRITES, ONE, 4, MANY, EXPIRING_HASHES)         \
     ROW(hpexpire, WRITES, ONE, 4, MANY, EXPIRING_HASHES)        \
     ROW(hexpireat, WRITES, ONE, 4, MANY, EXPIRING_HASHES)       \
@@ -132,7 +132,7 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(xrange, READS, ONE, 2, 4, STREAMS)                      \
     ROW(xrevrange, READS, ONE, 2, 4, STREAMS)                   \
     ROW(xread, READS, AFTER_STREAMS, 2, 6, STREAMS)             \
-    ROW(xreadgroup, WRITES, AFTER_STREAMS, 5, 10, STREAMS)      \
+    ROW(xreadgroup, HEAVY, AFTER_STREAMS, 5, 10, STREAMS)      \
     ROW(xautoclaim, WRITES, ONE, 4, 7, STREAMS)                 \
     ROW(xack, WRITES, ONE, 2, MANY, STREAMS)
 

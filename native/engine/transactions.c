@@ -3,7 +3,7 @@
  *
  * C takes an EXEC of one segment if it has all of its commands, and if the slots of the watched keys have not
  * changed.  When one of the commands declines, or the reply gets large, Python executes the rest.  It gets all of
- * a transaction that the budget may not admit: one that is long, or may build something (redraft/state/rehearsal.py).
+ * a transaction that the budget may not admit: one that is long, or has a heavy command (redraft/state/rehearsal.py).
  */
 #include "requests.h"
 
@@ -28,7 +28,7 @@ static bool are_in_c(const batch *b, window *w, slice requests, int64_t count, b
     for (int64_t i = 0; i < count; i++) {
         const request *r = next_request(w);
         if (!r || !r->command || (b->checks_slots && has_key_in(b, r, is_guarded))) return false;
-        if (r->command->writes == BUILDS) *is_light = false;
+        if (r->command->writes == HEAVY) *is_light = false;
     }
     if (w->rest.size || w->next < w->count) return false;
     if (w->count < count) open_window(w, b->table, requests);

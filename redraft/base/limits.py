@@ -91,7 +91,7 @@ REQUEST_STEPS_MAX: Final = 100_000_000  # five to ten seconds
 BATCH_STEPS: Final = 2_000_000  # after these, the other requests of a batch are postponed
 REQUEST_MEMORY_BYTES_MIN: Final = 16 * MIB  # a request may use this much even on a full node
 FREE_GROWTH_BYTES: Final = 4 * KIB  # a command may store this much more than it carries without being counted
-SHORT_TRANSACTION_COMMANDS: Final = 32  # this many are admitted without an estimate, if none builds anything
+SHORT_TRANSACTION_COMMANDS: Final = 32  # this many are admitted without an estimate, if all are light
 
 TRANSACTION_BYTES_MAX: Final = 64 * MIB  # queued by MULTI, or watched by WATCH: it becomes one entry
 TRANSACTION_COMMANDS_MAX: Final = 128 * KIB  # applied at once, while the node does nothing else

@@ -27,7 +27,9 @@ class Cost(NamedTuple):
     member_steps: int = 1
     """The steps for each member that it visits.  A command with a version in C has 1."""
     builds: bool = True
-    """Whether it can store, or keep in memory, much more than its request and its reply have."""
+    """Whether it can store much more than its request carries, or works on all bytes of its members."""
+    is_light: bool = False
+    """Whether a short transaction of such commands is admitted without an estimate."""
 
 
 def passes(count: int) -> Estimate:
@@ -40,10 +42,12 @@ def up_to_offset(units_per_byte: int) -> Cost:
     return Cost(lambda words, _size, _record: max(0, parse_integer(words[2]) or 0) // units_per_byte)
 
 
-PLAIN: Final = Cost(lambda _words, _size, record: len(record or b"") // 16, builds=False)
+PLAIN: Final = Cost(lambda _words, _size, record: len(record or b"") // 16, builds=False, is_light=True)
 """The work follows from the request, the reply, or what is deleted.  Besides, a record may be copied."""
-SEARCHES: Final = Cost(passes(1), builds=False)
+SEARCHES: Final = Cost(passes(1), builds=False, is_light=True)
 """The command may look through a whole value for a small result."""
+REPEATS: Final = Cost(lambda words, size, _record: len(words) * size, builds=False)
+"""The command may return a stored value once for each of its words."""
 COPIES: Final = Cost(passes(3))
 COMBINES: Final = Cost(passes(3), member_steps=4)
 SORTS: Final = Cost(passes(4), member_steps=16)

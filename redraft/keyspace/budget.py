@@ -6,7 +6,7 @@ requests, whatever their engines and machines.
 
 1. A command asks the budget before it does or builds anything large.  If it is refused, it is undone.
 2. A transaction that writes is admitted as a whole (`redraft.state.rehearsal`).  After that its writes are
-   counted, but never refused.
+   refused only if it overdraws its steps by as many again, which no rehearsed transaction does.
 3. The requests of a batch share BATCH_STEPS.  Once these are spent the others are postponed, so that every
    request begins with all its steps, and other clients get their turn.
 4. What the requests of an entry have built is no longer available to its later ones.
@@ -59,7 +59,7 @@ class Budget:
         self.counts_bytes = False
         """Whether long members take more steps.  They don't for the commands that C may execute."""
         self.is_waived = False
-        """Whether the current command must not be refused."""
+        """Whether the current command is a write of an admitted transaction."""
         self.refusal = b""
         """The error of the last command that was refused."""
 
@@ -67,19 +67,23 @@ class Budget:
         """Grant the steps for a batch whose last requests can be postponed."""
         self.steps_left, self.batch_end = REQUEST_STEPS_MAX + BATCH_STEPS, REQUEST_STEPS_MAX
 
+    def shorten_batch(self, steps: int) -> None:
+        """Count steps for the batch, but not for the current request."""
+        self.batch_end += steps
+
     def visit(self, members: int, member_bytes: int = 0, /) -> None:
         """Count members of some average size.  A command on a single member need not call this."""
         self.spend(members * (self.member_steps + self.counts_bytes * member_bytes // (2 * BYTES_PER_STEP)))
 
     def spend(self, steps: int) -> None:
         """Count steps that a command is about to take."""
-        if steps and steps > self.steps_left:
+        if steps and steps > self.steps_left + self.is_waived * REQUEST_STEPS_MAX:
             self._refuse(TOO_MUCH_WORK)
         self.steps_left -= steps
 
     def need(self, size: int) -> None:
         """Check that the current command may hold `size` bytes at once."""
-        if size > self.bytes_left:
+        if size > self.bytes_left and not self.is_waived:
             self._refuse(too_much_memory(self._bytes_max))
 
     def build(self, size: int) -> None:
@@ -93,9 +97,8 @@ class Budget:
         self.steps_left -= min(size // BYTES_PER_STEP, BATCH_STEPS + 1)
 
     def _refuse(self, error: bytes) -> None:
-        if not self.is_waived:
-            self.refusal = error
-            raise CommandError(error)
+        self.refusal = error
+        raise CommandError(error)
 
 
 class OlderBudget(Budget):

@@ -256,7 +256,7 @@ def _transaction(ctx: Context, words: list[bytes]) -> bytes:
 
 
 def _resume_transaction(ctx: Context, begun: bytes, counted_bytes: int, rest: transaction.Segment) -> bytes:
-    """C begins only short transactions that build nothing, so the rest of one is always admitted."""
+    """C begins only short transactions of light commands, so the rest of one is always admitted."""
     return _as_transaction(
         ctx, rest[2], partial(transaction.resume_transaction, ctx, begun, counted_bytes, rest)
     )

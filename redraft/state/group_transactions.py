@@ -177,8 +177,7 @@ def execute_step(
         for request in (request for branch in branches if branch.whole_slots for request in branch.requests):
             if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
                 check_size(ctx, on_slots[3:])
-        admit(ctx, b"".join([request for branch in branches for request in branch.requests]))
-        return _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches)
+        return _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches, admit)
     if step == b"COMMIT":
         return _commit(ctx, transaction_id, set(map(int, words[4:])), execute)
     if step == b"LOCK":
@@ -205,7 +204,12 @@ def execute_step(
 
 
 def _prepare(
-    ctx: Context, transaction_id: TransactionId, mode: bytes, groups: list[int], branches: list[Branch]
+    ctx: Context,
+    transaction_id: TransactionId,
+    mode: bytes,
+    groups: list[int],
+    branches: list[Branch],
+    admit: Admit,
 ) -> bytes:
     """Vote."""
     vote = ctx.keyspace.transactions.votes.get(transaction_id)
@@ -244,6 +248,7 @@ def _prepare(
                 return refusal
         if objection := _check(ctx, taken):
             return objection
+        admit(ctx, b"".join([request for branch in taken for request in branch.requests]))
     vote = Vote(Phase.PREPARED, slots, keys, groups, branches, left_out, clock_ms)
     _keep_locked(ctx, transaction_id, vote)
     return _yes(vote)
@@ -377,6 +382,7 @@ def _execute_branches(ctx: Context, branches: Sequence[Branch], clock_ms: int, e
         for proto, requests in _runs(branches):
             replies += execute(ctx, b"".join(requests), [(len(requests), proto)])
     finally:
+        budget.shorten_batch(REQUEST_STEPS_MAX - budget.steps_left)
         ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left = of_entry
         keyspace.now_ms, ctx.is_decided = ctx.now_ms, False
     return bulk(msgspec.msgpack.encode(replies))

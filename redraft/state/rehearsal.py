@@ -2,7 +2,7 @@
 
 Commands that have been executed can't be taken back, so this is decided first, in the cheapest of three ways:
 
-1. The command table shows that the commands build nothing, and are too few to take long.
+1. The command table shows that the commands are light, and too few to take long.
 2. Their estimates (`redraft.commands.costs`) add up to less than the budget.
 3. They are *rehearsed*: executed under the budget on an overlay, whose writes are dropped.
 
@@ -100,7 +100,7 @@ def _is_light(requests: bytes) -> bool:
     numbers = scan_args(requests)[0][::3]
     kinds = {COMMANDS[number & (LOOSE - 1)].cost for number in set(numbers) - {_REDRAFT} if number >= 0}
     if len(numbers) <= SHORT_TRANSACTION_COMMANDS:
-        return not any(cost.builds for cost in kinds)
+        return all(cost.is_light for cost in kinds)
     return len(numbers) <= PIPELINE_COMMANDS_MAX and kinds <= {costs.PLAIN}
 
 
@@ -119,7 +119,7 @@ def _fits_by_estimates(keyspace: Keyspace, requests: bytes) -> bool:
     grown: defaultdict[bytes, float] = defaultdict(float)  # the most that earlier commands add to each key
     for _number, row, words in _commands(requests):
         keys = [words[at] for at in row.key_positions(words)]
-        request_bytes = sum(map(len, words)) + 2 * MEMBER_BYTES * len(words)
+        request_bytes = sum(map(len, words)) + (0 if row.cost.builds else MEMBER_BYTES * len(words))
         size, record = float(request_bytes), None
         for key in reversed(keys):
             record = keyspace.engine.get(key_slot(key), key)
@@ -164,10 +164,8 @@ def _rehearse(ctx: Context, requests: bytes, execute: Execute) -> None:
             budget.spend((len(reply) + copied // 8) // BYTES_PER_STEP)
             budget.bytes_left = real.bytes_left - overlay.written_bytes - source.record_bytes - reply_bytes
             budget.need(0)
-    except CommandError:
-        real.steps_left = budget.steps_left
-        raise
     finally:
+        real.shorten_batch(real.steps_left - budget.steps_left)
         overlay.clear()  # its collections refer to it, so they would wait for the garbage collector
         stage.keyspace.open_collections.clear()
 

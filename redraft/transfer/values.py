@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, zip_longest
 from typing import Final, TypeVar
 
-from redraft.base.limits import KIB
+from redraft.base.limits import KIB, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.data_type import DataType
 from redraft.commands.generic.data_types import BY_RDB_TYPE
@@ -40,6 +40,8 @@ from redraft.transfer.records import KeyRecord, quoted
 
 PART_WORDS_MAX: Final = 1000
 PART_BYTES: Final = 32 * KIB
+STRING_PART_BYTES: Final = REQUEST_MEMORY_BYTES_MIN // 2
+"""A longer string is loaded in parts, so that it fits into the request budget of any node."""
 
 STRING: Final = 0
 _ZIPMAP: Final = 9
@@ -75,9 +77,13 @@ def commands_for(record: KeyRecord, *, checks: bool = True) -> Iterator[Command]
         type_, reader = _open(record)
         if type_ == STRING:
             value = reader.string()
-            yield (b"SET", key, value, b"PXAT", deadline) if deadline else (b"SET", key, value)
-            return
-        if type_ in stream_payload.TYPES:
+            if len(value) <= STRING_PART_BYTES:
+                yield (b"SET", key, value, b"PXAT", deadline) if deadline else (b"SET", key, value)
+                return
+            yield (b"DEL", key)
+            for at in range(0, len(value), STRING_PART_BYTES):
+                yield (b"SETRANGE", key, at, value[at : at + STRING_PART_BYTES])
+        elif type_ in stream_payload.TYPES:
             yield from _stream_commands(record)
         elif type_ in hash_payload.TIMED_TYPES:
             yield (b"DEL", key)

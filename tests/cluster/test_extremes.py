@@ -66,7 +66,7 @@ def test_a_pipeline_beyond_the_steps_of_a_batch_is_answered_in_order(client):
 def test_what_its_size_rules_out_is_not_replicated(client, line, error, in_multi):
     before = client.info("persistence")["aof_current_size"]
     pipeline = client.pipeline(transaction=in_multi)
-    pipeline.execute_command(*line.split(), b'"%b"' % (b"x" * (JSON_BYTES_MAX + 8 * MIB))).ping()
+    pipeline.execute_command(*line.split(), b'"%b"' % (b"x" * (2 * JSON_BYTES_MAX))).ping()
     with pytest.raises(redis.ResponseError, match=error):
         pipeline.execute()
     assert client.info("persistence")["aof_current_size"] < before + MIB

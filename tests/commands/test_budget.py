@@ -8,6 +8,7 @@ from redraft.base.limits import MIB, REQUEST_MEMORY_BYTES_MIN
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands import semantics, transaction
+from redraft.commands.rdb.payload import SparseString, add_footer
 from redraft.commands.reply import POSTPONED
 from redraft.engine.hash_engine import HashEngine
 from redraft.engine.python_hash_engine import PythonHashEngine
@@ -41,7 +42,11 @@ class Replicas:
         )
         entry = Entry(index=index, term=1, kind=EntryKind.BATCHES, data=payload)
         one, other = (
-            (list(map(whole, each.apply_entries([entry])[0].replies)), each.keyspace.counts)
+            (
+                list(map(whole, each.apply_entries([entry])[0].replies)),
+                each.keyspace.counts,
+                each.keyspace.budget.steps_left,
+            )
             for each in self.appliers
         )
         assert one == other
@@ -112,7 +117,8 @@ def test_a_transaction_that_works_too_much_writes_nothing(replicas, monkeypatch,
     "SETBIT k 4000000000 1", "SETRANGE k 500000000 x", "BITFIELD k SET u8 0 1 SET u8 4000000000 1",
     "BITOP OR k" + " text" * 30, "MGET" + " text" * 30, "HMGET hash" + " f" * 30,
     "HRANDFIELD hash -30 WITHVALUES",
-    "SORT list" + " GET #" * 100, "LRANGE long 0 -1", "LPOP long 20", f"BF.MADD f {numbers(2000)}",
+    "SORT list" + " GET #" * 100, "LRANGE long 0 -1", "DUMP long",
+    "LPOP long 20", f"BF.MADD f {numbers(2000)}",
     "JSON.SET k $ [" + "{}," * 200_000 + "1]",
 ], ids=lambda line: line.split()[0])  # fmt: skip
 def test_a_command_that_needs_too_much_memory_is_refused(replicas, line):
@@ -122,6 +128,28 @@ def test_a_command_that_needs_too_much_memory_is_refused(replicas, line):
     before = replicas.appliers[0].keyspace.counts
     assert replicas.apply(line)[0].startswith(b"-OOM This request exceeds the request budget of 16 MiB")
     assert replicas.appliers[0].keyspace.counts == before
+
+
+@pytest.mark.parametrize("line", [
+    "XCLAIM x g c 0" + " 1-1" * 30, "HGETEX h FIELDS 30" + " f" * 30,
+    "XREADGROUP GROUP g c STREAMS" + " x" * 30 + " 0" * 30,
+], ids=lambda line: line.split()[0])  # fmt: skip
+def test_a_write_that_repeats_a_value_is_refused_in_a_transaction_too(replicas, line):
+    fat = "x" * MIB
+    replicas.apply(f"HSET h f {fat}", f"XADD x 1-1 f {fat}", "XGROUP CREATE x g 0")
+    replicas.apply("XREADGROUP GROUP g c STREAMS x >")
+    assert EXCEEDED in replicas.apply(line)[0]
+    replicas.assert_discards(line)
+
+
+def test_a_small_payload_may_not_unpack_beyond_the_budget(replicas):
+    payload = add_footer(b"\0" + SparseString(100 * MIB, []).encode())
+    assert EXCEEDED in replicas.apply(encode_request([b"RESTORE", b"k", b"0", payload]))[0]
+
+
+def test_one_long_member_does_not_make_a_union_expensive(replicas):
+    replicas.apply(f"SADD ids {numbers(20_000)}", "SADD long " + "x" * MIB)
+    assert replicas.apply("SUNIONSTORE a ids long", "ZUNIONSTORE b 2 long ids") == [b":20001\r\n"] * 2
 
 
 def test_a_pipeline_that_builds_much_goes_on_in_a_later_entry(replicas):

@@ -12,7 +12,13 @@ from hypothesis import strategies as st
 from redraft.accel.payload import encode_length, encode_string
 from redraft.commands import semantics
 from redraft.commands.rdb import compact_encodings
-from redraft.commands.rdb.payload import UNPACKED_BYTES_MAX, FormatError, SparseString, add_footer
+from redraft.commands.rdb.payload import (
+    UNPACKED_BYTES_MAX,
+    FormatError,
+    PayloadReader,
+    SparseString,
+    add_footer,
+)
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import MIN_ID
 from redraft.commands.strings.string_payload import TYPES
@@ -161,7 +167,7 @@ def test_a_listpack_is_not_read_beyond_its_count() -> None:
     tracemalloc.start()
     try:
         with pytest.raises(FormatError):
-            compact_encodings.read_listpack(data)
+            compact_encodings.read_listpack(data, PayloadReader(data))
         assert tracemalloc.get_traced_memory()[1] < len(data)
     finally:
         tracemalloc.stop()

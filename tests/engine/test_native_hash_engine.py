@@ -176,7 +176,7 @@ def test_commands_in_c_agree_with_the_command_table():
         command = COMMANDS_BY_NAME[name.encode()]
         assert command.semantics == semantics.OLDEST or name in newer, name
         assert (command.kind is CommandKind.WRITE) == (kind != "READS"), name
-        assert (command.cost.member_steps, command.cost.builds) == (1, kind == "BUILDS"), name
+        assert (command.cost.member_steps, command.cost.is_light) == (1, kind != "HEAVY"), name
         assert all(command.accepts(2 + int(count.replace("MANY", "999"))) for count in (least, most)), name
 
 
@@ -226,7 +226,7 @@ def test_everyday_commands_need_no_handler(size, version, form):
     assert {words[0].lower().decode() for words in lines} == names_in_c()
     data = b"".join(map(encode_request, lines))
     if form == "in a transaction":
-        lines = [words for words in lines if not COMMANDS_BY_NAME[words[0].lower()].cost.builds]
+        lines = [words for words in lines if COMMANDS_BY_NAME[words[0].lower()].cost.is_light]
         for at in range(0, len(lines), SHORT_TRANSACTION_COMMANDS):  # Python admits the others first
             some = list(map(encode_request, lines[at : at + SHORT_TRANSACTION_COMMANDS]))
             (reply,) = in_c(

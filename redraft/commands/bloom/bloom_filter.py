@@ -7,7 +7,7 @@ new filter of any size is only a record, and an item reads and writes one piece 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from math import inf
 from typing import Final, Self
 
@@ -184,11 +184,3 @@ class BloomFilter:
         numbers = range(offset // PIECE_BYTES, -(-(offset + size) // PIECE_BYTES))
         sizes = [min(PIECE_BYTES, layer.size - number * PIECE_BYTES) for number in numbers]
         return [piece_name(first + number) for number in numbers], sizes, offset % PIECE_BYTES
-
-
-def pieces_of(layers: list[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the names and bytes of the pieces to store, given the bytes of each layer."""
-    pieces = (bits[at : at + PIECE_BYTES] for bits in layers for at in range(0, len(bits), PIECE_BYTES))
-    return (
-        (piece_name(number), piece) for number, piece in enumerate(pieces) if not _ZEROS.startswith(piece)
-    )

@@ -45,7 +45,7 @@ from redraft.engine.value_record import (
     unpack_header,
     with_body_of,
 )
-from redraft.keyspace.budget import LOADED_MEMBER_BYTES
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES, Budget
 from redraft.keyspace.keyspace import Keyspace
 
 NAME_HASH_BYTES: Final = 4
@@ -188,9 +188,25 @@ class Collection:
             self.hold(members)
         self._keyspace.budget.visit(members, 0 if self.packed else self.member_bytes)
 
-    def hold(self, members: int) -> None:
-        """Ask the budget for the memory of `members` members of average size."""
-        self._keyspace.budget.need(members * (LOADED_MEMBER_BYTES + 2 * self.member_bytes))
+    def hold(self, members: int, besides: int = 0) -> None:
+        """Ask the budget for the memory of `members` members of average size, and `besides` more bytes."""
+        self.budget.need(members * self.loaded_bytes + besides)
+
+    def affordable(self, limit: int | None) -> int | None:
+        """Lower the limit of a read to the first number of members that `visit` will refuse."""
+        refused = max(2, self.budget.bytes_left // self.loaded_bytes + 1)
+        is_within = refused > (self.size if limit is None else min(limit, self.size))
+        return limit if is_within or self.budget.is_waived else refused
+
+    @property
+    def budget(self) -> Budget:
+        """The budget of the current request."""
+        return self._keyspace.budget
+
+    @property
+    def loaded_bytes(self) -> int:
+        """The memory of an average member that a command has read."""
+        return LOADED_MEMBER_BYTES + 2 * self.member_bytes
 
     @property
     def member_bytes(self) -> int:

@@ -35,6 +35,7 @@ from redraft.engine.value_record import (
     type_of,
     with_key_deadline,
 )
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES
 
 WRONG_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
 PART: Final = MARK + b" part"
@@ -51,6 +52,8 @@ def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreVa
         raise CommandError(WRONG_FOOTER)
     reader = PayloadReader(contents, takes_newer=takes_newer)
     reader.is_before_0_4 = ctx.semantics < semantics.RELEASE_0_4
+    reader.budget = None if reader.is_before_0_4 else ctx.keyspace.budget
+    ctx.keyspace.budget.spend(1)  # a request that has spent its budget loads no further value
     reader.is_of_valkey = version_in(data) >= VERSION_VALKEY_9
     try:
         type_ = reader.value_type(reader.byte())
@@ -75,12 +78,16 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
     if record is None:
         return NIL[ctx.proto]
     if type_of(record) not in STRINGS:
-        ctx.keyspace.budget.visit(collection_size(record)[0])
+        count, size = collection_size(record)
+        ctx.keyspace.budget.visit(count, size // (count or 1))
+        ctx.keyspace.budget.need(count * LOADED_MEMBER_BYTES + 3 * size)
     dumped_bytes = data_type_of(record).dumped_bytes
     if dumped_bytes is not None and dumped_bytes(record) > VALUE_BYTES_MAX:
         is_sparse = collection_size(record)[1] <= SPARSE_BYTES_MAX
         if not is_sparse or ctx.semantics < semantics.RELEASE_0_4:
             raise CommandError(b"ERR The value is too large for DUMP, as RESTORE could not take it")
+    elif dumped_bytes is not None and 4 * collection_size(record)[1] >= dumped_bytes(record):
+        ctx.keyspace.budget.need(3 * dumped_bytes(record))
     return bulk(payload_of(ctx, args[1], record))
 
 

@@ -88,7 +88,7 @@ def read_fields(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, byte
     if type_ == _PLAIN:
         return ((reader.string(), reader.string()) for _ in range(reader.count()))
     unpack = read_ziplist if type_ == _ZIPLIST else read_listpack
-    return pairs(unpack(reader.string(), takes_newer=reader.takes_newer))
+    return pairs(unpack(reader.string(), reader))
 
 
 def read_timed_fields(type_: int, reader: PayloadReader) -> Iterable[TimedField]:
@@ -98,7 +98,7 @@ def read_timed_fields(type_: int, reader: PayloadReader) -> Iterable[TimedField]
     first = reader.fields(_TIME)[0] if type_ in {TIMED, _TIMED_LISTPACK} else 1
     if type_ in {TIMED, _EARLY_TIMED}:
         return (_read_field_of_redis(reader, first) for _ in range(reader.count()))
-    elements = read_listpack(reader.string())
+    elements = read_listpack(reader.string(), reader)
     if len(elements) % 3 or not all(at.isdigit() and len(at) <= _TIME_DIGITS_MAX for at in elements[2::3]):
         raise FormatError
     times = [_bounded(at) if at else None for at in map(int, elements[2::3])]

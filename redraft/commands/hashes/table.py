@@ -166,7 +166,7 @@ _EXPIRY_COMMANDS = (
     _expiry(
         "hgetex", -5, "write fast", key_flags="RW access update", since="8.0.0", event=_NOTED,
         summary="Returns hash fields and optionally changes their expiry time",
-        usage=f"key [{_TIME}|PERSIST] {_FIELDS}", handler=field_expiry_commands.hgetex,
+        usage=f"key [{_TIME}|PERSIST] {_FIELDS}", handler=field_expiry_commands.hgetex, cost=costs.REPEATS,
     ),
     _expiry(
         "hsetex", -6, "write denyoom fast", key_flags="RW update", since="8.0.0", event=_NOTED,

@@ -24,6 +24,7 @@ from redraft.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX
 from redraft.commands.json.paths.values import Value
 from redraft.commands.rdb.module_value import ModuleReader
 from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES
 
 BEYOND_BYTES: Final = f"A JSON document is limited to {JSON_BYTES_MAX} bytes"
 BEYOND_VALUES: Final = f"A JSON document is limited to {JSON_VALUES_MAX} values"
@@ -46,7 +47,8 @@ _FORMAT_OF_TAG: Final = {
 class Decoder:
     """Reads one document."""
 
-    def __init__(self) -> None:
+    def __init__(self, payload: PayloadReader) -> None:
+        self._hold = payload.hold
         self._values_left, self._bytes_left = JSON_VALUES_MAX, JSON_BYTES_MAX
         self._shown_half = cache(_shown_half)
 
@@ -56,6 +58,7 @@ class Decoder:
             raise LimitError(BEYOND_VALUES)
         if depth >= JSON_DEPTH_MAX:
             raise LimitError(BEYOND_DEPTH)
+        self._hold(count * 2 * LOADED_MEMBER_BYTES)
         return range(count)
 
     def _text(self, data: bytes) -> str:

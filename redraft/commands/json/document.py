@@ -28,7 +28,7 @@ from redraft.commands.json.large_values import (
     outline_all,
     value_of,
 )
-from redraft.commands.json.paths.values import ARRAYS, Location, Value, Work
+from redraft.commands.json.paths.values import ARRAYS, Location, Value, Work, parsed_bytes
 from redraft.commands.json.pieces import BYTES_PER_STEP, REFERENCE, Pieces, values_in, values_in_pieces
 from redraft.engine.value_record import (
     EXPIRING,
@@ -68,7 +68,7 @@ class Argument:
         if len(word) > JSON_BYTES_MAX:
             raise CommandError(TOO_LARGE)
         work.spend(values_in(word) // 4 + len(word) // BYTES_PER_STEP)
-        work.hold_parsed(word)
+        work.hold(parsed_bytes(word))
         self._text = word
         self.value = text.parse(word)
 
@@ -76,7 +76,7 @@ class Argument:
         """Raise CommandError unless it fits at these locations, or so many levels below them."""
         if len(locations) > 1:
             work.spend((len(locations) - 1) * (values_in(self._text) + 4 * len(self._text) // BYTES_PER_STEP))
-            work.hold_parsed(self._text, len(locations) - 1)
+            work.hold((len(locations) - 1) * parsed_bytes(self._text))
         room = JSON_DEPTH_MAX - below - max(map(len, locations), default=0)
         if len(self._text) > 2 * room and text.depth_of(self._text) > room:
             raise CommandError(TOO_DEEP)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from functools import partial
 from math import inf
 from typing import Final, NamedTuple, TypeVar
 
@@ -47,15 +48,16 @@ NUMBER: Final = Kind(lambda value: type(value) in {int, float}, NO_PATH + b" or 
 BOOLEAN: Final = Kind(lambda value: type(value) is bool, NO_PATH + b" or not a bool")
 
 
-def _estimate(words: Sequence[bytes], size: float, _record: bytes | None) -> float:
+def _estimate(path_words: slice, words: Sequence[bytes], size: float, _record: bytes | None) -> float:
     """A path with one match leads through a document once.  Any other may visit or copy values repeatedly."""
-    paths = [word for word in words[2:] if not _BEGINS_A_VALUE.match(word)]
+    paths = words[path_words]
     return inf if any(map(_MAY_MATCH_SEVERAL.search, paths)) else 16 * size * max(1, len(paths))
 
 
-_BEGINS_A_VALUE: Final = re.compile(rb'[{"]|\[\s*[{\[]')
 _MAY_MATCH_SEVERAL: Final = re.compile(rb"[*?:,]|\.\.")
-COST: Final = Cost(_estimate, member_steps=16)
+COST: Final = Cost(partial(_estimate, slice(2, None)), member_steps=16)
+WRITE_COST: Final = COST._replace(estimate=partial(_estimate, slice(2, None, 3)))
+"""The cost of the commands that take values, which must not be mistaken for paths."""
 
 
 def metered(handler: MeteredHandler) -> Handler:

@@ -25,7 +25,7 @@ from redraft.commands.json.binary_encodings import BEYOND_BYTES, BEYOND_DEPTH, B
 from redraft.commands.json.document import TOO_LARGE, Argument, Document
 from redraft.commands.json.large_values import TOO_MANY_PIECES, measure
 from redraft.commands.json.matches import existing
-from redraft.commands.json.paths.values import Value, Work
+from redraft.commands.json.paths.values import Value, Work, parsed_bytes
 from redraft.commands.json.text import TOO_MANY_VALUES, depth_of, parse
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value
 from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
@@ -53,11 +53,14 @@ def _read_string(type_: int, reader: PayloadReader) -> bytes:
 
 def _read_value(type_: int, reader: PayloadReader) -> Value:
     if type_ == _TREE:
-        value = Decoder().tree(fields := ModuleReader(reader))
+        value = Decoder(reader).tree(fields := ModuleReader(reader))
         fields.end()
         return value
     data = _read_string(type_, reader)
-    return Decoder().cbor(PayloadReader(data)) if type_ == _CBOR else _parse(data)
+    if type_ == _CBOR:
+        return Decoder(reader).cbor(PayloadReader(data))
+    reader.hold(parsed_bytes(data))
+    return _parse(data)
 
 
 def _parse(data: bytes) -> Value:

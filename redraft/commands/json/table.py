@@ -16,7 +16,7 @@ from redraft.commands.json import (
     write_commands,
 )
 from redraft.commands.json.document import JSON, PACKED_JSON, check_lengths
-from redraft.commands.json.matches import COST, MeteredHandler, metered
+from redraft.commands.json.matches import COST, WRITE_COST, MeteredHandler, metered
 from redraft.commands.semantics import RELEASE_0_3
 
 _BY_PATH = "O(N) where N is the size of the values that the path visits"
@@ -29,7 +29,7 @@ def _row(name: str, arity: int, *, run: MeteredHandler, **fields: Any) -> Comman
 _json = partial(_row, complexity=_BY_PATH, since="1.0.0", cost=COST, check_lengths=check_lengths)
 _read = partial(_json, flags="readonly", keys=(1, 1, 1), key_flags="RO access")
 _write = partial(_json, flags="write", keys=(1, 1, 1), key_flags="RW access update", verbatim=True)
-_grow = partial(_write, flags="write denyoom")
+_grow = partial(_write, flags="write denyoom", cost=WRITE_COST)
 
 _DEBUG = (
     _json(

@@ -86,4 +86,4 @@ def _unpacked(type_: int, parts: Iterable[_Part], reader: PayloadReader) -> Iter
         if container == _ONE:
             yield data
         else:
-            yield from unpack(data, takes_newer=reader.takes_newer)
+            yield from unpack(data, reader)

@@ -34,6 +34,7 @@ from typing import Final
 from redraft.accel.payload import encode_back_size, encode_elements
 from redraft.base.limits import MIB
 from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES
 
 ELEMENTS_MAX: Final = 16 * MIB
 """Of a listpack or ziplist, and of a list that RESTORE gets in such parts (`semantics.RELEASE_0_3`).
@@ -65,15 +66,16 @@ def check_count(elements: int) -> None:
         raise LimitError(f"A listpack, a ziplist or a list of them is limited to {ELEMENTS_MAX} elements")
 
 
-def read_listpack(data: bytes, *, takes_newer: bool = True) -> list[bytes]:
+def read_listpack(data: bytes, payload: PayloadReader) -> list[bytes]:
     """Return the elements of a listpack."""
     reader = PayloadReader(data)
     size, counted = _read_integer(reader, 4), _read_integer(reader, 2)
     most = declared_elements(data, is_ziplist=False)
     if size != len(data):
         raise FormatError
-    if takes_newer:
+    if takes_newer := payload.takes_newer:
         check_count(most)
+    payload.hold(most * LOADED_MEMBER_BYTES)
     elements: list[bytes] = []
     at = _HEADER_BYTES
     while (first := reader.byte()) != _END:
@@ -120,15 +122,16 @@ def write_listpack(elements: list[bytes]) -> bytes:
     return size.to_bytes(4, "little") + count.to_bytes(2, "little") + body + bytes((_END,))
 
 
-def read_ziplist(data: bytes, *, takes_newer: bool = True) -> list[bytes]:
+def read_ziplist(data: bytes, payload: PayloadReader) -> list[bytes]:
     """Return the entries of a ziplist."""
     reader = PayloadReader(data)
     size, last, counted = _read_integer(reader, 4), _read_integer(reader, 4), _read_integer(reader, 2)
     most = declared_elements(data, is_ziplist=True)
     if size != len(data):
         raise FormatError
-    if takes_newer:
+    if payload.takes_newer:
         check_count(most)
+    payload.hold(most * LOADED_MEMBER_BYTES)
     elements: list[bytes] = []
     at, before, start = 10, 0, 10
     while (first := reader.byte()) != _END:

@@ -25,6 +25,7 @@ from redraft.accel.crc64 import crc64
 from redraft.accel.lzf import DISTANCE_MAX, GROWTH_MAX, compress_sparse, decompress, decompress_part
 from redraft.accel.payload import encode_length
 from redraft.base.limits import KIB, VALUE_BYTES_MAX
+from redraft.keyspace.budget import LOADED_MEMBER_BYTES, Budget
 
 VERSION: Final = 10
 """The version that is written, unless the type needs a newer one: Redis 7.0's."""
@@ -50,6 +51,7 @@ UNPACKED_BYTES_MAX: Final = VALUE_BYTES_MAX
 MODULE_VALUE: Final = 7
 """The type of the values of all modules; each begins with a length that identifies its own type."""
 
+_HELD_BYTES_PER_STEP: Final = 4
 _BLOCK_BYTES: Final = 64 * KIB
 _INT8, _INT16, _INT32, _LZF = 0xC0, 0xC1, 0xC2, 0xC3
 _LENGTH_32, _LENGTH_64 = 0x80, 0x81
@@ -89,7 +91,7 @@ class SparseString(NamedTuple):
 class PayloadReader:
     """Reads the parts of a payload; all methods raise FormatError."""
 
-    __slots__ = ("_at", "_data", "_room", "is_before_0_4", "is_of_valkey", "takes_newer")
+    __slots__ = ("_at", "_data", "_held", "_room", "budget", "is_before_0_4", "is_of_valkey", "takes_newer")
 
     def __init__(
         self, data: bytes | mmap, room: float = UNPACKED_BYTES_MAX, *, takes_newer: bool = True
@@ -103,6 +105,9 @@ class PayloadReader:
         self._data = data
         self._at = 0
         self._room = room
+        self._held = 0
+        self.budget: Budget | None = None
+        """The budget of the RESTORE that it reads for."""
 
     @property
     def offset(self) -> int:
@@ -150,6 +155,7 @@ class PayloadReader:
         number = self.length()
         if not number:
             raise FormatError
+        self.hold(min(number, len(self._data)) * LOADED_MEMBER_BYTES)
         return number
 
     def string(self) -> bytes:
@@ -214,8 +220,19 @@ class PayloadReader:
         if self._at > len(self._data):
             raise FormatError
 
+    def hold(self, size: int) -> None:
+        """Ask the budget for `size` more bytes; raises CommandError.
+
+        The work counts against the commands that follow, but never keeps a value from being loaded.
+        """
+        if self.budget is not None:
+            self._held += size
+            self.budget.need(self._held)
+            self.budget.steps_left -= size // _HELD_BYTES_PER_STEP
+
     def reserve(self, size: int) -> None:
         """Count bytes that the value needs in addition to those in the payload."""
+        self.hold(2 * size)
         self._room -= size
         if self._room < 0:
             raise LimitError(f"A payload is limited to {UNPACKED_BYTES_MAX} bytes once it is unpacked")

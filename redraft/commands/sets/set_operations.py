@@ -58,8 +58,8 @@ def visit_all(sets: list[Collection | None]) -> None:
     """Count all members of all sets as visited, before any is read; raises CommandError."""
     found = [collection for collection in sets if collection is not None]
     if found:
-        heaviest = max(found, key=attrgetter("member_bytes"))
-        heaviest.visit(sum(collection.member_count for collection in found), at_once=False)
+        count = sum(each.member_count for each in found)
+        found[0].budget.visit(count, sum(each.member_count * each.member_bytes for each in found) // count)
 
 
 def intersections(sets: list[Collection | None]) -> Iterator[list[bytes]]:
@@ -93,24 +93,28 @@ def intersection(sets: list[Collection | None]) -> list[bytes]:
     common: list[bytes] = []
     for names in intersections(sets):
         common += names
-        hold(sets[0], len(common))
+        hold(min(filter(None, sets), key=attrgetter("member_count")), len(common))
     return common
 
 
-def hold(source: Collection | None, members: int) -> None:
-    """Ask the budget for the memory of a result with members like those of one of its sources."""
-    if source is not None:
-        source.hold(members)
+def hold(source: Collection | None, members: int, besides: int = 0) -> int:
+    """Ask the budget for members like those of a set, and `besides` more bytes; return the size of one."""
+    if source is None:
+        return 0
+    source.hold(members, besides)
+    return source.loaded_bytes
 
 
 def union(sets: list[Collection | None]) -> list[bytes]:
     """Return the members that are in at least one set."""
     visit_all(sets)
     names: dict[bytes, None] = {}
+    held = 0
     for found in sets:
         if found is not None:
-            found.hold(len(names) + found.member_count)
+            before, member_bytes = len(names), hold(found, found.member_count, held)
             names.update(zip(names_of(found), repeat(None)))
+            held += (len(names) - before) * member_bytes
     return list(names)
 
 

@@ -38,7 +38,7 @@ def read_members(type_: int, reader: PayloadReader) -> Iterable[bytes]:
     if type_ == _PLAIN:
         return (reader.string() for _ in range(reader.count()))
     packed = reader.string()
-    return read_intset(packed) if type_ == _INTSET else read_listpack(packed, takes_newer=reader.takes_newer)
+    return read_intset(packed) if type_ == _INTSET else read_listpack(packed, reader)
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:

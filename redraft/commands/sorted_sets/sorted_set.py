@@ -249,7 +249,7 @@ class SortedSet(Collection):
             self.visit(count)
             names, values = self._packed_rows(end - offset - count if reverse else first + offset, count)
             return names[::-1] if reverse else names, values
-        members = self.members
+        members, limit = self.members, self.affordable(limit)
         if (limit is not None and limit < TOGETHER_MIN) or (
             self.flags & LARGE and members.names(_ZERO_SCORE, _ZERO_SCORE_END, limit=1)
         ):

@@ -118,16 +118,17 @@ def union(request: CombineRequest) -> Scores:
     """Return the members that are in at least one set."""
     set_operations.visit_all(request.sets)
     first, *others = _by_size(request.sources)
-    set_operations.hold(first.found, 2 * first.size)
+    held = 2 * first.size * set_operations.hold(first.found, 2 * first.size)  # a name and a score each
     names, scores = first.scores()
     if not others:
         return names, scores
     result = dict(zip(names, scores, strict=True))
     for other in others:
-        set_operations.hold(other.found, 2 * (len(result) + other.size))
+        before, member_bytes = len(result), set_operations.hold(other.found, 2 * other.size, held)
         names, scores = other.scores()
         combined = request.aggregate(map(result.get, names), scores)
         result.update(zip(names, combined, strict=True))
+        held += 2 * (len(result) - before) * member_bytes
     return list(result), list(result.values())
 
 

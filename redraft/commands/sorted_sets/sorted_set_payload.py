@@ -48,7 +48,7 @@ def read_members(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, flo
         take = _text if type_ == _TEXTS else _double
         return ((reader.string(), take(reader)) for _ in range(reader.count()))
     unpack = read_ziplist if type_ == _ZIPLIST else read_listpack
-    listed = pairs(unpack(reader.string(), takes_newer=reader.takes_newer))
+    listed = pairs(unpack(reader.string(), reader))
     return [(member, _number(score)) for member, score in listed]
 
 

@@ -127,7 +127,7 @@ class Stream:
         """Return the entries from one ID to another, both included."""
         if start > end:
             return []
-        limit = limit if limit is None else min(limit, self.length)
+        limit = self.collection.affordable(limit if limit is None else min(limit, self.length))
         found = self.collection.members.range(*entry_names(start, end), limit=limit, reverse=reverse)
         self.collection.visit(len(found))
         return [(name[1:], value) for name, value in found]

@@ -342,7 +342,7 @@ def read_entries(reader: PayloadReader) -> Iterator[tuple[bytes, list[bytes]]]:
         if len(master) != ID_BYTES:
             raise FormatError
         entries: list[tuple[bytes, list[bytes]]] = []
-        _read_node(reader, master, read_listpack(packed, takes_newer=reader.takes_newer), entries)
+        _read_node(reader, master, read_listpack(packed, reader), entries)
         yield from entries
 
 

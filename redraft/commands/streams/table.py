@@ -175,7 +175,7 @@ _COMMANDS = (
         summary="Transfers the given pending entries to a consumer",
         usage="key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] "
         "[RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]", complexity=_BY_IDS,
-        tips="nondeterministic_output", handler=pending_entries.xclaim,
+        tips="nondeterministic_output", handler=pending_entries.xclaim, cost=costs.REPEATS,
     ),
     _stream(
         "xautoclaim", -6, "write fast", _ONE, "RW delete",
@@ -198,7 +198,7 @@ _COMMANDS = (
         usage="GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] "
         "STREAMS key [key ...] id [id ...]", complexity=_BY_REPLY, handler=consumer_group_commands.xreadgroup,
         blocks=Blocking(STREAM, timeout_at=None),
-        newer_options=NewerOptions(b"claim", read_request.options_of), cost=costs.SEARCHES,
+        newer_options=NewerOptions(b"claim", read_request.options_of), cost=costs.REPEATS,
     ),
     _stream("xgroup", -2, summary="Manages consumer groups", complexity="By subcommand", subcommands=_XGROUP),
     _stream("xinfo", -2, summary="Describes streams and their consumer groups", complexity="By subcommand",

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from redraft.accel.scan import key_slot
-from redraft.base.resp import error
+from redraft.base.resp import CommandError, error
 from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.errors import UPLOAD_LOST
@@ -102,8 +102,11 @@ def uploaded(ctx: Context, args: list[bytes], execute: Execute, rows: Mapping[by
     words = args[end:]
     reply = OK
     if words:
-        is_whole = _insert(ctx, uploads, words, rows[words[0].lower()])
-        reply = execute(ctx, words) if is_whole else error(UPLOAD_LOST)
+        try:
+            is_whole = _insert(ctx, uploads, words, rows[words[0].lower()])
+            reply = execute(ctx, words) if is_whole else error(UPLOAD_LOST)
+        except CommandError as refused:  # the budget has no room for the joined arguments
+            reply = refused.reply
     for each in uploads:
         _end(ctx, each.name, words[1] if words else each.name)
     return reply

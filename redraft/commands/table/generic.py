@@ -274,7 +274,7 @@ GENERIC: tuple[Command, ...] = (
         since="1.0.0", summary="Deletes all keys of the database",
         usage="[ASYNC|SYNC]", complexity="O(N) where N is the number of keys", all_groups=True,
         tips=_EVERYWHERE, handler=database_commands.flushdb, merge=Merge.ALL_SUCCEEDED,
-        categories="keyspace write slow dangerous",
+        categories="keyspace write slow dangerous", cost=costs.COPIES,
     ),
     _server(
         "swapdb", 3, "write fast",

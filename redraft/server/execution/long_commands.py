@@ -8,9 +8,11 @@ from redraft.accel.scan import scan_buffer_args
 from redraft.base.resp import CommandError
 from redraft.commands.command import Command
 from redraft.keyspace.budget import too_much_memory
+from redraft.node.requests.large_writes import ARGUMENT_BYTES_MIN
 
 COPIES: Final = 5
 """A request is in a node's memory about this many times on its way through the log and its handler."""
+UPLOADED_COPIES: Final = 3
 WORD_BYTES: Final = 200
 """The memory for each of its words while it is executed, besides their bytes."""
 
@@ -20,7 +22,9 @@ def check(command: Command, request: bytes, word_count: int, bytes_max: int, *, 
 
     With `is_uploaded`, its long arguments go to the group in parts (`redraft.node.requests.large_writes`).
     """
-    needed = COPIES * len(request) + WORD_BYTES * word_count
+    is_uploaded = is_uploaded and len(request) >= word_count * ARGUMENT_BYTES_MIN // 2
+    copies = UPLOADED_COPIES if is_uploaded else COPIES
+    needed = copies * len(request) + WORD_BYTES * word_count
     if WORD_BYTES * word_count <= bytes_max and command.accepts(word_count):
         stored_at = command.stores_at or command.edits_at
         spans = scan_buffer_args(request)[1] if stored_at or command.check_lengths else ()
@@ -30,6 +34,6 @@ def check(command: Command, request: bytes, word_count: int, bytes_max: int, *, 
                 [view[start:end] for start, end in zip(spans[::2], spans[1::2], strict=True)]
             )
         if stored_at and is_uploaded:  # the parts become the value without another copy
-            needed -= (COPIES - 1) * (spans[2 * stored_at + 1] - spans[2 * stored_at])
+            needed -= (copies - 1) * (spans[2 * stored_at + 1] - spans[2 * stored_at])
     if needed > bytes_max:
         raise CommandError(too_much_memory(bytes_max))

@@ -10,7 +10,7 @@ from abc import abstractmethod
 from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
-from redraft.base.limits import JSON_STEPS_MAX
+from redraft.base.limits import JSON_STEPS_MAX, JSON_VALUES_MAX
 from redraft.base.resp import CommandError
 from redraft.keyspace.budget import Budget
 
@@ -99,14 +99,15 @@ class Work:
         self._held_bytes += size
         self._budget.need(self._held_bytes)
 
-    def hold_parsed(self, text: bytes, copies: int = 1) -> None:
-        """Do that for the value of a text, and for the pieces in which it is stored."""
-        containers = text.count(b"[") + 2 * text.count(b"{") + text.count(b'":')
-        self.hold(copies * (4 * len(text) + 32 * text.count(b",") + 80 * containers))
-
     def spend_on_string(self, string: str) -> None:
         """Count the steps of comparing a string."""
         self.spend(len(string) // COMPARED_PER_STEP)
+
+
+def parsed_bytes(text: bytes) -> int:
+    """Return about how much memory the value of a text takes, with the pieces in which it is stored."""
+    containers = text.count(b"[") + 2 * text.count(b"{") + text.count(b'":')
+    return 3 * len(text) + 32 * min(text.count(b","), JSON_VALUES_MAX) + 80 * min(containers, JSON_VALUES_MAX)
 
 
 def type_name(value: Value) -> bytes:
