@@ -11,7 +11,9 @@ from msgspec.structs import replace
 from redraft.transfer import scan_import
 from redraft.transfer.client import RefusedError, TransferError
 from redraft.transfer.held_deadlines import release_deadlines
+from redraft.transfer.live_follower import stale_keys, stale_set
 from redraft.transfer.psync_import import PsyncImport
+from redraft.transfer.records import quoted
 from redraft.transfer.replication import ReplicationLink
 from redraft.transfer.reporter import Reporter
 from redraft.transfer.source import Source
@@ -136,8 +138,14 @@ def finish_without_source(target: Target, reporter: Reporter) -> None:
     target.claim()
     target.commit(replace(target.position() or position, phase=Phase.RELEASE))
     release_deadlines(target, reporter, target.databases)
+    stale = stale_keys(target, position)
+    for database, name in sorted(stale):
+        reporter.say(f"Not up to date: the key {quoted(name)} of database {database}.")
+    target.client.call_in(0, [("DEL", stale_set(position))])
     target.finish()
     reporter.say(
         f"The import finished without its source (keys: {sum(target.sizes().values()):,}). Writes that it "
         "had not applied by then are missing."
     )
+    if stale:
+        raise TransferError("The keys listed above were still being copied from the source: check them.")

@@ -9,8 +9,8 @@ from typing import Final
 
 from redraft.transfer.client import TransferError
 from redraft.transfer.file_import import open_rdb
-from redraft.transfer.follower import Follower
 from redraft.transfer.held_deadlines import hold_record, release_deadlines
+from redraft.transfer.live_follower import LiveFollower
 from redraft.transfer.rdb_file import mapped
 from redraft.transfer.replication import ReplicationLink
 from redraft.transfer.reporter import Reporter
@@ -27,7 +27,7 @@ class PsyncImport:
     def __init__(self, link: ReplicationLink, source: Source, target: Target, reporter: Reporter) -> None:
         self._link, self._source, self._target, self._reporter = link, source, target, reporter
 
-    def load_snapshot(self) -> Follower:
+    def load_snapshot(self) -> LiveFollower:
         """Replace the cluster's keys by the snapshot that the link has requested."""
         link, target, phase = self._link, self._target, self._reporter.phase
         with tempfile.TemporaryFile() as file:
@@ -50,9 +50,9 @@ class PsyncImport:
         )
         target.commit(position)
         self._reporter.say(f"The snapshot is loaded (keys: {snapshot.keys:,}).")
-        return Follower(link, target, position, offset)
+        return LiveFollower(link, self._source, target, position, offset)
 
-    def resume(self, before: Position) -> Follower:
+    def resume(self, before: Position) -> LiveFollower:
         """Go on from a position.  A running import is displaced only when the source has agreed."""
         self._link.resume(before.history, before.offset)
         self._target.claim(take_over=before.phase is Phase.FOLLOW)
@@ -60,30 +60,38 @@ class PsyncImport:
         if position is None or position.phase not in {Phase.FOLLOW, Phase.RELEASE}:
             raise TransferError("Another import has finished or restarted in the meantime.")
         self._reporter.say(f"Resuming at replication offset {position.offset:,}.")
-        return Follower(self._link, self._target, position, before.offset)
+        return LiveFollower(self._link, self._source, self._target, position, before.offset)
 
-    def follow(self, follower: Follower) -> None:
+    def follow(self, follower: LiveFollower) -> None:
         """Apply the source's writes until another process takes over."""
         try:
             self._get_in_sync(follower)
+            follower.copy_stale_keys()
             self._reporter.say("In sync. To finish, start a second import with --cut-over, without --flush.")
             with self._reporter.phase("Following", None, "writes") as meter:
                 while True:
                     follower.advance()
+                    follower.copy_stale_keys()
                     meter.update(follower.writes, note=self._lag(follower))
         except TakenOverError as error:
             self._reporter.say(str(error))
 
-    def cut_over(self, follower: Follower) -> None:
+    def cut_over(self, follower: LiveFollower) -> None:
         """Apply the last writes while the source is paused, and make the cluster independent of it."""
         source = self._source
         self._get_in_sync(follower)
+        if follower.stale:  # Whatever is copied now shortens the pause.
+            follower.copy_stale_keys()
+            self._get_in_sync(follower)
         with source.paused():
             self._catch_up(follower)
             writes, sizes = follower.writes, source.sizes()
             if not source.pause_s:
                 time.sleep(IN_SYNC_SECONDS)
             self._catch_up(follower)
+            while follower.stale and follower.writes == writes:
+                follower.copy_stale_keys(hurry=True)
+                self._catch_up(follower)
             if follower.writes != writes:
                 raise TransferError("The source is still receiving writes: stop all writers, and try again.")
             for database in sizes:
@@ -93,7 +101,7 @@ class PsyncImport:
         source.pause()
         self._catch_up(follower)
 
-    def _get_in_sync(self, follower: Follower) -> None:
+    def _get_in_sync(self, follower: LiveFollower) -> None:
         behind_before = math.inf
         with self._reporter.phase("Catching up", None, "writes") as meter:
             while True:
@@ -111,7 +119,7 @@ class PsyncImport:
                 if time.monotonic() - began <= IN_SYNC_SECONDS:
                     return
 
-    def _catch_up(self, follower: Follower) -> None:
+    def _catch_up(self, follower: LiveFollower) -> None:
         end = self._end()
         while follower.position.offset < end:
             follower.advance()
@@ -120,7 +128,7 @@ class PsyncImport:
         received = self._link.received  # first: the link's thread may go on with another history meanwhile
         return self._source.offset(self._link.history, received)
 
-    def _lag(self, follower: Follower) -> str:
+    def _lag(self, follower: LiveFollower) -> str:
         return f"{max(0, self._link.received - follower.position.offset):,} bytes behind"
 
     def _copy_read_counters(self, database: int) -> None:

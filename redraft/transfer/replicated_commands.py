@@ -4,7 +4,8 @@ Redis replicates only commands that have changed something, so their conditions 
 replaced what is random, blocking or scripted by its effects.  Since 7.0 it sends all deadlines as Unix times.
 
 Most commands are passed on as they are.  Deadlines are held (`redraft.transfer.held_deadlines`), and some
-commands are replaced by simpler ones, which a transaction can divide over the groups.
+commands are replaced by simpler ones, which a transaction can divide over the groups.  A command with more
+items than the cluster takes at once becomes several.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from itertools import pairwise
 from typing import Final
 
 from redraft.base.resp import CommandError
+from redraft.commands.bloom.creation import parse_insert
 from redraft.commands.command import Words
 from redraft.commands.rdb.payload import FOOTER_BYTES, VERSION_7_2, add_footer
 from redraft.commands.streams.idempotence import content_id
@@ -24,6 +26,10 @@ from redraft.transfer.client import TransferError
 from redraft.transfer.held_deadlines import hold, hold_field, hold_record
 from redraft.transfer.records import KeyRecord, quoted
 from redraft.transfer.values import commands_for
+
+PART_ITEMS: Final = 100_000
+BLOOM_PART_ITEMS: Final = 100
+"""The work for each item grows with the layers of its filter, whose number is not known here."""
 
 _WITHOUT_EFFECT: Final = frozenset((
     b"ping", b"replconf", b"select", b"multi", b"exec", b"publish", b"spublish", b"script",
@@ -38,6 +44,7 @@ _VALUES_OF_ADD_OPTIONS: Final = {
     **dict.fromkeys((b"maxlen", b"minid", b"limit", b"idmpauto"), 1),
     b"idmp": 2,
 }
+_ADD_FLAGS: Final = frozenset((b"nx", b"xx", b"gt", b"lt", b"ch", b"incr"))
 _TIMES: Final = {b"ex": (1000, True), b"px": (1, True), b"exat": (1000, False), b"pxat": (1, False)}
 """By option: the unit in milliseconds, and whether the time counts from now."""
 
@@ -65,6 +72,16 @@ def holds_fields(words: Words) -> bool:
     )
 
 
+def has_failed(reply: object) -> bool:
+    """Whether a reply shows that the cluster differs.  RedisBloom also logs what a full filter refused."""
+    return isinstance(reply, Exception) and str(reply) != "ERR non scaling filter is full"
+
+
+def is_json(words: Words) -> bool:
+    """Whether a command of the source needs `redraft.transfer.json_dialects` to be replayed."""
+    return words[0].startswith(b"json.")
+
+
 def keys_of(words: Words) -> list[bytes]:
     """Return the keys of a translated command."""
     return [words[at] for at in COMMANDS_BY_NAME[words[0]].key_positions(words)]
@@ -83,6 +100,16 @@ def _options(words: Words, counted: bytes, width: int = 1) -> tuple[Words, Words
     start = options.index(counted) + 2
     end = start + width * int(words[start - 1])
     return options[: start - 2] + options[end:], words[start:end]
+
+
+def _in_parts(
+    words: Words, _now_ms: int = 0, *, start: int = 2, width: int = 1, items: int = 0
+) -> list[Words]:
+    """Divide a command whose items have `width` words each, and begin at the position `start`."""
+    size = width * (items or PART_ITEMS)
+    if len(words) <= start + size:
+        return [words]
+    return [words[:start] + words[at : at + size] for at in range(start, len(words), size)]
 
 
 # ---- strings and keys ----
@@ -164,6 +191,11 @@ def _hexpire(kind: bytes, words: Words, now_ms: int) -> list[Words]:
     return [[b"hpexpireat", words[1], b"%d" % hold_field(_unix_ms(kind, words[2], now_ms)), *words[3:]]]
 
 
+def _add_members(width: int, words: Words, _now_ms: int) -> list[Words]:
+    start = next(at for at in range(2, len(words)) if words[at].lower() not in _ADD_FLAGS)
+    return _in_parts(words, start=start, width=width)
+
+
 def _geosearchstore(words: Words, _now_ms: int) -> list[Words]:
     options = {word.lower() for before, word in pairwise(words[2:]) if before.lower() != b"frommember"}
     if options >= {b"bypolygon", b"any"}:  # the cluster may find other members first
@@ -192,6 +224,18 @@ def _add_or_trim(words: Words, _now_ms: int) -> list[Words]:
     iid = names[1] if len(names) > 1 else content_id(entry[1:])
     commands = [[b"xadd", key, *entry], [b"xidmprecord", key, names[0], iid, entry[0]]]
     return [*commands, [b"xtrim", key, *trim, *rule]] if trim else commands
+
+
+# ---- modules ----
+
+
+def _bloom_insert(words: Words, _now_ms: int) -> list[Words]:
+    start = len(words) - len(parse_insert(words).items)
+    if b"seed" in map(bytes.lower, words[2:start]):
+        raise TransferError(
+            f"The key {quoted(words[1])} is a filter of valkey-bloom, which redraft does not support."
+        )
+    return _in_parts(words, start=start, items=BLOOM_PART_ITEMS)
 
 
 # ---- functions ----
@@ -231,7 +275,18 @@ _TRANSLATIONS: Final[dict[bytes, Callable[[Words, int], list[Words]]]] = {
     b"function": _function,
     # RedisBloom also sends an item that a full filter has refused; this way the error is only an element.
     b"bf.add": lambda words, _: [[b"bf.madd", *words[1:]]],
-    # With these two, a transaction could not be divided over the groups.
-    b"msetnx": lambda words, _: [[b"mset", *words[1:]]],
+    b"bf.madd": partial(_in_parts, items=BLOOM_PART_ITEMS),
+    b"bf.insert": _bloom_insert,
+    b"json.mset": lambda words, _: _in_parts([b"json.set", *words[1:]], start=1, width=3, items=1),
+    b"json.forget": lambda words, _: [[b"json.del", *words[1:]]],
+    **dict.fromkeys(b"lpush lpushx rpush rpushx sadd srem hdel zrem pfadd xdel".split(), _in_parts),
+    **dict.fromkeys((b"hset", b"hmset"), partial(_in_parts, width=2)),
+    **dict.fromkeys((b"del", b"unlink"), partial(_in_parts, start=1)),
+    b"zadd": partial(_add_members, 2),
+    b"geoadd": partial(_add_members, 3),
+    # With MSETNX or SMOVE, a transaction could not be divided over the groups.
+    **dict.fromkeys(
+        (b"mset", b"msetnx"), lambda words, _: _in_parts([b"mset", *words[1:]], start=1, width=2)
+    ),
     b"smove": lambda words, _: [[b"srem", words[1], words[3]], [b"sadd", *words[2:]]],
 }

@@ -32,7 +32,7 @@ def check(source: Source, target: Target, reporter: Reporter) -> None:
         record
         for database in sizes
         for _, keys in source.client.scan(database)
-        for found in _read_source(source, database, keys)
+        for found in read_source(source, database, keys)
         for record in found.values()
     )
     with reporter.phase("Checking", sum(size.keys for size in sizes.values()), "keys") as meter:
@@ -46,7 +46,7 @@ def copy(source: Source, target: Target, reporter: Reporter, position: Position)
         for database in sorted(each for each in sizes if each >= position.database):
             start = position.offset if database == position.database else 0
             for cursor, keys in source.client.scan(database, cursor=start):
-                for records in _read_source(source, database, keys):
+                for records in read_source(source, database, keys):
                     done += target.load(records.values())
                 following = database if cursor else database + 1
                 target.commit(Position(Phase.SCAN, source.name, offset=cursor, database=following))
@@ -75,7 +75,7 @@ def _copy_differing(source: Source, target: Target, reporter: Reporter) -> int:
     with reporter.phase("Comparing", sum(size.keys for size in sizes.values()), "keys") as meter:
         for database in sizes:
             for _, keys in source.client.scan(database):
-                for wanted in _read_source(source, database, keys):
+                for wanted in read_source(source, database, keys):
                     found = _read(target.client, database, list(wanted))
                     copied += target.load(
                         each for key, each in wanted.items() if _differ(each, found.get(key))
@@ -102,7 +102,8 @@ def _differ(wanted: KeyRecord, found: KeyRecord | None) -> bool:
     return found is None or wanted.expires_at_ms != found.expires_at_ms or not have_same_value(wanted, found)
 
 
-def _read_source(source: Source, database: int, keys: list[bytes]) -> Iterator[dict[bytes, KeyRecord]]:
+def read_source(source: Source, database: int, keys: list[bytes]) -> Iterator[dict[bytes, KeyRecord]]:
+    """Yield those of some keys that exist, in portions of a limited size."""
     client, read = source.client, _read if source.major_version >= 7 else _read_before_7
     sizes = client.pipeline_in(database, [("MEMORY", "USAGE", key) for key in keys])
     start = total = 0

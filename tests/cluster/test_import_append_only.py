@@ -139,7 +139,6 @@ def test_a_replay_is_resumed(
         ("appendonlydir", [commands("FUNCTION LOAD code")], "Missing library metadata"),
         ("appendonlydir", [commands("EVAL return 0")], "'EVAL'"),
         ("appendonlydir", [gzip.compress(FIRST)], "is compressed"),
-        ("appendonlydir", [commands("RPUSH k " + "x" * 1000)], "a transaction is limited to 1,000"),
         ("outside.manifest", [], "is damaged"),
         ("sorted.manifest", [FIRST, FIRST], "order of `seq`"),
         ("empty.manifest", [], "empty.rdb' is empty"),
@@ -151,14 +150,12 @@ def test_what_is_not_whole_is_refused_before_the_flush(
     node: Client,
     tmp_path: Path,
     capsys: Output,
-    monkeypatch: pytest.MonkeyPatch,
     name: str,
     increments: list[bytes],
     cause: str,
 ) -> None:
     """Nor is anything that the cluster can't apply."""
     directory_of(tmp_path, BASE, *increments)
-    monkeypatch.setattr(follower, "TRANSACTION_BYTES_MAX", 1000)
     for each in OTHER_FILES.keys() & {name, "empty.rdb"}:
         (tmp_path / each).write_bytes(OTHER_FILES[each])
     send(node, "SET own 1")

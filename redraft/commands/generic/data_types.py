@@ -9,6 +9,7 @@ from redraft.commands.data_type import DataType
 from redraft.commands.hashes.table import HASHES
 from redraft.commands.json.table import JSON_DOCUMENTS
 from redraft.commands.lists.table import LISTS
+from redraft.commands.rdb.module_value import is_of_module, name_of
 from redraft.commands.sets.table import SETS
 from redraft.commands.sorted_sets.table import SORTED_SETS
 from redraft.commands.streams.table import STREAMS
@@ -17,6 +18,8 @@ from redraft.engine.value_record import BODY_AT, EXPIRING
 
 DATA_TYPES: Final[list[DataType]] = []
 BY_RDB_TYPE: Final[dict[int, DataType]] = {}
+MODULE_OF_COMMAND: Final[dict[bytes, str]] = {}
+"""For each command that Redis has only with a module, this is the name of that module's type."""
 _BY_LETTER: Final[dict[int, DataType]] = {}
 
 CLASS_OF: Final = {b"expired": "x", b"evicted": "e", b"keymiss": "m", b"new": "n"} | dict.fromkeys(
@@ -33,6 +36,8 @@ def register(data_type: DataType) -> None:
     _BY_LETTER.update(dict.fromkeys(data_type.letters, data_type))
     BY_RDB_TYPE.update(dict.fromkeys(data_type.rdb_types, data_type))
     CLASS_OF.update(dict.fromkeys(data_type.events.split(), data_type.event_class))
+    if is_of_module(rdb_type := data_type.rdb_types[0]):
+        MODULE_OF_COMMAND.update({row.name: name_of(rdb_type) for row in data_type.commands})
 
 
 def data_type_of(record: bytes) -> DataType:
