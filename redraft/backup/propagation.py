@@ -4,6 +4,9 @@ A command is passed on as it is, or rewritten, if its row says so (`Command.verb
 Everything else, scripts too, is sent as the difference of the keys (`key_differences`).  A key that expires
 or is evicted is deleted by DEL, and an expired field by HDEL, as a replica removes none itself.
 
+The commands of modules mean different things to different servers, so they are never passed on as they are.
+The replica gets the new value, or the rewrite of a command that has changed only a part of a large value.
+
 It observes a copy of a group outside of any node, and must not change it: later entries depend on it.
 """
 
@@ -21,6 +24,7 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Command, CommandKind, Executed, Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import KeyDifference
+from redraft.commands.generic.data_types import MODULE_OF_COMMAND
 from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import UploadedValue, is_upload
 from redraft.commands.table.all_commands import find_row
@@ -184,7 +188,7 @@ class Propagation:
     def _translate(
         self, command: Command, words: Words, reply: bytes, changes: list[tuple[int, KeyDifference]]
     ) -> list[Effect]:
-        if (command.verbatim or command.rewrite) and not _meets_expiring_fields(command, changes[0][1]):
+        if _is_sent_as_command(command, changes[0][1]):
             positions = command.key_positions(words)
             databases = {database_of(words[at]) for at in positions}
             if len(databases) == 1 and UploadedValue not in map(type, words):
@@ -231,6 +235,13 @@ class Propagation:
 
     def on_slot_emptied(self, slot: int) -> None:
         """The command shows that."""
+
+
+def _is_sent_as_command(command: Command, change: KeyDifference) -> bool:
+    if command.name in MODULE_OF_COMMAND:
+        old, new = (collection_id(record) if record else 0 for record in (change.old, change.new))
+        return command.rewrite is not None and old == new != 0
+    return bool(command.verbatim or command.rewrite) and not _meets_expiring_fields(command, change)
 
 
 def _meets_expiring_fields(command: Command, change: KeyDifference) -> bool:

@@ -10,19 +10,15 @@ from collections.abc import Container
 from typing import Final, NamedTuple
 
 from redraft.commands.command import Words
-from redraft.commands.generic.data_types import DATA_TYPES
+from redraft.commands.generic.data_types import MODULE_OF_COMMAND
 from redraft.commands.generic.dialects import Dialect, in_dialect
-from redraft.commands.rdb.module_value import is_of_module, name_of
+from redraft.commands.rdb.module_value import name_of
 from redraft.commands.rdb.payload import MODULE_VALUE, PayloadReader
 from redraft.transfer.client import TransferError
 from redraft.transfer.records import KeyRecord, quoted
 
-_MODULE_OF_COMMAND: Final = {
-    row.name: name_of(each.rdb_types[0])
-    for each in DATA_TYPES
-    if is_of_module(each.rdb_types[0])
-    for row in each.commands
-}
+_TYPES_OF_VALKEY: Final = ("ReJSON-RL",)
+"""Valkey's other modules have the commands of Redis's modules, but can't load their values."""
 
 
 class Recipient(NamedTuple):
@@ -44,8 +40,8 @@ class Recipient(NamedTuple):
             return [*words[:3], self._payload(words[1], words[3]), *words[4:]]
         if name == b"hpexpireat" and self.dialect is Dialect.REDIS_7:
             raise _has_expiring_fields(words[1])
-        if name in _MODULE_OF_COMMAND:
-            self._check_module(words[1], _MODULE_OF_COMMAND[name])
+        if name in MODULE_OF_COMMAND:
+            self._check_module(words[1], MODULE_OF_COMMAND[name])
         return words
 
     def _payload(self, key: bytes, payload: bytes) -> bytes:
@@ -56,7 +52,14 @@ class Recipient(NamedTuple):
         return fitted
 
     def _check_module(self, key: bytes, module: str) -> None:
-        if self.modules is not None and module not in self.modules:
+        if self.modules is None:
+            return
+        if self.dialect is Dialect.VALKEY and module not in _TYPES_OF_VALKEY:
+            raise TransferError(
+                f"The key {quoted(key)} has the type {module}, which Valkey's modules can't load. Delete "
+                "such keys, or use Redis 8 as the replica."
+            )
+        if module not in self.modules:
             raise TransferError(
                 f"The key {quoted(key)} has the type {module}, for which the replica needs a module. "
                 f"If it has that module, add {module} to this node's setting replica-modules."

@@ -191,7 +191,8 @@ def test_a_replica_gets_the_types_of_the_modules_that_it_has(site):
     client = site.client()
     with site.stream(recipient=Recipient(Dialect.VALKEY, ["ReJSON-RL"])) as stream:
         client.call("JSON.SET", "j", "$", 1)
-        assert units_of(stream) == [["SELECT 0", "JSON.SET j $ 1"]]
+        [[_select, sent]] = units_of(stream)
+        assert sent.startswith("RESTORE j 0 ")
         for words in (("MULTI",), ("SET", "a", 1), ("BF.ADD", "b", "x"), ("EXEC",)):
             client.call(*words)
         with pytest.raises(TransferError, match="'b' has the type MBbloom--"):
