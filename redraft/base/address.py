@@ -19,6 +19,8 @@ from typing import Final, NamedTuple
 from redraft.base.errors import ConfigError
 from redraft.base.limits import PEER_PORT_OFFSET, PORT_MAX
 
+ALL_ADDRESSES: Final = "*"
+"""A node with this host listens on all IPv4 and IPv6 addresses."""
 _ANNOUNCED: Final = re.compile(r"(?:\[([^\[\]]+)\]|([^:\[\]\s]+))(?::(\d+)(?::(\d+):(\d+))?)?")
 
 
@@ -64,7 +66,7 @@ class Address(NamedTuple):
         try:
             return ipaddress.ip_address(self.host).is_unspecified
         except ValueError:
-            return False
+            return self.host == ALL_ADDRESSES
 
 
 def parse_address(text: str, *, any_port: bool = False) -> Address:

@@ -11,6 +11,7 @@ import socket
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from redraft.base.address import ALL_ADDRESSES
 from redraft.base.errors import AddressError
 
 
@@ -20,9 +21,12 @@ def bind_all(host: str, port: int, *, shared: bool = False, exclusive: bool = Fa
     `shared`: other processes listen there too, and the kernel spreads the connections over all.
     `exclusive`: fail even if the port is only bound, or has connections in TIME_WAIT.
     """
+    name = None if host == ALL_ADDRESSES else host
     found = dict.fromkeys(
         (family, address)
-        for family, _, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        for family, _, _, _, address in socket.getaddrinfo(
+            name, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
     )
     bound: list[socket.socket] = []
     absent: OSError | None = None

@@ -137,6 +137,7 @@ def test_variables_are_known_and_name_mounted_files(release):
 def test_nodes_accept_their_configuration(release, tmp_path):
     template = node_template(rendered(release))
     environ = variables(template) | {"REDRAFT_ADVERTISE": "redraft-0.redraft-nodes:6379"}
+    environ["REDRAFT_CONTAINER"] = "yes"  # The image sets it.
     for name, value in environ.items():
         if value.startswith("/etc/"):
             (tmp_path / name).write_text(
@@ -253,6 +254,37 @@ def test_memory_settings_follow_the_limit(release, expected):
     assert (settings.get("maxmemory"), settings.get("maxmemory_clients")) == expected
 
 
+@pytest.mark.parametrize(
+    "size",
+    [
+        2_000_000_000,
+        "2000000000",
+        "2e9",
+        "+.2E+10",
+        "2.G",
+        "2000000k",
+        "1953125Ki",
+        "2000000000000m",
+        "0.000000002E",
+    ],
+)
+def test_every_spelling_of_a_quantity_works(size):
+    objects = render({"resources": {"limits": {"memory": size}}, "storage": {"size": size}})
+    assert tomllib.loads(settings_file(objects))["maxmemory"] == "762mb"
+
+
+def test_openshift_assigns_the_ids_that_the_user_has_not_chosen():
+    values = {"backup": {"enabled": True}, "podSecurityContext": {"fsGroup": 7}}
+    text = helm("template", "redraft", CHART, "--api-versions", "security.openshift.io/v1", values=values)
+    contexts = [
+        each["spec"]["securityContext"]
+        for each in pod_templates(list(filter(None, yaml.safe_load_all(text))))
+    ]
+    assert {(each.get("runAsUser"), each.get("runAsGroup"), each["fsGroup"]) for each in contexts} == {
+        (None, None, 7)
+    }
+
+
 def test_generated_secrets_are_random_and_outlive_the_release():
     for name in ("redraft-password", "redraft-cluster"):
         assert (
@@ -321,6 +353,8 @@ def test_longest_name_fits_every_object():
         ({"settings": {"engine": {"name": "hash"}}}, "engine"),
         ({"password": {"enabled": False}, "service": {"type": "LoadBalancer"}}, "protected_mode"),
         ({"storage": {"size": "10GB"}}, "size"),
+        ({"storage": {"size": "0.0Gi"}}, "size"),
+        ({"resources": {"limits": {"memory": "2GB"}}}, "not a quantity"),
         ({"backup": {"keep": 0}}, "keep"),
         ({"backup": {"schedule": "nightly"}}, "schedule"),
         ({"tls": {"existingSecret": "forgot-to-enable"}}, "enabled"),
@@ -339,7 +373,7 @@ def test_bad_values_are_refused(values, named):
 def render_beside(tmp_path):
     """Renders a copy of the chart whose calls of `lookup` find the given objects."""
 
-    def render_with(existing: list[Object], values: Object) -> list[Object]:
+    def render_with(existing: list[Object], values: Object, *aliases: str) -> list[Object]:
         found: Object = {}
         for each in existing:
             by_name = found.setdefault(each["apiVersion"], {}).setdefault(each["kind"], {"shop": {}})["shop"]
@@ -353,7 +387,15 @@ def render_beside(tmp_path):
             path.write_text(
                 call.sub(lambda m: f"dig {m[1]} dict (fromJson `{json.dumps(found)}`)", text), "utf-8"
             )
-        return render(values, chart=tmp_path / "chart")
+        if not aliases:
+            return render(values, chart=tmp_path / "chart")
+        shutil.copytree(tmp_path / "chart", tmp_path / "shop/charts/redraft", dirs_exist_ok=True)
+        needs = [{"name": "redraft", "version": "*", "alias": each} for each in aliases]
+        parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": needs}
+        (tmp_path / "shop/Chart.yaml").write_text(json.dumps(parent), "utf-8")
+        return render(
+            {each: values | {"fullnameOverride": each} for each in aliases}, chart=tmp_path / "shop"
+        )
 
     return render_with
 
@@ -383,6 +425,35 @@ def test_upgrade_scales_only_by_a_changed_value(render_beside):
         render_beside(scaled("least", 5), VALUES["least"])
     upgraded = render_beside(scaled("least", 5), VALUES["least"] | {"replicas": 4})
     assert find(upgraded, "StatefulSet")["spec"]["replicas"] == 4
+
+
+LABELS_OF_0_3 = {
+    f"app.kubernetes.io/{name}": value
+    for name, value in {"name": "redraft", "instance": "redraft", "component": "node"}.items()
+}
+
+
+def selectors_of(objects: list[Object], name: str) -> list[Object]:
+    services = [find(objects, "Service", each)["spec"]["selector"] for each in (name, f"{name}-nodes")]
+    return [*services, find(objects, "PodDisruptionBudget", name)["spec"]["selector"]["matchLabels"]]
+
+
+def test_clusters_in_one_parent_chart_select_only_their_own_pods(render_beside):
+    objects = render_beside([], {}, "jobs", "cache")
+    own, other = (
+        find(objects, "StatefulSet", name)["spec"]["template"]["metadata"]["labels"]
+        for name in ("jobs", "cache")
+    )
+    for selector in selectors_of(objects, "jobs"):
+        assert selector.items() <= own.items()
+        assert not selector.items() <= other.items()
+
+
+def test_upgrade_from_0_3_keeps_the_selector_and_serves_the_old_pods(render_beside):
+    old = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "jobs-2", "labels": LABELS_OF_0_3}}
+    for objects, name in ((render_beside([old], {}, "jobs"), "jobs"), (rendered("default"), "redraft")):
+        assert find(objects, "StatefulSet")["spec"]["selector"] == {"matchLabels": LABELS_OF_0_3}
+        assert selectors_of(objects, name) == [LABELS_OF_0_3] * 3
 
 
 def test_tls_changes_only_without_pods(render_beside):

@@ -95,7 +95,7 @@ backup:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
 
-# For all pods of the chart.
+# For all pods of the chart. On OpenShift, the IDs that are 10001 are left out, so that it can assign its own.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from redraft.base.address import Address
+from redraft.base.address import ALL_ADDRESSES, Address
 from redraft.base.checks import Check, Verdict
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError
@@ -68,6 +68,8 @@ class Server:
             "locality": self._config.locality or locality,
             "unixsocket": self._socket_path,
         }
+        if self._config.container and not self._config.listen_given:
+            flags["listen"] = self._config.listen._replace(host=ALL_ADDRESSES)
         self._process = ChildProcess()
         await self._process.spawn(
             [*node_command(), "--stop-with-stdin", *(f"--{name}={value}" for name, value in flags.items())]

@@ -36,6 +36,50 @@ may hold a member.
 {{- end }}
 {{- end }}
 
+{{/*
+The selector for the nodes of this cluster. Clusters in one parent chart differ only in the label
+redraft/cluster. Pods from chart 0.3 lack it, so it is selected only when none of them is left. Where `lookup`
+can't tell, it is selected if an alias or a second level of charts suggests that there are several clusters.
+*/}}
+{{- define "redraft.nodeSelector" -}}
+{{- include "redraft.selector" (list . "node") }}
+{{- if contains "/charts/" .Template.BasePath }}
+{{- $name := include "redraft.name" . }}
+{{- $isPlain := regexMatch "^[^/]+/charts/redraft/templates$" .Template.BasePath }}
+{{- $selects := or (not $isPlain) (lookup "v1" "ServiceAccount" .Release.Namespace "default") }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $selects = dig "spec" "template" "metadata" "labels" "redraft/cluster" "" . }}
+{{- end }}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
+{{- if regexMatch (printf "^%s-[0-9]+$" $name) .metadata.name }}
+{{- $selects = and $selects (dig "metadata" "labels" "redraft/cluster" "" .) }}
+{{- end }}
+{{- end }}
+{{- if $selects }}
+redraft/cluster: {{ quote $name }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+OpenShift assigns the user and the groups, and rejects a pod that chooses them. So the chart's defaults are
+left out there, unless the pods have already run as that user, who then owns their files.
+*/}}
+{{- define "redraft.podSecurityContext" -}}
+{{- $context := deepCopy (.Values.podSecurityContext | default dict) }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "redraft.name" .) }}
+{{- $hasUser := dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $live }}
+{{- $hasRun := and $hasUser (or (dig "status" "replicas" 0 $live) (not $live.spec.replicas)) }}
+{{- if and (.Capabilities.APIVersions.Has "security.openshift.io/v1") (not $hasRun) }}
+{{- range list "runAsUser" "runAsGroup" "fsGroup" }}
+{{- if eq (get $context . | int) 10001 }}
+{{- $_ := unset $context . }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toJson $context }}
+{{- end }}
+
 {{/* Nodes with and without TLS can't reach each other, so a rolling update could never finish. */}}
 {{- define "redraft.checkTlsIsUnchanged" -}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "redraft.name" .) }}

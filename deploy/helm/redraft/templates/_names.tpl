@@ -42,6 +42,7 @@ app.kubernetes.io/component: {{ last . }}
 {{- define "redraft.labels" -}}
 {{- $root := first . -}}
 {{ include "redraft.selector" . }}
+redraft/cluster: {{ include "redraft.name" $root | quote }}
 app.kubernetes.io/version: {{ $root.Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ $root.Release.Service | quote }}
 helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_" | quote }}

@@ -1,11 +1,16 @@
 {{/* The nodes' configuration file: the value `settings`, on top of the chart's defaults. */}}
 
-{{/* The container's memory limit in MiB; 0 if there is none, or if it is written in an unusual way. */}}
+{{/* The container's memory limit in MiB, or 0 if there is none. */}}
 {{- define "redraft.memoryLimit" -}}
-{{- $limit := dig "limits" "memory" "" (.Values.resources | default dict) | toString }}
-{{- $number := regexFind "^[0-9.]+" $limit }}
-{{- $units := dict "Mi" 1 "Gi" 1024 "Ti" 1048576 "M" 0.95 "G" 953 "T" 953674 }}
-{{- mulf ($number | default 0) (get $units (trimPrefix $number $limit) | default 0) | int }}
+{{- $limit := ((.Values.resources).limits).memory | default 0 | toString | trim }}
+{{- $number := regexFind "^[+]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][-+]?[0-9]+$)?" $limit }}
+{{- $decimal := dict "n" 1e-9 "u" 1e-6 "m" 1e-3 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 }}
+{{- $binary := dict "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 "Ei" 0x1p60 }}
+{{- $unit := get (merge $decimal $binary) (trimPrefix $number $limit) }}
+{{- if not (and $number $unit) }}
+{{- fail (printf "resources.limits.memory is %q, which is not a quantity such as 2Gi." $limit) }}
+{{- end }}
+{{- divf (mulf $number $unit) 0x1p20 | int }}
 {{- end }}
 
 {{- define "redraft.settings" -}}

@@ -8,5 +8,5 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "redraft.selector" (list . "node") | nindent 6 }}
+      {{- include "redraft.nodeSelector" . | nindent 6 }}
 {{- end }}

@@ -13,6 +13,7 @@ spec:
   selector:
     matchLabels:
       {{- include "redraft.selector" (list . "node") | nindent 6 }}
+      redraft/cluster: {{ quote $name }}
   endpoints:
     - port: metrics
       interval: {{ quote .Values.serviceMonitor.interval }}

@@ -7,7 +7,7 @@ metadata:
 spec:
   type: {{ .Values.service.type }}
   selector:
-    {{- include "redraft.selector" (list . "node") | nindent 4 }}
+    {{- include "redraft.nodeSelector" . | nindent 4 }}
   ports:
     - {name: redis, port: 6379, targetPort: redis}
     {{- with int .Values.settings.sentinel_port }}
@@ -23,7 +23,7 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    {{- include "redraft.selector" (list . "node") | nindent 4 }}
+    {{- include "redraft.nodeSelector" . | nindent 4 }}
   ports:
     - {name: redis, port: 6379}
     - {name: primary, port: 7379}

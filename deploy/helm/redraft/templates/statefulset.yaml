@@ -1,6 +1,6 @@
 {{- include "redraft.checkTlsIsUnchanged" . }}
 {{- $name := include "redraft.name" . }}
-{{- $selector := include "redraft.selector" (list . "node") | fromYaml }}
+{{- $selector := include "redraft.nodeSelector" . | fromYaml }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -13,12 +13,13 @@ spec:
   serviceName: {{ $name }}-nodes
   # No pod is ready without a majority, so none may wait for another to be ready.
   podManagementPolicy: Parallel
+  # This selector can't be changed. It may match other clusters, as a StatefulSet owns only pods of its name.
   selector:
-    matchLabels: {{ toJson $selector }}
+    matchLabels: {{ include "redraft.selector" (list . "node") | fromYaml | toJson }}
   # Nothing in the template depends on the number of pods, so that scaling restarts none.
   template:
     metadata:
-      labels: {{ merge (dict) $selector .Values.podLabels | toJson }}
+      labels: {{ merge (dict "redraft/cluster" $name) $selector .Values.podLabels | toJson }}
       # The settings are part of the template: a mistake in them reaches one pod, and the update stops there.
       annotations: {{ set (deepCopy .Values.podAnnotations) "redraft/settings" (include "redraft.settings" .) | toJson }}
     spec:
@@ -65,7 +66,7 @@ spec:
             # The root of a volume belongs to root, and may have other files.
             - {name: REDRAFT_DIR, value: /data/node}
             - {name: TMPDIR, value: /tmp}
-            - {name: REDRAFT_LISTEN, value: "0.0.0.0:6379"}
+            # Without REDRAFT_LISTEN, a pod listens on port 6379 of all its IPv4 and IPv6 addresses.
             - {name: REDRAFT_HTTP_PORT, value: "9121"}
             - {name: REDRAFT_CLUSTER_SECRET_FILE, value: /etc/redraft/cluster/secret}
             {{- if .Values.clusterSecret.otherKey }}

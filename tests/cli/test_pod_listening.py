@@ -1,0 +1,25 @@
+"""A pod is reachable whichever IP family its Kubernetes cluster has."""
+
+from __future__ import annotations
+
+import trio
+
+from redraft.base.config_loader import load_config
+from redraft.cli.node_process import ChildProcess
+from redraft.cli.pod.server import Server
+from redraft.transport import listening
+
+
+def test_a_pod_listens_on_all_addresses_of_both_families(monkeypatch, tmp_path):
+    """The test binds no socket, because it would be reachable from outside."""
+    flags = {}
+
+    async def spawn(_process, words):
+        flags.update(word.removeprefix("--").split("=") for word in words if "=" in word)
+
+    monkeypatch.setattr(ChildProcess, "spawn", spawn)
+    monkeypatch.setattr(listening, "_bind", lambda _family, address, *_: address[:2])
+    settings = {"container": "yes", "advertise": "redraft-0:6379", "cluster_secret": "x" * 40}
+    trio.run(Server(load_config(settings), tmp_path / "socket").start, [], "")
+    config = load_config(settings | {"listen": flags.get("listen")})
+    assert set(listening.bind_all(config.peer_host, config.port)) == {("0.0.0.0", 6379), ("::", 6379)}
