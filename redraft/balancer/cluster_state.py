@@ -56,6 +56,8 @@ class NodeFacts(msgspec.Struct, frozen=True):
     """As `cpu`, but the median of the same seconds as `lasting`."""
     free_bytes: float | None = None
     """On its disk; None if that is not known."""
+    free_memory: float | None = None
+    """So many more bytes of keys fit under `maxmemory`; None if that setting does not limit the replicas."""
 
 
 class RangeFacts(msgspec.Struct, frozen=True):
@@ -274,6 +276,10 @@ class ClusterState:
                     self._room[each] = self._largest_replica(each)
 
     def _largest_replica(self, node: int) -> float:
+        memory = self.facts.nodes[node].free_memory
+        return min(self._disk_room(node), math.inf if memory is None else memory - self.incoming_bytes[node])
+
+    def _disk_room(self, node: int) -> float:
         """Return what a node can take so that as much again, and `disk_reserve` of its data, stay free."""
         free, reserve = self.facts.nodes[node].free_bytes, self.thresholds.disk_reserve
         if free is None:
@@ -345,8 +351,18 @@ class ClusterState:
         )
 
     def has_space(self, node: int, record: GroupRecord) -> bool:
-        """Whether a machine's disk has room for a replica of a group, after those that are on their way."""
+        """Whether a node's disk and memory have room for a replica, after those that are on their way."""
         return self.sizes[record.group_id] <= self._room[node]
+
+    def place_all(self, groups: Iterable[GroupRecord]) -> int:
+        """Plan the placements of some groups; return the first node that has no room for them, or 0."""
+        for group in groups:
+            if (record := self.by_id.get(group.group_id)) is not None and record.voters != group.voters:
+                for node in sorted(self.alive.intersection(group.voters).difference(record.voters)):
+                    if not self.has_space(node, record):
+                        return node
+                self._count_transfers(record.group_id, record.voters, group.voters)
+        return 0
 
     def takers(self, record: GroupRecord, source: int) -> set[int]:
         """Return the nodes that could take over a replica, now or later; one more if `source` is 0."""

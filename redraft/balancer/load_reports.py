@@ -1,11 +1,13 @@
 """The load report that every node sends to the leader of the topology group once a second.
 
-    report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes]
+    report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes,
+                       free_memory]
     group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share, stalled]
     traffic = [commands, compound, cluster]
 
 Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
-`median_slot`.
+`median_slot`.  `free_memory` is left out if it is None, as it always is before release 0.4.  From that
+release on, a message without a report asks its receiver for one.
 
 Reads are executed on whichever node receives them, so each node reports its own and the receiver adds them
 up.  Everything else about a group counts only from its leader.  `term` is 0 in the reports of other nodes,
@@ -70,6 +72,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """As `cpu`, but only since the last report."""
     free_bytes: int | None = None
     """On its disk."""
+    free_memory: int | None = None
+    """So many more bytes of keys fit under `maxmemory`; None if that setting does not limit the replicas."""
 
 
 _GROUP_FIELDS_OF_0_2: Final = 7
@@ -80,7 +84,7 @@ _decoder: Final = msgspec.msgpack.Decoder(NodeReport)
 def encode_report(report: NodeReport) -> bytes:
     """Return a report as bytes."""
     if report.traffic is not None:
-        return _encoder.encode(report)
+        return _encoder.encode(msgspec.structs.astuple(report)[:-1] if report.free_memory is None else report)
     groups = [msgspec.structs.astuple(group)[:_GROUP_FIELDS_OF_0_2] for group in report.groups]
     return _encoder.encode((report.cpu, report.full, groups))
 

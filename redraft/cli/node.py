@@ -55,7 +55,12 @@ def list_nodes(at: str, timeout_s: float) -> None:
 @timeout_option(10.0)
 @wait_option("the node is no longer a member")
 @stall_option
-def remove(target: int | Address, at: str, timeout_s: float, wait: bool, stall_s: float) -> None:
+@click.option(
+    "--force", is_flag=True, help="Remove it even if the other nodes have no room for its replicas."
+)
+def remove(
+    *, target: int | Address, at: str, timeout_s: float, wait: bool, stall_s: float, force: bool
+) -> None:
     """Remove node ID, or all nodes of the machine at HOST:PORT, whether they are running or not.
 
     The node's replicas move to the nodes that have the fewest. A running node serves clients until the move
@@ -63,7 +68,8 @@ def remove(target: int | Address, at: str, timeout_s: float, wait: bool, stall_s
     """
     address = parse_address(at)
     name, nodes = _resolve(target, address, timeout_s)
-    epoch = trio.run(submit, address, timeout_s, "REMOVE-NODE", *map(str, nodes))
+    words = [*nodes, "FORCE"] if force else nodes
+    epoch = trio.run(submit, address, timeout_s, "REMOVE-NODE", *map(str, words))
     click.echo(f"removing {name}")
     if wait:
         pending = partial(pending_removal, nodes=nodes)

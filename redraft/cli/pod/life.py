@@ -14,7 +14,8 @@ Starting
 Scaling down
 4. Every pod asks for the removal of the members whose pods are not wanted, whether those run or not.  It
    names them all in one command, so they get no replicas from each other.  The cluster refuses unless each
-   group has a living majority before and after, so no last copy is given up.
+   group has a living majority before and after, so no last copy is given up.  It also refuses if the
+   other pods have no room for the replicas.
 5. Only a fresh answer of the API leads to a removal, and only one that wants at least one pod.  The members
    are read before it, so a node that joins after a scale-up is never judged by the old size.
 
@@ -218,7 +219,9 @@ class Pod:
                 self._leaving_nodes.update(staying)
         except (ChangeRefusedError, NoAnswerError) as error:
             size = max(unwanted) - scale.wanted.start + 1
-            advice = f"If a pod exited too early, scale the StatefulSet to {size} again."
+            advice = (
+                f"If a pod exited too early, scale the StatefulSet to {size} again. Do the same to cancel."
+            )
             self._say("removal", f"{pods} can't be removed yet. {error} {advice}", logging.WARNING)
         else:
             self._say("removal", f"the StatefulSet was scaled down: removing {pods} from the cluster")

@@ -154,6 +154,7 @@ class ClusterStats:
             stored_bytes=report.stored_bytes,
             memory=report.memory,
             free_bytes=report.free_bytes,
+            free_memory=report.free_memory,
         )
         if 2 * len(seconds) <= TRAFFIC_REPORTS:
             return facts

@@ -21,18 +21,18 @@ import msgspec
 
 from redraft.balancer.cluster_state import ClusterFacts, ClusterState
 from redraft.balancer.gathering import describe
-from redraft.balancer.load_reports import Traffic, decode_report, encode_report
+from redraft.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.balancer.plan import Decision, DecisionKind
 from redraft.balancer.policy import make_plan
 from redraft.balancer.remaining import Remaining, remaining
 from redraft.balancer.split import TOO_LARGE, split_size
 from redraft.balancer.thresholds import Thresholds
 from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.load_reporter import LoadReporter
 from redraft.replica.topology_applier import TopologyRequest, reason_of
-from redraft.topology.state import TOPOLOGY_GROUP, Command
+from redraft.topology.state import TOPOLOGY_GROUP, Command, Remove, apply
 from redraft.transport.node_messages import NO_GROUP, LoadReport
 
 if TYPE_CHECKING:
@@ -50,6 +50,8 @@ if TYPE_CHECKING:
 
 REPORT_MS: Final = 1000.0
 """How often a node reports its load."""
+ROOM_CHECK_MS_MAX: Final = 2000.0
+"""A removal waits so long for the nodes' reports, and then assumes that the silent nodes have room."""
 GROUPS_PER_IDLE_RUN: Final = 100
 """A run costs by the group, so one is skipped for so many groups while there is no news."""
 SKIPPED_RUNS_MAX: Final = 30
@@ -80,6 +82,7 @@ class Controller:
         "_context",
         "_has_arrival",
         "_idle_as_of",
+        "_last_report",
         "_leaders",
         "_links",
         "_load",
@@ -90,6 +93,7 @@ class Controller:
         "_planned_ms",
         "_replicas",
         "_reported_ms",
+        "_room_checks",
         "_skipped",
         "_startup",
         "_stats",
@@ -128,6 +132,8 @@ class Controller:
         self._reported_ms = self._planned_ms = self._warn_at_ms = 0.0
         self._unanswered = self._moving = 0
         self._has_arrival = False
+        self._last_report: NodeReport | None = None
+        self._room_checks: list[tuple[float, Remove, Callable[[int], None]]] = []
         self._members: list[int] = []
         self._members_since_ms = 0.0
         self.recent: deque[DecisionRecord] = deque(maxlen=DECISIONS_KEPT)
@@ -143,7 +149,10 @@ class Controller:
     # ---- inputs ----
 
     def on_report(self, peer: int, message: LoadReport) -> None:
-        """A peer reports its load."""
+        """A peer reports its load, or asks for that of this node."""
+        if not message.data:
+            self._send_report(peer)
+            return
         try:
             report = decode_report(message.data)
         except msgspec.MsgspecError as error:
@@ -156,6 +165,8 @@ class Controller:
         if now_ms - self._reported_ms >= REPORT_MS:
             self._reported_ms = now_ms
             self._report(now_ms)
+        if self._room_checks:
+            self._finish_room_check(now_ms)
         moving = len(self._topology.reconfiguring)
         self._has_arrival |= moving < self._moving
         self._moving = moving
@@ -169,11 +180,35 @@ class Controller:
     def _report(self, now_ms: float) -> None:
         own = self._context.node_id
         copies = any(group in self._replicas for group in self._topology.reconfiguring)
-        report = self._load.measure(now_ms, self.take_traffic(), copies=copies)
+        report = self._last_report = self._load.measure(now_ms, self.take_traffic(), copies=copies)
         leader = self._leaders.leader_of(TOPOLOGY_GROUP)
         self._stats.add_report(own, report, now_ms)
         if leader and leader != own:
-            self._links.send(leader, NO_GROUP, LoadReport(encode_report(report)))
+            self._send_report(leader)
+
+    def _send_report(self, peer: int) -> None:
+        if self._last_report is not None:
+            self._links.send(peer, NO_GROUP, LoadReport(encode_report(self._last_report)))
+
+    # ---- checking a removal, on any node ----
+
+    def check_room(self, removal: Remove, then: Callable[[int], None]) -> None:
+        """Call `then` later with a node that has no room for the replicas that it would get, or with 0."""
+        until_ms = self._context.now_ms()
+        if self._context.semantics >= RELEASE_0_4:
+            until_ms += ROOM_CHECK_MS_MAX
+            for peer in list(self._links.by_peer):
+                self._links.send(peer, NO_GROUP, LoadReport(b""))
+        self._room_checks.append((until_ms, removal, then))
+
+    def _finish_room_check(self, now_ms: float) -> None:
+        until_ms, removal, then = self._room_checks[0]
+        facts = self._facts(now_ms)
+        if len(facts.nodes) == len(facts.topology.nodes) or now_ms >= until_ms:
+            del self._room_checks[0]
+            release_0_3 = self._context.semantics >= RELEASE_0_3
+            after, _ = apply(facts.topology, removal, facts.topology.epoch + 1, release_0_3=release_0_3)
+            then(ClusterState(facts, self._thresholds()).place_all(after.groups))
 
     # ---- deciding ----
 

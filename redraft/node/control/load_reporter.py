@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from redraft.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.balancer.slot_choice import median_slot
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.keyspace.keyspace import KEY_BYTES
 from redraft.topology.slots import SlotRanges
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -104,7 +104,22 @@ class LoadReporter:
         rates = (round(each * 1000 / passed_ms, 1) for each in (sent.commands, sent.compound, sent.cluster))
         stored = self._stored_bytes()
         recent = round(min(1.0, used), 4)
-        return NodeReport(*head, Traffic(*rates), stored, round(memory, 4), recent, self._health.free_bytes())
+        return NodeReport(
+            *head,
+            Traffic(*rates),
+            stored,
+            round(memory, 4),
+            recent,
+            self._health.free_bytes(),
+            self._free_memory(),
+        )
+
+    def _free_memory(self) -> int | None:
+        """A node that evicts keys, or keeps them on disk, has memory for any replica."""
+        context, limit = self._context, self._context.share.maxmemory
+        if not limit or context.evicts or context.config.engine != "hash" or context.semantics < RELEASE_0_4:
+            return None
+        return max(0, limit - self._health.used_bytes())
 
     def _measure_groups(self, now_ms: float, passed_s: float, keep: float) -> None:
         """A resting replica's report stands once its rates have decayed and its median is up to date."""

@@ -15,6 +15,7 @@ from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX, not_upgraded
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.replica.topology_applier import topology_request
+from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import Value
 from redraft.server.sessions.handler import Handler, Reply
 from redraft.server.sessions.session import Session
@@ -23,14 +24,32 @@ from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, SlotRanges, parse_ranges
 from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings, Command, Drain, Place, Remove
 
+_NO_ROOM = (
+    b"ERR Node %d has too little memory or disk space for the replicas that it would get. Add a node, raise "
+    b"maxmemory or free some space, or override this check with `redraft node remove --force`."
+)
+
 
 def _remove_node(connection: Session, args: list[bytes]) -> Value | Reply:
-    node_id, together = _parse_members(connection, args)
+    is_forced = len(args) > 3 and args[-1].lower() == b"force"
+    node_id, together = _parse_members(connection, args[:-1] if is_forced else args)
     node = connection.front.node
     silent = [each.node_id for each in node.members if not node.heartbeat.contact(each.node_id).answers]
-    return _submit(
-        connection, Remove(node_id, tuple(silent) if node.semantics >= RELEASE_0_2 else (), together)
-    )
+    removal = Remove(node_id, tuple(silent) if node.semantics >= RELEASE_0_2 else (), together)
+    if is_forced or node.objection(removal) is not None:
+        return _submit(connection, removal)
+
+    def checked(full_node: int) -> None:
+        try:
+            if full_node:
+                raise CommandError(_NO_ROOM % full_node)
+            _submit(connection, removal)
+        except CommandError as refused:
+            connection.reply(refused.reply)
+
+    connection.block(BlockedOn.GROUPS)
+    node.controller.check_room(removal, checked)
+    return Reply.LATER
 
 
 def _drain_node(connection: Session, args: list[bytes]) -> Value | Reply:
