@@ -24,11 +24,12 @@ from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.scripting.programs import dumped_libraries, library_name
 from redraft.transfer.append_only import CommandLog, Commands, is_part, listed_files
 from redraft.transfer.client import TransferError, encode_command
-from redraft.transfer.follower import OWN_COMMANDS, Follower, check_size
+from redraft.transfer.follower import OWN_COMMANDS, Follower
 from redraft.transfer.held_deadlines import hold_record, release_deadlines
+from redraft.transfer.json_dialects import JsonModule, check_commands
 from redraft.transfer.rdb_file import BLOCK_BYTES, COMMANDS_BEGIN, RdbFile, check_unconverted, mapped
 from redraft.transfer.records import KeyRecord
-from redraft.transfer.replicated_commands import keys_of, translate
+from redraft.transfer.replicated_commands import is_json, keys_of, translate
 from redraft.transfer.reporter import Reporter
 from redraft.transfer.target import (
     POSITION_KEY,
@@ -137,6 +138,7 @@ class _FileImport:
     ) -> None:
         self._base, self._log, self._target, self._reporter = base, CommandLog(files), target, reporter
         self._keys = base.keys if base else 0
+        self._module = base.json_module if base else JsonModule.REDIS_8
         self._libraries = base.libraries if base else []
         self._expired = self.command_bytes = 0
         self.has_expiring_fields = base is not None and base.has_expiring_fields
@@ -152,7 +154,9 @@ class _FileImport:
         examples: dict[bytes, Words] = {}
         with self._reporter.phase("Checking", None, "commands") as meter:
             for count, words in enumerate(self._log, 1):
-                check_size(commands := translate(words, now_ms))
+                commands = translate(words, now_ms)
+                if is_json(words):
+                    check_commands(commands, self._module)
                 for command in commands:
                     examples.setdefault(command[0], command)
                     for key in keys_of(command):
@@ -166,6 +170,11 @@ class _FileImport:
                     self.command_bytes += len(encode_command(words))
                 if not count % PROGRESS_STEP:
                     meter.update(count)
+        if self._base is None and any(map(is_json, examples.values())):
+            self._reporter.say(
+                "The file does not name its server, so its JSON commands are read as those of Redis 8. If "
+                "Valkey or RedisJSON 2 wrote it, documents may differ: import an RDB file instead."
+            )
         if self.command_bytes:
             examples.pop(b"function", None)
             target.check_permissions([*map(str.split, OWN_COMMANDS.split("|"))])
@@ -225,7 +234,7 @@ class _FileImport:
         if position.phase is not Phase.REPLAY:
             position = replaced(position, phase=Phase.REPLAY, offset=0)
         commands = (words for words in self._log if words[0] != b"function")
-        follower = Follower(_Replayed(commands, position.history), self._target, position, 0)
+        follower = Follower(_Replayed(commands, position.history), self._target, position, 0, self._module)
         with self._reporter.phase("Replaying", self.command_bytes, "bytes") as meter:
             while follower.position.offset < self.command_bytes:
                 follower.advance()

@@ -25,6 +25,7 @@ from redraft.commands.errors import KEYS_TOO_LARGE, TRANSACTION_TOO_LARGE
 from redraft.commands.generic import key_commands
 from redraft.commands.hashes import hash_commands
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.keyspace.budget import EXCEEDED
 from redraft.state.request_slots import reads_other_slots
 from redraft.transfer.client import RefusedError, TransferError, encode_command
 from redraft.transfer.json_dialects import JsonModule, adapt
@@ -44,7 +45,7 @@ OWN_COMMANDS: Final = (
 """What following a source and releasing its deadlines need besides the source's own commands."""
 
 _DELETIONS: Final = (key_commands.delete, hash_commands.hdel)
-_OVER_A_LIMIT: Final = (KEYS_TOO_LARGE.decode(), TRANSACTION_TOO_LARGE.decode(), "exceeds the request budget")
+_OVER_A_LIMIT: Final = (KEYS_TOO_LARGE.decode(), TRANSACTION_TOO_LARGE.decode(), EXCEEDED.decode())
 """The cluster has executed nothing of a transaction whose error contains one of these."""
 
 Key = tuple[int, bytes]
@@ -336,17 +337,6 @@ class Follower:
                     f"The source's {quoted(b' '.join(words[:2]))} failed in the cluster with "
                     f"{quoted(str(reply).encode())}, so the two differ. {START_AGAIN}"
                 )
-
-
-def check_size(commands: list[Words]) -> None:
-    """Raise if the translation of a command needs a transaction and is too large for one."""
-    if not commands or COMMANDS_BY_NAME[commands[0][0]].idempotent:
-        return
-    if (size := sum(len(word) for words in commands for word in words)) > TRANSACTION_BYTES_MAX:
-        raise TransferError(
-            f"The source's {quoted(b' '.join(commands[0][:2]))} has {size:,} bytes, but a transaction is "
-            f"limited to {TRANSACTION_BYTES_MAX:,}. Import an RDB file instead."
-        )
 
 
 def _transactions(steps: list[Step], sizes: dict[Key, int]) -> Iterator[list[Step]]:

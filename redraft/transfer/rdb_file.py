@@ -44,6 +44,7 @@ from redraft.commands.rdb.payload import (
 from redraft.commands.sorted_sets import sorted_set_payload
 from redraft.commands.streams import stream_payload
 from redraft.transfer.client import TransferError
+from redraft.transfer.json_dialects import JsonModule
 from redraft.transfer.records import KeyRecord
 from redraft.transfer.values import TYPES, unsupported
 
@@ -96,6 +97,7 @@ class RdbFile:
         self._data, self._name = data, name
         self._check_header()
         self._is_of_valkey = data[: len(_VALKEY)] == _VALKEY
+        self.json_module = JsonModule.of(data)
         self.keys = self.last_database = 0
         self.libraries: list[bytes] = []
         self.stream_database = 0

@@ -36,6 +36,7 @@ from redraft.commands.rdb.payload import (
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import format_id
 from redraft.transfer.client import Command, TransferError
+from redraft.transfer.json_dialects import check_document
 from redraft.transfer.records import KeyRecord, quoted
 
 PART_WORDS_MAX: Final = 1000
@@ -75,6 +76,7 @@ def commands_for(record: KeyRecord, *, checks: bool = True) -> Iterator[Command]
     deadline = 0 if expires_at_ms is None else min(max(1, expires_at_ms), INT64_MAX)
     try:
         type_, reader = _open(record)
+        check_document(record, type_)
         if type_ == STRING:
             value = reader.string()
             if len(value) <= STRING_PART_BYTES:

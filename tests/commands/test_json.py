@@ -10,7 +10,6 @@ from pathlib import Path
 import hiredis
 import pytest
 
-from redraft.backup.propagation import Propagation
 from redraft.base.limits import JSON_DEPTH_MAX
 from redraft.base.long_reply import whole
 from redraft.commands import semantics
@@ -415,32 +414,6 @@ def test_import_compares_documents_whatever_the_order_of_their_names(ctx: Contex
         ask(ctx, "JSON.DEL k t")
         ask(ctx, f"JSON.SET k t {value}")
         assert have_same_value(ours, KeyRecord(0, b"k", None, dump(ctx))) == is_same
-
-
-def test_redis_replica_gets_the_commands(ctx: Context) -> None:
-    """Except a JSON.MSET that Redis would execute differently."""
-    propagation = Propagation(ctx.keyspace)
-    for line in ("JSON.NUMINCRBY k o.n 1", "JSON.MSET k t 1 other $ 2", "JSON.DEL other"):
-        ask(ctx, line)
-        assert [effect.words for effect in propagation.take_events()[0]] == [words_of(line)]
-    ask(ctx, "JSON.MSET k p {} k p.q 1")
-    [[effect]] = propagation.take_events()
-    assert effect.words[:4] == [b"RESTORE", b"k", b"0", dump(ctx)]
-
-
-@pytest.mark.parametrize(
-    ("line", "sent"),
-    [
-        ("JSON.ARRPOP k FORMAT EXPAND $.a 0", "JSON.ARRPOP k $.a 0"),
-        ("JSON.ARRPOP k $.a 0", "JSON.ARRPOP k $.a 0"),
-        ("JSON.SET k $.a [0.1] FPHA FP16 XX", "JSON.SET k $.a [0.1] XX"),
-    ],
-)
-def test_redis_replica_gets_no_option_that_makes_it_differ(ctx: Context, line: str, sent: str) -> None:
-    propagation = Propagation(ctx.keyspace)
-    ask(ctx, line, proto=3)
-    [[effect]] = propagation.take_events()
-    assert effect.words == words_of(sent)
 
 
 # ---- long reads ----

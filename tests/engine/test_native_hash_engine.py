@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import LONG_READ_BYTES, SHORT_TRANSACTION_COMMANDS
+from redraft.base.limits import LONG_READ_BYTES
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.command import CommandKind
@@ -226,13 +226,13 @@ def test_everyday_commands_need_no_handler(size, version, form):
     assert {words[0].lower().decode() for words in lines} == names_in_c()
     data = b"".join(map(encode_request, lines))
     if form == "in a transaction":
-        lines = [words for words in lines if COMMANDS_BY_NAME[words[0].lower()].cost.is_light]
-        for at in range(0, len(lines), SHORT_TRANSACTION_COMMANDS):  # Python admits the others first
-            some = list(map(encode_request, lines[at : at + SHORT_TRANSACTION_COMMANDS]))
-            (reply,) = in_c(
-                ctx, encode_request(encode_exec([(len(some), 2, b"".join(some))], [(b"other", 1)])), 1
-            )
-            assert reply.startswith(b"*%d\r\n" % len(some))
+        for words in lines:
+            request = encode_request(words)
+            (reply,) = in_c(ctx, encode_request(encode_exec([(1, 2, request)], [(b"other", 1)])), 1)
+            if COMMANDS_BY_NAME[words[0].lower()].cost.is_light:
+                assert reply.startswith(b"*1\r\n"), words
+            else:  # Python admits the transaction, and hands its commands back
+                assert reply == b"declined" != in_c(ctx, request, 1)[0], words
     else:
         replies = in_c(ctx, data, len(lines))
         assert [words for words, reply in zip(lines, replies, strict=True) if reply == b"declined"] == []

@@ -259,6 +259,9 @@ class FakeNode:
 
     adapts = False
 
+    def check_room(self, _removal: object, then: Callable[[int], None]) -> None:
+        then(0)
+
     @property
     def controller(self) -> FakeNode:
         return self

@@ -132,12 +132,12 @@ def test_wait_counts_the_replicas_that_have_the_writes(served):
 @pytest.mark.parametrize(
     ("port", "listed"), [("client_port", "client_port"), ("primary_port", "replica_port")]
 )
-def test_info_and_role_list_the_replicas_at_a_port_that_the_client_can_use(served, port, listed):
+def test_info_lists_the_replicas_at_a_port_that_the_client_can_use(served, port, listed):
     served.cluster.crash(2)
     served.run(3000)
     client, peer = served.client(port=port), served.fronts[1].node.members[2]
     number = getattr(peer, listed)
-    assert client.call("ROLE") == ["master", 0, [[peer.host, str(number), "0"]]]
+    assert client.call("ROLE") == ["master", 0, [[peer.host, str(peer.replica_port), "0"]]]
     assert [line for line in client.call("INFO", "replication").split() if "slave" in line] == [
         "connected_slaves:1",
         f"slave0:ip={peer.host},port={number},state=online,offset=0,lag=0",

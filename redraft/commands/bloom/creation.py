@@ -107,15 +107,14 @@ def parse_insert(args: Words) -> Creation:
     return creation
 
 
-def insert_for_redis(done: Executed) -> Words:
-    """Return a BF.INSERT without what only valkey-bloom takes."""
-    creation = parse_insert(done.words)
-    error_rate, capacity = repr(creation.error_rate).encode(), b"%d" % creation.capacity
-    scaling = [b"EXPANSION", b"%d" % creation.expansion] if creation.scales else [b"NONSCALING"]
-    if not creation.items:
-        return [b"BF.RESERVE", done.name, error_rate, capacity, *scaling]
-    options = b"ERROR", error_rate, b"CAPACITY", capacity, *scaling
-    return [b"BF.INSERT", done.name, *options, b"ITEMS", *creation.items]
+def added_items(done: Executed) -> Words:
+    """Return the BF.MADD that sets the same bits in a replica's copy of an existing filter.
+
+    Chunks would not do, because BF.LOADCHUNK can't change a filter's counters or add a layer.
+    """
+    items = parse_insert(done.words).items if done.words[0].lower() == b"bf.insert" else done.words[2:]
+    replies = done.reply if isinstance(done.reply, list) else [done.reply]
+    return [b"BF.MADD", done.name, *(item for item, reply in zip(items, replies, strict=False) if reply == 1)]
 
 
 def _argument(rest: Iterator[bytes]) -> bytes:

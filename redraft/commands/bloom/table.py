@@ -23,19 +23,19 @@ _COMMANDS = (
         "bf.reserve", -4, "write denyoom fast", _ONE, "RW insert",
         since="1.0.0", summary="Creates an empty Bloom filter",
         usage="key error_rate capacity [EXPANSION expansion] [NONSCALING]",
-        handler=bloom_commands.reserve, event=b"bloom.reserve", verbatim=True,
+        handler=bloom_commands.reserve, event=b"bloom.reserve",
     ),
     _on_items(
         "bf.add", 3, "write denyoom fast", _ONE, "RW access insert",
         since="1.0.0", summary="Adds an item to a Bloom filter and returns whether it is new",
         usage="key item", complexity=_BY_HASHES, handler=bloom_commands.add, event=b"bloom.add",
-        verbatim=True, idempotent=True,
+        rewrite=creation.added_items, idempotent=True,
     ),
     _on_items(
         "bf.madd", -3, "write denyoom", _ONE, "RW access insert",
         since="1.0.0", summary="Adds items to a Bloom filter and returns which are new",
         usage="key item [item ...]", complexity=_BY_ITEMS, handler=bloom_commands.madd, event=b"bloom.add",
-        verbatim=True, idempotent=True,
+        rewrite=creation.added_items, idempotent=True,
     ),
     _bloom(
         "bf.insert", -2, "write denyoom", _ONE, "RW access insert",
@@ -43,7 +43,7 @@ _COMMANDS = (
         usage="key [CAPACITY capacity] [ERROR error_rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] "
         "[VALIDATESCALETO capacity] [TIGHTENING ratio] [SEED seed] [ITEMS item [item ...]]",
         complexity=_BY_ITEMS, handler=bloom_commands.insert, event=b"bloom.add",
-        rewrite=creation.insert_for_redis, idempotent=True,
+        rewrite=creation.added_items, idempotent=True,
     ),
     _on_items(
         "bf.exists", 3, "readonly fast", _ONE, "RO access",
@@ -79,8 +79,8 @@ _COMMANDS = (
     _bloom(
         "bf.loadchunk", 4, "write denyoom", _ONE, "RW update",
         since="1.0.0", summary="Loads a chunk of BF.SCANDUMP into a Bloom filter", usage="key iterator data",
-        complexity=_BY_CHUNK, handler=bloom_commands.loadchunk, event=b"bloom.load", verbatim=True,
-        check_lengths=check_chunk,
+        complexity=_BY_CHUNK, handler=bloom_commands.loadchunk, event=b"bloom.load",
+        rewrite=lambda done: done.words, check_lengths=check_chunk,
     ),
 )  # fmt: skip
 

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.command import Executed, Words
 from redraft.commands.context import Context
 from redraft.commands.errors import wrong_arity
 from redraft.commands.json.document import Argument
@@ -64,14 +63,10 @@ def nearest_index(index: int, size: int) -> int:
     return max(0, index + size if index < 0 else min(index, size - 1))
 
 
-def _has_format(args: Words) -> bool:
-    return len(args) > 3 and args[2].lower() == FORMAT
-
-
 def arrpop(ctx: Context, args: list[bytes], work: Work) -> bytes:
     """JSON.ARRPOP key [FORMAT format] [path [index]]."""
     expansion = b""
-    if _has_format(args):
+    if len(args) > 3 and args[2].lower() == FORMAT:
         expansion, args = expansion_of(ctx, args[3], b"STRINGS"), [*args[:2], *args[4:]]
     if len(args) > 4:
         raise CommandError(wrong_arity(b"json.arrpop"))
@@ -95,11 +90,6 @@ def arrpop(ctx: Context, args: list[bytes], work: Work) -> bytes:
     if not any(map(len, matches.values)):
         return matches.reply(ctx, [NIL[ctx.proto]] * len(matches.values))
     return matches.change(ctx, pop, legacy_at=_last_changed(matches.locations))
-
-
-def rewrite_arrpop(done: Executed) -> Words:
-    """A replica's link is RESP2, in which FORMAT is an error."""
-    return [*done.words[:2], *done.words[4:]] if _has_format(done.words) else done.words
 
 
 def arrtrim(ctx: Context, args: list[bytes], work: Work) -> bytes:

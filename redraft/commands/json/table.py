@@ -17,6 +17,7 @@ from redraft.commands.json import (
 )
 from redraft.commands.json.document import JSON, PACKED_JSON, check_lengths
 from redraft.commands.json.matches import COST, WRITE_COST, MeteredHandler, metered
+from redraft.commands.json.replica_edits import changed_part
 from redraft.commands.semantics import RELEASE_0_3
 
 _BY_PATH = "O(N) where N is the size of the values that the path visits"
@@ -28,7 +29,7 @@ def _row(name: str, arity: int, *, run: MeteredHandler, **fields: Any) -> Comman
 
 _json = partial(_row, complexity=_BY_PATH, since="1.0.0", cost=COST, check_lengths=check_lengths)
 _read = partial(_json, flags="readonly", keys=(1, 1, 1), key_flags="RO access")
-_write = partial(_json, flags="write", keys=(1, 1, 1), key_flags="RW access update", verbatim=True)
+_write = partial(_json, flags="write", keys=(1, 1, 1), key_flags="RW access update", rewrite=changed_part)
 _grow = partial(_write, flags="write denyoom", cost=WRITE_COST)
 
 _DEBUG = (
@@ -46,14 +47,12 @@ _DEBUG = (
 _COMMANDS = (
     _grow(
         "json.set", -4, key_flags="RW update", summary="Sets JSON values, or creates a document",
-        usage="key path value [NX | XX] [FPHA type]", run=write_commands.set_, verbatim=False,
-        rewrite=write_commands.rewrite_set,
+        usage="key path value [NX | XX] [FPHA type]", run=write_commands.set_,
     ),
     _grow(
         "json.mset", -4, keys=(1, -1, 3), key_flags="RW update", since="2.6.0",
         summary="Sets JSON values in several documents atomically",
-        usage="<key path value> [key path value ...]", run=write_commands.mset, verbatim=False,
-        rewrite=write_commands.rewrite_mset,
+        usage="<key path value> [key path value ...]", run=write_commands.mset, rewrite=None,
     ),
     _grow(
         "json.merge", -4, key_flags="RW update", since="2.6.0",
@@ -127,8 +126,7 @@ _COMMANDS = (
     ),
     _write(
         "json.arrpop", -2, key_flags="RW access delete", usage="key [FORMAT format] [path [index]]",
-        summary="Removes and returns an element of JSON arrays", run=array_commands.arrpop, verbatim=False,
-        rewrite=array_commands.rewrite_arrpop,
+        summary="Removes and returns an element of JSON arrays", run=array_commands.arrpop,
     ),
     _write(
         "json.arrtrim", 5, key_flags="RW delete", summary="Trims JSON arrays to a range",

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from redraft.base.resp import CommandError
-from redraft.commands.command import Executed, Words
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX, wrong_arity
 from redraft.commands.json.document import DELETED, Argument, Document, outermost
@@ -38,11 +37,6 @@ def set_(ctx: Context, args: list[bytes], work: Work) -> bytes:
     return OK if _set(ctx, args[1:4], work, condition) else NIL[ctx.proto]
 
 
-def rewrite_set(done: Executed) -> Words:
-    """Leave out the options that have no effect here: with FPHA, a replica would round numbers."""
-    return [*done.words[:4], *[word for word in done.words[4:] if word.lower() in {b"nx", b"xx"}]]
-
-
 def mset(ctx: Context, args: list[bytes], work: Work) -> bytes:
     """JSON.MSET key path value [key path value ...]."""
     if len(args) % 3 != 1:
@@ -50,12 +44,6 @@ def mset(ctx: Context, args: list[bytes], work: Work) -> bytes:
     for at in range(1, len(args), 3):
         _set(ctx, args[at : at + 3], work)
     return OK
-
-
-def rewrite_mset(done: Executed) -> Words | None:
-    """Redis evaluates all paths before it writes, so with a repeated key it would do something else."""
-    keys = done.words[1::3]
-    return done.words if len(set(keys)) == len(keys) else None
 
 
 def _set(ctx: Context, words: list[bytes], work: Work, condition: bytes = b"") -> bool:

@@ -129,7 +129,7 @@ _REDRAFT = (
     _manage("redraft|backup-end", 3, _ADMIN, usage="backup",
             summary="Releases the snapshots and logs that were kept for a backup"),
     _manage("redraft|remove-node", -3, _ADMIN, summary="Removes one or more nodes",
-            usage="node-id [node-id ...]", no_multi=True),
+            usage="node-id [node-id ...] [FORCE]", no_multi=True),
     _manage("redraft|drain-node", -3, _ADMIN,
             summary="Moves all replicas off one or more nodes; they remain members",
             usage="node-id [node-id ...]", no_multi=True),

@@ -158,7 +158,11 @@ def _replication(connection: Requester) -> Fields:
             "master_link_status": "up" if master else "down",
             "slave_read_only": 1,
         }
-    replicas = _replicas(connection) if fields["role"] == "master" else []
+    replicas = (
+        _replicas(connection, redirecting=connection.port.cluster_enabled)
+        if fields["role"] == "master"
+        else []
+    )
     fields["connected_slaves"] = len(replicas)
     for number, (ip, read_port) in enumerate(replicas):
         fields[f"slave{number}"] = f"ip={ip},port={read_port},state=online,offset=0,lag=0"
@@ -175,15 +179,19 @@ def role(connection: Session, _args: list[bytes]) -> Value:
     """ROLE: each group has a log of its own, so there is no offset."""
     fields = _replication(connection)
     if fields["role"] == "master":
-        return ["master", 0, [[host, str(port), "0"] for host, port in _replicas(connection)]]
+        return [
+            "master",
+            0,
+            [[host, str(port), "0"] for host, port in _replicas(connection)],
+        ]
     state = "connected" if fields["master_link_status"] == "up" else "connect"
     return ["slave", str(fields["master_host"]), int(str(fields["master_port"])), state, 0]
 
 
-def _replicas(connection: Requester) -> list[tuple[str, int]]:
-    """Return where this client can read at each peer that answers.
+def _replicas(connection: Requester, *, redirecting: bool = True) -> list[tuple[str, int]]:
+    """Return the replica port of each peer that answers, or without `redirecting` its client port.
 
-    Some standard clients send their reads to these addresses, and could not follow a replica port's MOVED.
+    Some standard clients send their reads to the addresses in INFO, and could not follow MOVED.
     """
     node = connection.front.node
     peers = [
@@ -191,10 +199,7 @@ def _replicas(connection: Requester) -> list[tuple[str, int]]:
         for each in node.members
         if each.node_id != node.node_id and node.heartbeat.contact(each.node_id).answers
     ]
-    return [
-        (each.host, each.replica_port if connection.port.cluster_enabled else each.client_port)
-        for each in peers
-    ]
+    return [(each.host, each.replica_port if redirecting else each.client_port) for each in peers]
 
 
 def _persistence(connection: Requester) -> Fields:
