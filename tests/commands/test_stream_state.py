@@ -12,7 +12,7 @@ import pytest
 from redraft.accel.payload import encode_string
 from redraft.base.entry_settings import EntrySettings
 from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer
-from redraft.commands.semantics import NEWEST, RELEASE_0_2
+from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3
 from redraft.commands.streams import consumer_group, idempotence
 from redraft.commands.streams.stream import Stream
 from redraft.engine.native_hash_engine import NativeHashEngine
@@ -64,7 +64,7 @@ def test_entries_of_an_older_release_are_trimmed_as_before_and_later_ones_by_nod
     state.version = RELEASE_0_2
     state.add(35)
     assert state.members() == {"e": 35}
-    state.version = NEWEST
+    state.version = RELEASE_0_3
     state.add(25)
     assert state.info("radix-tree-keys") == [6]
     trims = ("MAXLEN 57", "MAXLEN ~ 48", "MAXLEN ~ 40", "MAXLEN ~ 35 ACKED", "MAXLEN ~ 20", "MAXLEN 22")
@@ -88,7 +88,9 @@ def test_older_entry_knows_nothing_new(line: str) -> None:
 def test_older_entry_has_only_the_settings_of_its_release() -> None:
     """Its nodes refuse a longer list."""
     settings = EntrySettings(stream_node_max_bytes=7, stream_idmp_maxsize=5)
-    older, newer = (encode_payload(1, 0, False, [], version, settings) for version in (RELEASE_0_2, NEWEST))
+    older, newer = (
+        encode_payload(1, 0, False, [], version, settings) for version in (RELEASE_0_2, RELEASE_0_3)
+    )
     assert decode_header(older).settings == EntrySettings(stream_node_max_bytes=7)
     assert decode_header(newer).settings == settings
 

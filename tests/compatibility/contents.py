@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import re
+from collections.abc import Iterable
 from typing import Any
 
 import redis
@@ -13,11 +16,13 @@ Contents = dict[str, dict[str, Any]]
 """By key: its type, encoding, deadline and value; bytes are text in latin-1."""
 
 
-def write(client: redis.Redis) -> None:
-    """Write keys of every type."""
+def write(client: redis.Redis, release: str) -> None:
+    """Write keys of every type that a release has."""
     _write_strings(client)
     _write_collections(client)
     _write_stream(client)
+    if release not in {"0.1", "0.2"}:
+        _write_types_of_0_3(client)
 
 
 def write_watched(client: redis.Redis) -> None:
@@ -98,9 +103,35 @@ def _write_stream(client: redis.Redis) -> None:
     pipe.execute()
 
 
-def read(client: redis.Redis) -> Contents:
-    """Read all keys, with their types, encodings and deadlines; `client` comes from `raw`."""
-    names = sorted(client.execute_command("KEYS", "*"))
+def _write_types_of_0_3(client: redis.Redis) -> None:
+    """Write JSON, Bloom filters and expiring fields: alone, in a transaction over all groups, by scripts."""
+    rows = [{"id": number, "name": f"r\u00f6w {number}", "share": number / 7} for number in range(300)]
+    fields = [word for number in range(700) for word in (f"field {number}", number)]
+    commands = (
+        ("JSON.SET", "json:small", "$", '{"a": [1, 2.5, null], "b": {"c": true}}'),
+        ("JSON.MERGE", "json:small", "$.b", '{"c": null, "d": "text"}'),
+        ("JSON.SET", "json:large", "$", json.dumps({"rows": rows})),
+        ("JSON.NUMINCRBY", "json:large", "$.rows[?(@.id > 290)].id", 1000),
+        ("JSON.DEL", "json:large", "$.rows[10:20]"),
+        ("PEXPIREAT", "json:large", FAR_FUTURE_MS),
+        ("BF.INSERT", "bloom:grown", "CAPACITY", 10, "ITEMS", *range(200)),
+        ("BF.INSERT", "bloom:large", "CAPACITY", 20_000, "NONSCALING", "ITEMS", "a", "b"),
+        ("HSET", "fields:small", "stays", 1, "expires", 2),
+        ("HPEXPIREAT", "fields:small", FAR_FUTURE_MS, "FIELDS", 1, "expires"),
+        ("HSETEX", "fields:large", "PXAT", FAR_FUTURE_MS, "FIELDS", len(fields) // 2, *fields),
+        ("HPERSIST", "fields:large", "FIELDS", 1, "field 1"),
+    )
+    transaction = client.pipeline()
+    for name, key, *arguments in commands:
+        client.execute_command(name, key, *arguments)
+        transaction.execute_command(name, f"{key}:transaction", *arguments)
+        client.eval(f"return redis.call('{name}', KEYS[1], unpack(ARGV))", 1, f"{key}:script", *arguments)
+    transaction.execute()
+
+
+def read(client: redis.Redis, keys: Iterable[str] = ()) -> Contents:
+    """Read the given keys or all, with their types, encodings and deadlines; `client` comes from `raw`."""
+    names = [key.encode("latin-1") for key in keys] or sorted(client.execute_command("KEYS", "*"))
     contents: Contents = {}
     for name in names:
         kind = client.execute_command("TYPE", name).decode()
@@ -119,8 +150,24 @@ def raw(client: redis.Redis) -> redis.Redis:
     return client
 
 
-def _pairs(flat: list[bytes]) -> list[list[bytes]]:
-    return sorted([name, value] for name, value in zip(flat[::2], flat[1::2], strict=True))
+def as_dumped(found: Contents) -> str:
+    """Leave out what DUMP and RESTORE do not keep: encodings, and when consumers last got entries."""
+    return re.sub(r'"encoding": "\w+"|"active-time", -?\d+', "", json.dumps(found, sort_keys=True))
+
+
+def _fields(client: redis.Redis, key: bytes) -> list[list[Any]]:
+    """Return the fields of a hash with their values, and with their expiry times if it was given any."""
+    flat = client.execute_command("HGETALL", key)
+    columns = [flat[::2], flat[1::2]]
+    if key.startswith(b"fields:"):
+        columns.append(client.execute_command("HPEXPIRETIME", key, "FIELDS", len(flat) // 2, *flat[::2]))
+    return sorted(map(list, zip(*columns, strict=True)))
+
+
+def _filter(client: redis.Redis, key: bytes) -> list[Any]:
+    """Return the description of a Bloom filter, and which of some items it claims to have."""
+    items = "a", "b", *range(1000)
+    return [client.execute_command("BF.DEBUG", key), client.execute_command("BF.MEXISTS", key, *items)]
 
 
 def _with_17_digits(flat: list[bytes]) -> list[bytes]:
@@ -139,7 +186,9 @@ def _without_newer(info: list[Any]) -> list[Any]:
 
 _READERS = {
     "string": lambda client, key: client.execute_command("GET", key),
-    "hash": lambda client, key: _pairs(client.execute_command("HGETALL", key)),
+    "hash": _fields,
+    "ReJSON-RL": lambda client, key: client.execute_command("JSON.GET", key),
+    "MBbloom--": _filter,
     "list": lambda client, key: client.execute_command("LRANGE", key, 0, -1),
     "set": lambda client, key: sorted(client.execute_command("SMEMBERS", key)),
     "zset": lambda client, key: _with_17_digits(client.execute_command("ZRANGE", key, 0, -1, "WITHSCORES")),

@@ -32,7 +32,7 @@ def release(module, *names):
     return [getattr(found, name) for name in names]
 
 Applier, = release("replica.apply", "Applier")
-Keyspace, = release("commands.keyspace", "Keyspace")
+Keyspace, = release("commands.keyspace" if sys.argv[1] in ("0.1", "0.2") else "keyspace.keyspace", "Keyspace")
 if sys.argv[1] == "0.1":
     Digesting, = release("replica.digest", "Digesting")
     Entry, = release("raft.types", "Entry")
@@ -50,7 +50,9 @@ else:
     encode_ended, encode_part, encode_payload, mark = release(
         "replica.request_batch", "encode_ended_sessions", "encode_batch", "encode_payload", "mark"
     )
-    encode_ended, encode_payload = partial(encode_ended, version=5), partial(encode_payload, version=5)
+    version, = release("commands.semantics", "NEWEST")
+    encode_ended = partial(encode_ended, version=version)
+    encode_payload = partial(encode_payload, version=version)
     digest_flag = "digest_requested"
 
     def Digesting(applier):

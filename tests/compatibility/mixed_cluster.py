@@ -124,13 +124,16 @@ def _command(groups: int, number: int, ports: Sequence[int], directory: Path) ->
 @click.command()
 @click.option("--minutes", default=5.0, show_default=True)
 @click.option("--seed", default=1, show_default=True)
-def main(minutes: float, seed: int) -> None:
+@click.option(
+    "--release", "number", type=click.Choice(list(release.COMMITS)), default="0.1", show_default=True
+)
+def main(minutes: float, seed: int, number: str) -> None:
     """Restart random nodes with either release; exit with 1 if a check fails."""
     click.echo(f"seed {seed}")
     chance = random.Random(seed)
     end = time.monotonic() + 60 * minutes
     with tempfile.TemporaryDirectory() as made:
-        installed = release.unpack(Path(made) / "release")
+        installed = release.unpack(Path(made) / "release", release.COMMITS[number])
         release.build(installed)
         cluster = MixedCluster(Path(made) / "cluster", installed)
         with cluster:

@@ -10,6 +10,9 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec import msgpack
+
+from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
@@ -45,8 +48,10 @@ def is_sent_to_groups(request: Request) -> bool:
 class Proposer:
     """Collects the proposals of one log; deterministic for a given `rng`."""
 
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, *, votes_share: float = 0.0) -> None:
+        """`votes_share` of the batches become this group's part of a transaction over several groups."""
         self._rng = rng
+        self._votes_share = votes_share
         self._clock_ms = BEGIN_MS
         self._incarnations = dict.fromkeys(ORIGINS, 1)
         self._sequences = dict.fromkeys(ORIGINS, 0)
@@ -85,6 +90,8 @@ class Proposer:
         if rng.random() < 0.15:
             queued = b"".join(map(encode_request, whole))
             whole = [[b"EXEC", b"1", b"%d" % len(whole), b"%d" % proto, queued]]
+        elif self._votes_share and whole and rng.random() < self._votes_share:
+            whole = _as_branch(whole, b"%d.%d.%d" % (origin, self._incarnations[origin], sequence), proto)
         below = max(1, sequence - rng.choice((0, 0, 3)))
         connection = len(whole), proto, b"".join(map(encode_request, whole))
         batch = (origin, self._incarnations[origin], sequence, below, sequence == 1, [connection])
@@ -95,6 +102,17 @@ class Proposer:
         self._clock_ms += self._rng.choice((0, 1, 20, 3000))
         seed = self._rng.getrandbits(64) if kind == EntryKind.BATCHES else 0
         self.proposals.append((int(kind), self._clock_ms, seed, deny_oom, batches))
+
+
+def _as_branch(requests: Sequence[Request], transaction: bytes, proto: int) -> list[Request]:
+    """Return the steps by which a group votes on some requests and executes them."""
+    keys = sorted({words[at] for words in requests for at in command_of(words).key_positions(words)})
+    in_resp3 = list(range(len(requests))) if proto == 3 else []
+    branch = sorted(set(map(key_slot, keys))), keys, list(map(encode_request, requests)), in_resp3
+    return [
+        [b"REDRAFT", b"TRANSACTION", b"PREPARE", transaction, b"ALL", b"1,2", msgpack.encode([branch])],
+        [b"REDRAFT", b"TRANSACTION", b"COMMIT", transaction],
+    ]
 
 
 def _for_all_slots(request: Request) -> Request:

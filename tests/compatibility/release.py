@@ -11,9 +11,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-COMMITS = {"0.1": "3bb590a", "0.2": "365c81c"}
+COMMITS = {"0.1": "3bb590a", "0.2": "365c81c", "0.3": "96724b5"}
 COMMIT = COMMITS["0.1"]
-*_, PREVIOUS = COMMITS
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = ("redraft", "native", "setup.py", "pyproject.toml", "README.md", "LICENSE")
 

@@ -1,4 +1,4 @@
-"""A node with `auto_join` beside nodes of an earlier release."""
+"""A node with `auto_join` beside nodes of a release that lacks this setting."""
 
 from __future__ import annotations
 
@@ -10,13 +10,12 @@ import pytest
 
 from tests.cluster.harness import READY_S, server_environment
 from tests.cluster.wait import wait_until
-from tests.compatibility import release
 from tests.compatibility.mixed_cluster import MixedCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.campaign]
 
 
-@pytest.mark.parametrize("version", release.COMMITS)
+@pytest.mark.parametrize("version", ["0.1", "0.2"])
 def test_node_bootstraps_with_older_ones_and_waits_for_an_operator_when_it_is_emptied(
     version: str, code_of: Callable[[str], Path], tmp_path: Path
 ) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import tarfile
 from pathlib import Path
 
@@ -39,7 +38,7 @@ def unpack(name: str, directory: Path) -> None:
 @pytest.mark.parametrize("name", first_then_slow(WAYS_TO_END))
 def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) -> None:
     """All data is there; the node accepts writes and keeps them over a restart."""
-    _number, engine, _end = WAYS_TO_END[name]
+    number, engine, _end = WAYS_TO_END[name]
     cluster = Cluster(tmp_path, size=1, command=node_command("--engine", engine))
     (node,) = cluster.nodes
     unpack(name, tmp_path)
@@ -51,10 +50,11 @@ def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) ->
                 indexes = {group: index for group, (index, _digest) in expected["digests"].items()}
                 assert wait_for_digests(client, indexes) == expected["digests"]
             assert contents.read(contents.raw(client)) == expected["contents"]
-            assert client.config_get("client-port-mode") == [b"client-port-mode", b"cluster"]
+            mode = b"cluster" if number in {"0.1", "0.2"} else b"detect"
+            assert client.config_get("client-port-mode") == [b"client-port-mode", mode]
         with cluster.client(node, protocol=2) as client:
             client.flushall()
-            contents.write(client)
+            contents.write(client, number)
             contents.write_watched(client)
             written = contents.read(contents.raw(client))
         cluster.terminate(node)
@@ -64,9 +64,9 @@ def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["0.2-rocksdb-stopped", "rocksdb-stopped"])
+@pytest.mark.parametrize("name", ["0.3-rocksdb-stopped", "0.2-rocksdb-stopped", "rocksdb-stopped"])
 def test_store_of_the_release_is_split_in_place(name: str, tmp_path: Path) -> None:
-    """It does not know its bytes by slot until it has been read."""
+    """Before release 0.3, a store does not know its bytes by slot until it has been read."""
     settings = {"REDRAFT_UPGRADE_DELAY_MS": "1"}
     cluster = Cluster(tmp_path, size=1, command=node_command("--engine", "rocksdb"), settings=settings)
     (node,) = cluster.nodes
@@ -89,17 +89,13 @@ def test_store_of_the_release_is_split_in_place(name: str, tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_backup_and_archive_of_release_0_2_are_restored(tmp_path: Path) -> None:
-    unpack(WITH_BACKUP, tmp_path)
+@pytest.mark.parametrize("name", WITH_BACKUP)
+def test_backup_and_archive_of_the_release_are_restored(name: str, tmp_path: Path) -> None:
+    unpack(name, tmp_path)
     expected = json.loads((tmp_path / EXPECTED).read_text(encoding="utf-8"))["contents"]
     with Cluster(tmp_path, size=1) as cluster, cluster.client(0, protocol=2) as client:
         folders = str(tmp_path / BACKUP), "--archive", str(tmp_path / ARCHIVE), "--to", "latest"
         done = cluster.admin(cluster.nodes[0], "restore", *folders)
         assert done.returncode == 0, done.stderr
         restored = contents.read(contents.raw(client))
-    assert as_dumped(restored) == as_dumped(expected)
-
-
-def as_dumped(found: contents.Contents) -> str:
-    """Leave out what DUMP and RESTORE do not keep: encodings, and when consumers last got entries."""
-    return re.sub(r'"encoding": "\w+"|"active-time", -?\d+', "", json.dumps(found, sort_keys=True))
+    assert contents.as_dumped(restored) == contents.as_dumped(expected)

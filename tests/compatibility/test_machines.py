@@ -1,4 +1,4 @@
-"""A node of an earlier release becomes a machine of several processes."""
+"""A node of a release without `--processes` becomes a machine of several processes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.compatibility import release
 pytestmark = [pytest.mark.live, pytest.mark.campaign]
 
 
-@pytest.mark.parametrize("version", release.COMMITS)
+@pytest.mark.parametrize("version", ["0.1", "0.2"])
 def test_further_processes_join_once_the_cluster_has_switched(version: str, tmp_path: Path) -> None:
     """Until then the node serves alone on the shared ports, with all of `maxclients`."""
     port, code = free_client_port(3), release.unpack(tmp_path / "code", release.COMMITS[version])

@@ -1,6 +1,6 @@
-"""Options that old commands have gained since the previous release, while the cluster is being upgraded.
+"""Options that old commands gained in release 0.3, while a cluster is being upgraded from 0.2.
 
-A node of that release passes them on, so all replicas must fail alike.  An upgraded node refuses them.
+A node of release 0.2 passes them on, so all replicas must fail alike.  An upgraded node refuses them.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from redraft.commands.semantics import NEWEST, RELEASE_0_2
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, ROWS
 from redraft.commands.table.version_gate import refusal
 from tests.campaign import seeds
@@ -90,7 +90,7 @@ def test_request_is_refused_only_if_it_needs_the_upgrade(seed: int) -> None:
     """What fails only before the upgrade is refused, and no write is that works already."""
     for words in generated(seed):
         replies = []
-        for version in (RELEASE_0_2, NEWEST):
+        for version in (RELEASE_0_2, RELEASE_0_3):
             ctx = new_context()
             ctx.begin(now_ms=1000, write=True, version=version)
             replies.append(executed(ctx, [*KEYS, words], 2)[-1])
@@ -112,7 +112,7 @@ def test_upgraded_node_refuses_each_example_until_the_switch() -> None:
         for words in EXAMPLES:
             assert REFUSAL.encode() in client.ask(*words), words
             assert REFUSAL.encode() in client.ask("EVAL", CALL, "0", *words), words
-        site.node.semantics = NEWEST
+        site.node.semantics = RELEASE_0_3
         for words in EXAMPLES:
             assert not client.ask(*words).startswith(b"-"), words
             assert not client.ask("EVAL", CALL, "0", *words).startswith(b"-"), words
@@ -124,7 +124,7 @@ def test_mixed_cluster_executes_no_newer_option_until_the_switch(
     code_of: Callable[[str], Path], tmp_path: Path
 ) -> None:
     """At any node, alone, in a transaction and in a script.  Afterwards reads work without a write before."""
-    code = code_of(release.PREVIOUS)
+    code = code_of("0.2")
     release.build(code)
     newer = [*EXAMPLES, *requests_of("BF.ADD {k}f a | BF.EXISTS {k}f a | HTTL {k}h FIELDS 1 f")]
     with MixedCluster(tmp_path, code) as cluster:

@@ -14,7 +14,7 @@ from tests.cluster.parameters import SEED, report
 from tests.cluster.test_slot_migration import begin_move, until_no_moves
 from tests.cluster.wait import wait_until
 from tests.cluster.workload import Workload
-from tests.compatibility import release
+from tests.compatibility import contents, release
 from tests.compatibility.digests import wait_for_equal_counts
 from tests.compatibility.mixed_cluster import INSTALLED, SENT, MixedCluster
 
@@ -31,9 +31,9 @@ def split(cluster: MixedCluster, at: Node, group: int) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def split_beside_the_release(cluster: MixedCluster, at: Node, group: int) -> None:
+def split_beside_the_release(cluster: MixedCluster, at: Node, group: int, *, in_place: bool = False) -> None:
     split(cluster, at, group)
-    assert "in place" not in logs_of(cluster)
+    assert ("in place" in logs_of(cluster)) is in_place
 
 
 def split_after_the_switch(cluster: MixedCluster, engine: str, group: int, child: int) -> None:
@@ -105,17 +105,22 @@ def test_store_goes_back_and_forth_without_a_snapshot(
 
 
 @EACH_ENGINE
+@pytest.mark.parametrize("number", ["0.2", "0.3"])
 def test_all_nodes_up_and_back_and_up_for_good(
-    code_of: Callable[[str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, engine: str
+    code_of: Callable[[str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: str, engine: str
 ) -> None:
-    """From the previous release, without a client error; the last round switches to the new semantics.
+    """No client gets an error and no key changes.  The last round switches to the new semantics.
 
-    Until then each release loads the other's snapshots, and the previous one restores today's backups.
+    Until then each release loads the other's snapshots, and the earlier one restores today's backups.
     """
-    code = code_of(release.PREVIOUS)
+    code = code_of(number)
+    in_place = number != "0.2" and engine != "btree"
     release.build(code)
     with MixedCluster(tmp_path, code, engine) as cluster:
         first, _, last = cluster.nodes
+        with cluster.client(first, protocol=2) as client:
+            contents.write(client, number)
+            written = contents.read(contents.raw(client))
         with Workload(cluster, seed=SEED, clients_per_node=2) as load:
             for today, delay_ms in ((True, 600_000), (False, 600_000), (True, 1)):
                 for node in cluster.nodes:
@@ -123,7 +128,7 @@ def test_all_nodes_up_and_back_and_up_for_good(
                     node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = str(delay_ms)
                     cluster.switch(node, today=today, outrun=node is first or not today)
                     if today and delay_ms > 1 and node is not last:
-                        split_beside_the_release(cluster, node, node.number + 1)
+                        split_beside_the_release(cluster, node, node.number + 1, in_place=in_place)
                 if today:
                     cluster.admin(node, "backup", str(tmp_path / f"backup-{delay_ms}")).check_returncode()
             split_after_the_switch(cluster, engine, 4, 6)
@@ -132,9 +137,13 @@ def test_all_nodes_up_and_back_and_up_for_good(
         assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
         wait_for_equal_counts(cluster)
         cluster.check_digests()
+        with cluster.client(last, protocol=2) as client:
+            assert contents.read(contents.raw(client), written) == written
     monkeypatch.chdir(code)
     with MixedCluster(tmp_path / "restored", code, engine) as old:
         restored = old.admin(old.nodes[0], "restore", str(tmp_path / "backup-600000"))
         assert restored.returncode == 0, restored.stderr
-        with old.client(0) as client:
-            assert client.dbsize()
+        with old.client(0, protocol=2) as client:
+            assert client.dbsize() > len(written)
+            found = contents.read(contents.raw(client), written)
+    assert contents.as_dumped(found) == contents.as_dumped(written)

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -37,9 +38,16 @@ WAYS_TO_END = {
     "0.2-hash-stopped": ("0.2", "hash", "stop"),
     "0.2-btree-stopped": ("0.2", "btree", "stop"),
     "0.2-rocksdb-stopped": ("0.2", "rocksdb", "stop"),
+    "0.3-hash-killed": ("0.3", "hash", "kill"),
+    "0.3-hash-stopped": ("0.3", "hash", "stop"),
+    "0.3-btree-stopped": ("0.3", "btree", "stop"),
+    "0.3-rocksdb-stopped": ("0.3", "rocksdb", "stop"),
+    "0.3-rocksdb-killed": ("0.3", "rocksdb", "kill"),
 }
-WITH_BACKUP = "0.2-hash-stopped"
-"""It also has a backup that lacks the last write, and the log archive that has it."""
+WITH_BACKUP = ("0.2-hash-stopped", "0.3-hash-stopped")
+"""These also have a backup that lacks the last write, and the log archive that has it."""
+ARCHIVED_S = 3
+"""After this time the archive has the last write."""
 SETTINGS = {
     "REDRAFT_LOG_SEGMENT_BYTES": "4mb",
     "REDRAFT_LOG_TAIL_BYTES": "1kb",
@@ -62,20 +70,20 @@ def node_command(*flags: str) -> Command:
 
 def write(installed: Path, name: str) -> None:
     """Write one archive."""
-    _number, engine, end = WAYS_TO_END[name]
+    number, engine, end = WAYS_TO_END[name]
     settings = {**SETTINGS, **release.settings(installed)}
     if end == "stop":
         settings["REDRAFT_SNAPSHOT_LOG_BYTES"] = "64kb"
     with tempfile.TemporaryDirectory(prefix="redraft-") as made:
         directory = Path(made)
         command = node_command("--engine", engine, "--groups", "3")
-        if name == WITH_BACKUP:
+        if name in WITH_BACKUP:
             (directory / ARCHIVE).mkdir()
             settings["REDRAFT_ARCHIVE_DIR"] = str(directory / ARCHIVE)
         with Cluster(directory, size=1, command=command, settings=settings) as cluster:
             (node,) = cluster.nodes
             with cluster.client(node, protocol=2) as client:
-                contents.write(client)
+                contents.write(client, number)
                 contents.write_watched(client)
                 for words in (
                     ("slots", "move", "0-2000", "--to", "3"),
@@ -85,7 +93,7 @@ def write(installed: Path, name: str) -> None:
                     done = cluster.admin(node, *words)
                     assert done.returncode == 0, done.stdout + done.stderr
                 wait_until(lambda: "1" not in groups(client), timeout_s=30, what="the merged group is gone")
-                if name == WITH_BACKUP:
+                if name in WITH_BACKUP:
                     line = [sys.executable, "-P", "-m", "redraft", "backup", str(directory / BACKUP)]
                     environment = {**os.environ, **release.settings(installed)}
                     subprocess.run([*line, "--at", f"{HOST}:{node.port}"], env=environment, check=True)
@@ -94,13 +102,15 @@ def write(installed: Path, name: str) -> None:
                     "digests": make_digests(client) if engine == "hash" else {},
                     "contents": contents.read(contents.raw(client)),
                 }
+            if name in WITH_BACKUP:
+                time.sleep(ARCHIVED_S)
             if end == "kill":
                 cluster.kill(node)
             else:
                 cluster.terminate(node)
             with tarfile.open(DATA / f"{name}.tar.xz", "w:xz", preset=9) as archive:
                 archive.add(node.directory, NODE, filter=_anonymous)
-                for folder in (BACKUP, ARCHIVE) if name == WITH_BACKUP else ():
+                for folder in (BACKUP, ARCHIVE) if name in WITH_BACKUP else ():
                     archive.add(directory / folder, folder, filter=_anonymous)
                 (directory / EXPECTED).write_text(json.dumps(expected, indent=1), encoding="utf-8")
                 archive.add(directory / EXPECTED, EXPECTED, filter=_anonymous)

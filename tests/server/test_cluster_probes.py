@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.commands.semantics import NEWEST
+from redraft.commands.semantics import NEWEST, RELEASE_0_3
 from tests.server.harness import Site
 
 DISABLED = b"-ERR This instance has cluster support disabled"
@@ -35,6 +35,7 @@ def is_refused(site, port, introduction, subcommand):
     ("mode", "founded_with", "refused"),
     [
         ("auto", NEWEST, PROBES),
+        ("auto", RELEASE_0_3, PROBES),
         ("auto", 0, []),
         ("detect", 0, PROBES),
         ("standalone", 0, PROBES + CLUSTER_CLIENTS),

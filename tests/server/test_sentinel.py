@@ -10,7 +10,7 @@ import pytest
 
 from redraft.base.address import Address
 from redraft.base.config_loader import load_config
-from redraft.commands.semantics import NEWEST
+from redraft.commands.semantics import NEWEST, RELEASE_0_3
 from tests.cluster.ports import HOST, free_client_port
 from tests.server.harness import Site
 from tests.server.served_cluster import ServedCluster
@@ -58,7 +58,9 @@ def test_the_default_replica_port_gives_way_to_another_port():
     assert default(listen="127.0.0.1:63000", peer_port="7000") == 0
 
 
-@pytest.mark.parametrize(("founded_with", "is_taken"), [(NEWEST, False), (NEWEST, True), (0, False)])
+@pytest.mark.parametrize(
+    ("founded_with", "is_taken"), [(RELEASE_0_3, False), (NEWEST, False), (NEWEST, True), (0, False)]
+)
 def test_the_default_replica_port_is_opened_if_it_is_free_and_the_cluster_is_new(founded_with, is_taken):
     port = free_client_port(2)
     with Site(listen=Address(HOST, port), sentinel_port=port + 1) as site, ExitStack() as stack:

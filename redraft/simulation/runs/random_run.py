@@ -9,6 +9,7 @@ from enum import Enum
 from typing import Any
 
 from redraft.accel.pykeepalive import BUSY_MAX_S
+from redraft.commands.semantics import RELEASED
 from redraft.simulation.faults.slot_migrations import SlotMigrations
 from redraft.simulation.faults.splits import Splits
 from redraft.simulation.faults.transaction_faults import TransactionFaults
@@ -92,6 +93,7 @@ class RandomRun(Run):
         adapts = may_adapt and random.Random(f"{seed} layout").random() < ADAPTIVE_SHARE
         if random.Random(f"{seed} engines").random() < ON_DISK_SHARES.get(self.kind, 0):
             shape = replace(shape, disk_engines=0.8)
+        shape = replace(shape, old_semantics=random.Random(f"{seed} release").choice(RELEASED[:-1]))
         super().__init__(
             seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
         )

@@ -56,7 +56,9 @@ class Shape:
     groups: int = 1
     settings: Mapping[str, Any] = field(default_factory=dict)
     old_nodes: Collection[int] = ()
-    """Those that begin with the oldest release; half of the restarts install the newest."""
+    """These begin with an earlier release; half of the restarts install the newest."""
+    old_semantics: int = semantics.OLDEST
+    """The semantics version of that release."""
     front_ends: bool = False
     """Whether nodes have their front ends, which queues, transactions and backups need."""
     all_slots: bool = False
@@ -121,7 +123,7 @@ class Run(ABC):
         cluster.has_front_ends = shape.front_ends
         cluster.reads_all, cluster.busy_max_s = shape.only_busy, shape.busy_max_s
         for number in shape.old_nodes:
-            cluster.machines[number].semantics = semantics.OLDEST
+            cluster.machines[number].semantics = shape.old_semantics
         self.clients = Clients(cluster, self.rng_of("clients"))
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
         self.transactions = Transactions(cluster, self.rng_of("transactions"), one_tag=shape.one_tag)
