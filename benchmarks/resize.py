@@ -41,7 +41,8 @@ POLL_S = 0.5
 class Drill:
     """The steps on one cluster.  Each adds a row to `rows`."""
 
-    def __init__(self, cluster: Cluster, keys: int, size: int, console: Console) -> None:
+    def __init__(self, cluster: Cluster, keys: int, size: int, rest_s: float, console: Console) -> None:
+        self._rest_s = rest_s
         self._cluster = cluster
         self._keys = keys
         self._size = size
@@ -75,6 +76,12 @@ class Drill:
     def _grow(self) -> None:
         for _ in range(2):
             self._cluster.join(self._clients_at[0])
+
+        def all_have_replicas() -> bool:
+            groups = ask(self._clients_at[0], "STATUS")["groups"]
+            return len({voter for group in groups for voter in group["voters"]}) == len(self._cluster.nodes)
+
+        wait_until(all_have_replicas, timeout_s=self._timeout_s, what="new nodes get replicas", poll_s=POLL_S)
 
     def _lose(self) -> None:
         lost = self._cluster.nodes[2]
@@ -115,7 +122,7 @@ class Drill:
             nonlocal busy_at
             if self._is_busy():
                 busy_at = time.monotonic()
-            return time.monotonic() - busy_at > REST_S
+            return time.monotonic() - busy_at > self._rest_s
 
         wait_until(has_rested, timeout_s=self._timeout_s, what=f"the end of '{name}'", poll_s=POLL_S)
         return busy_at
@@ -185,6 +192,7 @@ def table_of(rows: list[dict[str, Any]]) -> Table:
 @click.option("--cgroup", type=click.Path(path_type=Path), help="The parent of the nodes' cgroups.")
 @click.option("--rate", default=500.0, show_default=True, help="Requests in a second; half of them are SETs.")
 @click.option("--calm", default=30.0, show_default=True, help="Seconds of load before the first change.")
+@click.option("--rest", default=REST_S, show_default=True, help="Idle seconds that end a step.")
 @click.option("--set", "changes", multiple=True, metavar="NAME=VALUE", help="A setting of the nodes.")
 @click.option("--logs", type=click.Path(path_type=Path), help="Keep the nodes' logs in this directory.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
@@ -197,6 +205,7 @@ def main(
     cgroup: Path | None,
     rate: float,
     calm: float,
+    rest: float,
     changes: tuple[str, ...],
     logs: Path | None,
     json_path: Path | None,
@@ -216,7 +225,7 @@ def main(
             Path(directory), command=redraft_command(), settings=settings, launcher=limits.launcher
         ) as cluster,
     ):
-        drill = Drill(cluster, megabytes * 1_000_000 // size, size, console)
+        drill = Drill(cluster, megabytes * 1_000_000 // size, size, rest, console)
         try:
             drill.run(rate, calm)
         finally:

@@ -24,6 +24,7 @@ from tests.cluster.bank import Bank
 from tests.cluster.harness import Cluster, Node, redraft_command
 from tests.cluster.ports import HOST
 from tests.cluster.test_membership import done, status
+from tests.cluster.wait import wait_until
 from tests.cluster.workload import Workload
 
 BATCH = 1000
@@ -89,7 +90,7 @@ class Watch:
         self._told: set[tuple[float, str]] = set()
         self.kinds: Counter[str] = Counter()
 
-    def rest(self, quiet_s: float = QUIET_S) -> float:
+    def rest(self, quiet_s: float) -> float:
         """Wait until there has been nothing to do for `quiet_s`; returns seconds until the last change."""
         began = changed = time.monotonic()
         while time.monotonic() - changed < quiet_s:
@@ -136,6 +137,21 @@ def stands_without(cluster: Cluster, at: Node, number: int) -> bool:
     return not any(number in group["voters"] or group["moving"] for group in groups)
 
 
+def wait_for_replicas(cluster: Cluster, nodes: list[Node], timeout_s: float) -> None:
+    """Wait until the controller has given a replica to each of these nodes."""
+
+    def has_replica(node: Node) -> bool:
+        known = status(cluster, node)
+        return any(known["node"] in group["voters"] for group in known["groups"])
+
+    wait_until(
+        lambda: all(map(has_replica, nodes)),
+        timeout_s=timeout_s,
+        what="new nodes get replicas",
+        poll_s=LOOK_S,
+    )
+
+
 @contextmanager
 def watched(cluster: Cluster, seed: int) -> Iterator[None]:
     """Clients and tellers at the nodes there are now; raises SystemExit(1) when they saw anything wrong."""
@@ -172,7 +188,8 @@ def main() -> None:
 @click.option("--keys", default=1_000_000, show_default=True)
 @click.option("--groups", default=3, show_default=True)
 @click.option("--seed", default=1, show_default=True)
-def grow(keys: int, groups: int, seed: int) -> None:
+@click.option("--quiet", "quiet_s", default=QUIET_S, show_default=True, help="Idle seconds that end a step.")
+def grow(keys: int, groups: int, seed: int, quiet_s: float) -> None:
     """Three nodes become five, and three again."""
     settings = {"REDRAFT_CONTROLLER": "yes"}
     with tempfile.TemporaryDirectory() as parent:
@@ -183,7 +200,9 @@ def grow(keys: int, groups: int, seed: int) -> None:
             watch = Watch(cluster)
             with watched(cluster, seed):
                 new = [cluster.join(cluster.nodes[0]), cluster.join(cluster.nodes[1])]
-                took_s = watch.rest()
+                began = time.monotonic()
+                wait_for_replicas(cluster, new, LONGEST_S)
+                took_s = time.monotonic() - began + watch.rest(quiet_s)
                 click.echo(f"two nodes joined: at rest after {took_s:.0f} s\n{spread(cluster)}")
                 for node in new:
                     began = time.monotonic()
@@ -193,7 +212,7 @@ def grow(keys: int, groups: int, seed: int) -> None:
                     done(cluster.admin(cluster.nodes[0], "node", "remove", str(node.number + 1)))
                     assert node.process.wait() == 0, "a removed node ends"
                     cluster.nodes.remove(node)
-                watch.rest(quiet_s=10.0)
+                watch.rest(min(quiet_s, 10.0))
                 click.echo(f"two nodes removed: {dict(watch.kinds)}\n{spread(cluster)}")
             compared(cluster, keys)
 

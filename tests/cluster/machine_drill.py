@@ -155,7 +155,7 @@ def main() -> int:
     if given.outer in (None, own):
         unshare = ["unshare", "--net", *(["--map-root-user"] if os.geteuid() else [])]
         again = [sys.executable, "-m", "tests.cluster.machine_drill", *sys.argv[1:], "--outer", own]
-        return subprocess.run([*unshare, *again], check=False).returncode
+        os.execvp(unshare[0], [*unshare, *again])
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # the machines must not outlive the drill
     with tempfile.TemporaryDirectory() as temporary:
         wrong = drill(given.dir or Path(temporary), given.seed)

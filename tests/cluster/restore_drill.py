@@ -106,7 +106,8 @@ def run_old_cluster(root, keys, size, engine, groups):
 @click.option("--size", default=64, help="Of each value.")
 @click.option("--engine", default="hash", help="Of the old cluster.")
 @click.option("--groups", default=3, help="Of the old cluster.")
-def main(keys, size, engine, groups):
+@click.option("--clock-error", default=CLOCK_ERROR_S, help="Seconds by which the groups' clocks may be off.")
+def main(keys, size, engine, groups, clock_error):
     with tempfile.TemporaryDirectory() as name:
         root = Path(name)
         for each in ("old", "new"):
@@ -128,7 +129,8 @@ def main(keys, size, engine, groups):
                 errors.append(sent - second if found else second - acked)
             assert client.dbsize() == keys + 2 * pairs
     print(f"{pairs} of {len(log)} pairs are there; the cut is off by {max(errors) * 1000:.1f} ms")
-    assert max(errors) <= CLOCK_ERROR_S
+    assert 0 < pairs < len(log), "the clients have not written on both sides of the cut"
+    assert max(errors) <= clock_error
 
 
 if __name__ == "__main__":

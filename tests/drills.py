@@ -1,0 +1,42 @@
+"""`pytest tests/drills.py` runs a short form of each drill in docs/internals/testing.md.
+
+A drill judges itself and reports by its exit code.  Some drills count elections or watch the load, so these
+tests run only when this file is named, one after another.
+"""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from tests.cluster.harness import ROOT
+
+DRILL_S_MAX = 600
+CLEAN_UP_S_MAX = 60
+SHORT_FORMS = {
+    "tests.cluster.elastic": "grow --keys 5000 --quiet 4",
+    "benchmarks.resize": "--megabytes 20 --memory 0 --rate 100 --calm 1 --rest 2",
+    "tests.cluster.overload": "--scale 0.05 --memory-gb 1",
+    "tests.cluster.gathering": "--keys 5000 --stay 3",
+    "tests.cluster.machine_drill": "",
+    "tests.cluster.restore_drill": "--keys 10000 --clock-error 0.5",
+    "tests.cluster.move_in": "--keys 2000 --members 600 --kills 1 --seed 1",
+    "tests.programs.celery_restarts": "--only redraft",
+}
+
+
+@pytest.mark.timeout(DRILL_S_MAX + 2 * CLEAN_UP_S_MAX)
+@pytest.mark.parametrize("module", SHORT_FORMS)
+def test_short_form_passes(module: str) -> None:
+    with subprocess.Popen([sys.executable, "-m", module, *SHORT_FORMS[module].split()], cwd=ROOT) as drill:
+        try:
+            assert drill.wait(DRILL_S_MAX) == 0
+        except subprocess.TimeoutExpired:
+            drill.send_signal(signal.SIGINT)  # An interrupted drill stops its nodes.
+            drill.wait(CLEAN_UP_S_MAX)
+            raise
+        finally:
+            drill.kill()
