@@ -152,6 +152,15 @@ class ReadSet:
             self.fetch({group: Records((), ())})
         return self.views[group]
 
+    def slot_with_earliest_clock(self, keys: Sequence[bytes]) -> int:
+        """Return the slot whose time a command on these keys uses, so that none of them expires early."""
+
+        def time_ms(slot: int) -> int:
+            view = self.view_of(slot)
+            return view.clock_ms + view.shift_ms
+
+        return min(set(slots_of_keys(keys)), key=time_ms)
+
     def _view_as_leader(self, group: int) -> bool:
         """Begin with an unconfirmed view, if the rule allows it."""
         if self.views or not self._may_skip_round or not group or group in self._failures:

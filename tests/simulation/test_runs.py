@@ -21,11 +21,12 @@ from redraft.simulation.campaign import Failure, Totals, run_seed, run_seeds
 from redraft.simulation.runs import random_run
 from redraft.simulation.runs.large_run import LargeRun, Phase
 from redraft.simulation.runs.random_run import Kind, RandomRun, RunOptions
+from redraft.simulation.workloads import clients
 from redraft.simulation.workloads.clients import Pipeline
 from redraft.simulation.workloads.long_operations import OPERATIONS
 from redraft.simulation.world.violations import Checker
 from redraft.state import execute
-from tests.campaign import runs, seeds
+from tests.campaign import first_seed, runs, seeds
 from tests.commands.executors import set_native_limits
 
 PLAIN = RunOptions(kind=Kind.PLAIN)
@@ -85,6 +86,16 @@ def test_simulation_of_long_operations_holds() -> None:
 def test_simulation_of_caches_holds_for_fixed_seeds() -> None:
     totals = check(range(1, 4), RunOptions(kind=Kind.CACHES))
     assert totals.counts["invalidate_copy"] > 10 < totals.counts["notify_eviction"]
+    assert totals.counts["grow_cached_value"] > 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", semantics.RELEASED[:-1])
+def test_simulation_holds_during_an_upgrade_from_each_release(version: int) -> None:
+    options = RunOptions(kind=Kind.TRANSACTIONS, steps=SHORT)
+    drawn = (RandomRun(seed, options) for seed in count(first_seed()))
+    run = next(each for each in drawn if each.shape.old_nodes and each.shape.old_semantics == version)
+    check(range(run.seed, run.seed + 1), options)
 
 
 @pytest.mark.slow
@@ -179,9 +190,12 @@ def test_simulation_replays_a_seed(kind: Kind) -> None:
 def test_simulation_holds_when_all_values_are_uploaded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Writes with long arguments have the same guarantees, whatever happens between their parts."""
     monkeypatch.setattr(semantics, "OLDEST", semantics.NEWEST)
+    monkeypatch.setattr(random_run, "RELEASED", [semantics.NEWEST] * 2)
     monkeypatch.setattr(request_router, "LONG_REQUEST_BYTES", 1)
     monkeypatch.setattr(large_writes, "ARGUMENT_BYTES_MIN", 1)
     monkeypatch.setattr(large_writes, "PART_BYTES", 3)
+    # In such small parts, a value of the usual 5,000 bytes would take longer than a request may.
+    monkeypatch.setattr(clients, "PADDING_BYTES", (0, 0, 0, 20, 100))
     monkeypatch.setattr(long_string, "PIECE_BYTES", 4)
     monkeypatch.setattr(long_string, "_ZEROS", bytes(4))
     monkeypatch.setattr(string_value, "FLAT_BYTES_MAX", 4)

@@ -11,8 +11,10 @@ import os
 from collections.abc import Callable
 from functools import partial
 
+from redraft.replica.replica import Replica
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
+from redraft.simulation.world.clock import EPOCH_MS
 from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import LOG, SNAPSHOTS, Process
@@ -121,6 +123,20 @@ class MachineFaults:
         offset_ms = rng.choice((0.0, rng.uniform(-1000, 1000), HOUR_MS, -HOUR_MS))
         self._context.cluster.trace_event(number, f"wall clock is off by {offset_ms:.0f} ms")
         self._context.cluster.machines[number].clock.offset_ms = offset_ms
+
+    def skew_groups(self) -> None:
+        """Put the clock of one group ahead of the others."""
+        cluster, rng = self._context.cluster, self._context.rng
+        replicas = [each for process in cluster.processes for each in process.node.replicas.values()]
+        if leaders := [each for each in replicas if each.can_propose]:
+            self.advance_group_clock(rng.choice(leaders), rng.choice((30, 300, 3000)))
+
+    def advance_group_clock(self, leader: Replica, by_ms: int) -> None:
+        """Advance a group's clock as an election does while the wall clocks are ahead for a moment."""
+        assert leader.clock is not None
+        cluster = self._context.cluster
+        cluster.trace_event(0, f"the clock of group {leader.group.group_id} is ahead by {by_ms} ms")
+        leader.clock.advance_to(int(EPOCH_MS) + cluster.events.now_us // MS + by_ms)
 
     def drift(self) -> None:
         """Change the rate of a monotonic clock."""

@@ -40,6 +40,10 @@ FIELDS_SHARE = 0.4
 """Of the runs in which nothing flushes or evicts keys: clients use hashes with expiring fields."""
 ADAPTIVE_SHARE = 0.4
 """Of the runs in which several groups are on all nodes: the controller gathers and spreads their slots."""
+USERS_SHARE = 0.3
+"""This share of the runs with front ends has a restricted user whose password changes."""
+SKEW_SHARE = 0.5
+"""This share of the runs with front ends begins with the clock of one group ahead."""
 
 
 class Kind(Enum):
@@ -101,7 +105,7 @@ class RandomRun(Run):
     def _provoke(self) -> None:
         rng, kind, events = self._rng, self.kind, self.cluster.events
         self.cluster.invariants.on_elected.append(self._elected)
-        if self.shape.front_ends and not self.shape.old_nodes:
+        if (self.shape.front_ends or kind is Kind.CACHES) and not self.shape.old_nodes:
             events.run(START_MS * MS, self.cluster.is_upgraded, every_us=10 * MS)
             self._steps += events.processed
         rarer = 1 if kind in {Kind.PLAIN, Kind.CACHES} else RARE_REQUESTS
@@ -136,6 +140,11 @@ class RandomRun(Run):
 
     def _start_front_end_clients(self) -> None:
         rng, is_for_queues = self._rng, self.kind is Kind.QUEUES
+        self.transactions.protocols = self.queues.protocols = (2, 3)
+        if not self.shape.all_slots and self.rng_of("logins").random() < USERS_SHARE:
+            self.users.start(mean_ms=10)
+        if self.rng_of("skew").random() < SKEW_SHARE:
+            self.faults.machines.skew_groups()
         if self.kind is Kind.SCRIPTS:
             self.transactions.scripts_share = SCRIPTS_SHARE
         if not is_for_queues:
@@ -168,6 +177,8 @@ class RandomRun(Run):
             mixes += [
                 [of.set_strings] * 4 + [of.list_strings],
                 [of.watch_expiring] * 3,
+                [of.combine_expiring] * 3,
+                [of.write_with_long_reply, of.write],
                 [of.send_pipeline, of.append_in_order],
                 [of.write_watched if self.shape.recent_keys else of.watch_untouched, of.write],
             ]

@@ -36,6 +36,7 @@ from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.queues import LIST, Queues
 from redraft.simulation.workloads.transactions import Transactions
+from redraft.simulation.workloads.users import Users
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.log_capture import capture_logs
@@ -130,7 +131,8 @@ class Run(ABC):
         self.backups = Backups(cluster, self.rng_of("backups"))
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
-        self._workloads = (self.queues, self.transactions, self.backups, self.caches, self.fields)
+        self.users = Users(cluster, self.rng_of("users"))
+        self._workloads = (self.queues, self.transactions, self.backups, self.caches, self.fields, self.users)
         self.layouts = layouts.Layouts(cluster, self.rng_of("layouts"))
         self.administration = Administration(cluster, self.rng_of("operator"))
         self.faults = Faults(
@@ -216,7 +218,7 @@ class Run(ABC):
         self._converge()
 
     def _converge(self) -> None:
-        workloads = (self.clients, self.queues, self.transactions, self.backups, self.fields)
+        workloads = (self.clients, self.queues, self.transactions, self.backups, self.fields, self.users)
         progress.converge(
             self.cluster, lambda: sum(each.unanswered for each in workloads), lambda: self.administration.done
         )

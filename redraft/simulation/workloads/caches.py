@@ -1,5 +1,6 @@
 """A run as a cache: keys in several databases, more than fit into memory, and a tracking client at each node.
 
+The keys are strings, and JSON documents and Bloom filters that grow with each write.
 The clients use the table of a real node (`redraft.server.pubsub.tracking`).  What must hold:
 
 - A key has only values that were written to it, in its own database.
@@ -19,12 +20,15 @@ from typing import Any
 
 from redraft.base.changes import KeyChange
 from redraft.base.databases import name_of, prefix_of
+from redraft.base.resp import encode_request
+from redraft.commands.transaction import encode_exec
 from redraft.keyspace.keyspace import ExpiredKeyError
 from redraft.server.pubsub.tracking import Invalidation, TrackingClient, TrackingTable
 from redraft.simulation.workloads.single_commands import names_in_each_group, read_at_leader, send
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.server import words_in
 from redraft.simulation.world.violations import Checker
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -33,6 +37,9 @@ NAMES_PER_GROUP = 4
 VALUE_BYTES = 300
 SETTLED_MS = 5000
 SMALL_CACHE = {"maxmemory": 3000, "maxmemory_policy": "allkeys-lru"}
+DOCUMENT, FILTER = b"cache-json", b"cache-bloom"
+"""The names of the keys that are no strings begin like this."""
+ITEMS_PER_WRITE = 40
 
 
 def cache_settings(rng: random.Random) -> dict[str, Any]:
@@ -42,6 +49,29 @@ def cache_settings(rng: random.Random) -> dict[str, Any]:
         "maxmemory_policy": rng.choice(("allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-ttl")),
         "notify_keyspace_events": rng.choice(("", "AE")),
     }
+
+
+def _read_of(key: bytes) -> list[bytes]:
+    if DOCUMENT in key:
+        return [b"JSON.GET", key, b"[-1]"]
+    return [b"BF.CARD" if FILTER in key else b"GET", key]
+
+
+def _write_of(key: bytes, number: int, life_ms: bytes) -> list[bytes]:
+    """Return the request of a key's write with that number.  Each gives the key an expiry time."""
+    value = (b"%b=%d" % (key.hex().encode(), number)).ljust(VALUE_BYTES)
+    if DOCUMENT in key:
+        commands = [
+            [b"JSON.SET", key, b"$", b"[]", b"NX"],
+            [b"JSON.ARRAPPEND", key, b"$", *[b'"%b"' % value] * 4],
+        ]
+    elif FILTER in key:
+        items = [b"%d.%d" % (number, at) for at in range(ITEMS_PER_WRITE)]
+        commands = [[b"BF.INSERT", key, b"CAPACITY", b"%d" % ITEMS_PER_WRITE, b"ITEMS", *items]]
+    else:
+        return [b"SET", key, value, b"PX", life_ms]
+    commands.append([b"PEXPIRE", key, life_ms])
+    return encode_exec([(len(commands), 2, b"".join(map(encode_request, commands)))], ())
 
 
 class _CachingClient:
@@ -87,8 +117,9 @@ class _CachingClient:
             return
 
         def then(reply: bytes) -> None:
-            if reply.startswith(b"$"):
-                is_own = reply.startswith((b"$-1", b"$%d\r\n%b=" % (VALUE_BYTES, key)))
+            if reply.startswith((b"$", b":")):
+                value = words_in(reply)[0].strip(b'"')
+                is_own = reply.startswith((b"$-1", b":")) or value.startswith(key.hex().encode() + b"=")
                 Checker.CACHES.require(is_own, f"{key!r} has the value of another key: {reply!r}")
                 self.copies[key] = reply
             self.is_busy = False
@@ -97,7 +128,7 @@ class _CachingClient:
         self.is_busy = True
         self._client.begin()
         self._client.read([name_of(key)])
-        send(self.process, [b"GET", key], then, write=False)
+        send(self.process, _read_of(key), then, write=False)
 
 
 class Caches:
@@ -105,7 +136,10 @@ class Caches:
 
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.names = names_in_each_group(cluster, b"cache", NAMES_PER_GROUP)
+        self.names += names_in_each_group(cluster, DOCUMENT, 1) + names_in_each_group(cluster, FILTER, 1)
         self._keys = [prefix_of(database) + name for database in DATABASES for name in self.names]
+        self._rarely_written = set(rng.sample(self._keys, len(self._keys) // 2))
+        """A stale copy of one of these keys would last."""
         self._cluster = cluster
         self._rng = rng
         self._clients: dict[Process, _CachingClient] = {}
@@ -134,21 +168,25 @@ class Caches:
         process, key = rng.choice(alive), rng.choice(self._keys)
         if process not in self._clients:
             self._clients[process] = _CachingClient(process, rng, rng.choice(self._congestions))
-        if rng.random() < (0.05 if name_of(key) in self.names[::2] else 0.5):  # so that a stale copy lasts
+        if rng.random() < (0.05 if key in self._rarely_written else 0.5):
             self._write(self._clients[process], key)
         if (reader := self._clients.get(rng.choice(alive))) is not None:
             reader.read(key)
 
     def _write(self, client: _CachingClient, key: bytes) -> None:
         self._writes[key] += 1
-        value = (b"%b=%d" % (key, self._writes[key])).ljust(VALUE_BYTES)
         due = {each: each.invalidations[key] + (key in each.copies) for each in self._clients.values()}
         earlier = client.due.copy()
 
         def then(reply: bytes) -> None:
-            self._cluster.trace_event(client.process.number, f"write {value.rstrip()!r}: {reply!r}")
-            if reply != b"+OK\r\n":
+            self._cluster.trace_event(client.process.number, f"write {key!r}: {reply!r}")
+            if not reply.startswith((b"+OK", b"*")):
                 return
+            if reply.startswith(b"*"):
+                Checker.CACHES.require(
+                    b"\n-" not in reply, f"a write to {key!r} was executed in part: {reply!r}"
+                )
+                self.counts["grow_cached_value"] += 1
             for each, count in due.items():
                 each.due[request.group, key] = count
             earlier[request.group, key] = due[client]
@@ -158,8 +196,8 @@ class Caches:
                         client.invalidations[written] >= count, f"a copy of {written!r} has outlived a write"
                     )
 
-        expiry = [b"PX", self._rng.choice((b"100", b"999999", b"999999"))]
-        request = send(client.process, [b"SET", key, value, *expiry], then, write=True)
+        words = _write_of(key, self._writes[key], self._rng.choice((b"100", b"999999", b"999999")))
+        request = send(client.process, words, then, write=True, key=key)
 
     def settle(self) -> None:
         """Wait until all copies are true, and no node is over its limit."""
@@ -170,7 +208,7 @@ class Caches:
     def _is_settled(self) -> bool:
         cluster = self._cluster
         try:
-            values = {key: read_at_leader(cluster, [b"GET", key]) for key in self._keys}
+            values = {key: read_at_leader(cluster, _read_of(key)) for key in self._keys}
         except ExpiredKeyError:  # an entry is about to delete it
             return False
         return all(

@@ -31,6 +31,7 @@ from redraft.topology.cluster_map import Group
 REFUSALS = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-EXECABORT")
 """Errors that promise that a command was not executed."""
 TRACED_BYTES = 200
+PADDING_BYTES = (0, 0, 0, 1000, 5000)
 READS_REPLIES_US = 100
 """How long a client takes to read its first replies, if these are large."""
 ONE_SHOT_NUMBER = 100
@@ -167,7 +168,7 @@ class Clients:
         """Until then no client writes, so that a partitioned follower may still have an up-to-date log."""
         self._two_slots = rng.random() < 0.4
         """Whether all keys of a group are in only two of its slots."""
-        self._padding = "." * rng.choice((0, 0, 0, 1000, 5000))
+        self._padding = "." * rng.choice(PADDING_BYTES)
         """Makes values large, so that messages have single entries, and segments and caches fill up."""
         self.keys = {
             group.group_id: Keys(partial(self._owned, group.group_id))

@@ -49,6 +49,7 @@ class Queues:
         self.counts = Counter[str]()
         self.calm_since_us = math.inf
         """Since when nothing is wrong with the nodes and groups of the queues."""
+        self.protocols: Sequence[int] = (2,)
         self._cluster = cluster
         self._rng = rng
         self._kind = kind
@@ -226,7 +227,7 @@ class Queues:
             then(replies[-1] if replies else None)
 
         self._open += 1
-        session = process.server.session()
+        session = process.server.session(self._rng.choice(self.protocols))
         session.send(commands, answered)
         return session
 

@@ -10,7 +10,7 @@ import random
 from collections.abc import Sequence
 from itertools import cycle
 
-from redraft.accel.words import split_request
+from redraft.simulation.world.server import words_in
 from redraft.simulation.world.violations import Checker
 
 MEMBERS = 4
@@ -62,7 +62,7 @@ class SharedCollections:
     def check_read(self, replies: Sequence[bytes]) -> None:
         """All have the same members, with the same values."""
         members, values = set[frozenset[bytes]](), set[frozenset[tuple[bytes, bytes]]]()
-        for kind, words in zip(self._types.values(), map(split_request, replies), strict=True):
+        for kind, words in zip(self._types.values(), map(words_in, replies), strict=True):
             members.add(frozenset(words if kind == b"set" else words[::2]))
             if kind != b"set":
                 values.add(frozenset(zip(words[::2], words[1::2], strict=True)))

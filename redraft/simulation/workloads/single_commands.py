@@ -20,10 +20,12 @@ class _Command(Request):
         self.then(replies[0])
 
 
-def send(process: Process, args: list[bytes], then: Callable[[bytes], None], *, write: bool) -> Request:
-    """Send a command to a node; `then` gets its reply."""
+def send(
+    process: Process, args: list[bytes], then: Callable[[bytes], None], *, write: bool, key: bytes = b""
+) -> Request:
+    """Send a command to a node; `then` gets its reply.  By default its key is the first argument."""
     command = _Command(
-        process.node.topology.group_of_slot[key_slot(args[1])], encode_request(args), 1, 2, write
+        process.node.topology.group_of_slot[key_slot(key or args[1])], encode_request(args), 1, 2, write
     )
     command.then = then
     process.submit(command)

@@ -31,7 +31,7 @@ from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
-from redraft.simulation.world.server import Session, items_of
+from redraft.simulation.world.server import Session, items_of, words_in
 from redraft.simulation.world.violations import Checker
 
 LISTS_PER_GROUP = 2
@@ -44,6 +44,12 @@ BURST = 3
 LATEST_STRINGS = 8
 LIFE_MS = (10, 20, 40, 80, 160)
 """Of keys that expire while a transaction has locked them, or just before."""
+LONG_VALUE_BYTES = (2000, 20_000)
+"""A reply copies the shorter values, and refers to the longer ones."""
+LONG_REPLY_BYTES = 150_000
+"""C hands a transaction over to Python when less than half of such a reply is made."""
+COMBINED_READS = 4
+"""A client reads its expiring sets so many times."""
 
 Kind = Callable[[Process, Sequence[bytes]], None]
 """Begins a transaction at a node, with some lists."""
@@ -70,6 +76,7 @@ class Transactions:
         self.scripts_share = 0.0
         """The part of the transactions that are scripts."""
         self.think_ms: Sequence[int] = THINK_MS
+        self.protocols: Sequence[int] = (2,)
         self._cluster = cluster
         self._rng = rng
         self._active = True
@@ -220,6 +227,66 @@ class Transactions:
             self._execute(process, names, commands, appends, watching=session, on_changed=unchanged)
 
         self._watch(process, keys, write)
+
+    def write_with_long_reply(self, process: Process, names: Sequence[bytes]) -> None:
+        """Append to one or two lists, and read strings in their slots until the reply is long."""
+        names, number = names[: self._rng.choice((1, 2))], str(len(self.history))
+        keys = [b"long" + name for name in names]
+        values = {key: self._rng.randbytes(self._rng.choice(LONG_VALUE_BYTES)) for key in keys}
+        asked = keys * (LONG_REPLY_BYTES // sum(map(len, values.values())) + 1)
+        commands = [
+            *([b"RPUSH", name, number.encode()] for name in names),
+            *([b"SET", key, value, b"GET"] for key, value in values.items()),
+            *([b"GET", key] for key in asked),
+            [b"DEL", *keys],
+        ]
+
+        def read(replies: list[bytes]) -> Reads:
+            is_whole = replies[-len(asked) - 1 : -1] == [bulk(values[key]) for key in asked]
+            Checker.REPLIES.require(is_whole, f"the long reply to transaction {number} is damaged")
+            self.counts["long_reply"] += 1
+            return ()
+
+        self._execute(process, names, commands, tuple(Append(name.decode(), number) for name in names), read)
+
+    # ---- clocks ----
+
+    def combine_expiring(self, process: Process, names: Sequence[bytes]) -> None:
+        """Create sets that expire soon, each with its own name as member, and combine them a few times.
+
+        However the groups' clocks differ, a set lasts as long as its own group says, and never comes back.
+        """
+        rng, gone = self._rng, set[bytes]()
+        keys = [b"combined:%d:%b" % (len(self.history), name) for name in names]
+        life_ms = rng.choice(LIFE_MS)
+
+        def combine(left: int) -> None:
+            if left and self._active and (alive := self._cluster.processes):
+                some = rng.sample(keys, rng.randint(1, len(keys)))
+                read = partial(combined, some, left)
+                looks = rng.choice(([], [[b"SMEMBERS", key] for key in some] + [[b"EXISTS", *some]]))
+                self._execute(
+                    rng.choice(alive), some, [*looks, [b"SUNION", *some]], (), read, is_plain=not looks
+                )
+
+        def combined(some: list[bytes], left: int, replies: list[bytes]) -> Reads:
+            found = set(words_in(replies[-1]))
+            early = [key for reply in replies[:-2] for key in words_in(reply) if key not in found]
+            Checker.REPLIES.require(not early, f"keys have expired by the clock of another group: {early}")
+            Checker.REPLIES.require(not found & gone, f"expired keys have come back: {sorted(found & gone)}")
+            gone.update(set(some) - found)
+            self.counts["combine_expiring"] += 1
+            self._cluster.events.after(rng.randrange(life_ms * MS // 2), partial(combine, left - 1))
+            return ()
+
+        def created(_replies: list[bytes]) -> Reads:
+            self._cluster.events.after(1, partial(combine, COMBINED_READS))
+            return ()
+
+        commands = [[b"SADD", key, key] for key in keys] + [
+            [b"PEXPIRE", key, b"%d" % life_ms] for key in keys
+        ]
+        self._execute(process, keys, commands, (), created)
 
     # ---- all keys ----
 
@@ -372,7 +439,7 @@ class Transactions:
         """Watch and read lists; `then` gets the connection and the replies, unless something fails."""
         if not process.alive:
             return
-        session = process.server.session()
+        session = process.server.session(self._rng.choice(self.protocols))
 
         def go_on(found: list[bytes]) -> None:
             if session.is_open and self._active:
@@ -411,14 +478,14 @@ class Transactions:
         is_script = is_upgraded and self._rng.random() < self.scripts_share
         if is_script:
             commands, is_plain = [self._scripts.call(commands)], watching is None
-        session = watching or process.server.session()
+        session = watching or process.server.session(self._rng.choice(self.protocols))
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
             session.release()
             reply = replies[-1] if replies else None
             outcome = outcome_of(reply)
-            if watching and reply == NULL_ARRAY[2]:
+            if watching and reply == NULL_ARRAY[session.proto]:
                 outcome = Outcome.FAILED
                 on_changed()
             if reply is not None and outcome is Outcome.OK:

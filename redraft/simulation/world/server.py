@@ -1,6 +1,6 @@
 """The real front end on a simulated process, and the clients' ends of its connections.
 
-Clients speak RESP2 over socket pairs, so they depend on nothing but the protocol.  The kernel passes the
+Clients speak RESP over socket pairs, so they depend on nothing but the protocol.  The kernel passes the
 bytes of a socket pair on at once and reports sockets in the order of their events, so a run still depends on
 its seed only.  Requests are written at the start of a turn, and replies are read at its end.
 """
@@ -20,12 +20,16 @@ from redraft.server.frontend import FrontEnd
 from redraft.simulation.world.event_queue import EventQueue
 from redraft.simulation.world.main_thread import MainThread
 from redraft.simulation.world.trace import Trace
+from redraft.simulation.world.violations import Checker
 from redraft.transport.reactor import Reactor
 
 RECEIVE_BYTES = 1 << 16
 REPLY_US = 200
 """How long a reply takes to reach its client."""
 TRACED_BYTES = 200
+_ITEMS_PER_ELEMENT = {b"*": 1, b"~": 1, b"%": 2}
+_NEVER_IN = {2: (b"_", b"~", b"%", b","), 3: (b"$-1", b"*-1")}
+"""Replies of a protocol never begin with these bytes."""
 
 Words = Sequence[bytes]
 OnReplies = Callable[[list[bytes] | None], None]
@@ -73,20 +77,21 @@ class Server:
         self._following = NextFlush.NOW
         self.front = FrontEnd(host.node.api, self._reactor)
 
-    def session(self, *, is_cluster_client: bool = False) -> Session:
+    def session(self, proto: int = 2, *, is_cluster_client: bool = False) -> Session:
         """Return a connection that nobody uses; like a client's pool, it prefers an old one.
 
         That of a cluster client is new, and must be closed instead of released.
         """
-        if self.idle and not is_cluster_client:
-            return self.idle.pop()
+        if not is_cluster_client and (alike := [each for each in self.idle if each.proto == proto]):
+            self.idle.remove(alike[-1])
+            return alike[-1]
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         self._sockets = [*(each for each in self._sockets if each.fileno() >= 0), ours, theirs]
         self._replies.register(ours, select.EPOLLIN)
-        session = self.sessions[ours.fileno()] = Session(self, ours)
+        session = self.sessions[ours.fileno()] = Session(self, ours, proto)
         port = self.front.primary_port if is_cluster_client else self.front.client_port
-        self.host.run_in_turn(lambda: self.front.adopt(theirs, "client:0", port))
+        self.host.run_in_turn(lambda: self.front.adopt(theirs, "127.0.0.1:0", port))
         return session
 
     def call(self, commands: Sequence[Words], then: OnReplies) -> None:
@@ -103,8 +108,9 @@ class Server:
         """Let the front end read, the node flush, and the clients get their replies."""
         self._reactor.wake()
         self._reactor.cycle()
-        for fd, _mask in self._replies.poll(0):
-            self.sessions[fd].receive()
+        while ready := self._replies.poll(0):
+            for fd, _mask in ready:
+                self.sessions[fd].receive()
         return NextFlush.NOW if self._reactor.is_woken else self._following
 
     def _flush_node(self) -> None:
@@ -125,7 +131,9 @@ class Server:
 class Session:
     """A client's end of a connection, with one pipeline at a time."""
 
-    def __init__(self, server: Server, sock: socket.socket) -> None:
+    def __init__(self, server: Server, sock: socket.socket, proto: int) -> None:
+        self.proto = proto
+        self._greeting = [[b"HELLO", b"3"]] if proto == 3 else []
         self._server = server
         self._socket = sock
         self._received = b""
@@ -137,6 +145,7 @@ class Session:
     def send(self, commands: Sequence[Words], then: OnReplies) -> None:
         """Send a pipeline; `then` is called once, and not from within this call."""
         assert self._then is None, "one pipeline at a time"
+        commands = [*self._greeting, *commands]
         self._then, self._count = then, len(commands)
         if not self.is_open:
             self._answer(None)
@@ -177,6 +186,12 @@ class Session:
         if len(replies) >= self._count:
             assert self._then is not None, f"a reply without a request: {self._received!r}"
             assert len(replies) == self._count, f"too many replies: {replies}"
+            if self._greeting and not replies.pop(0).startswith(b"%"):
+                self.end()
+                return
+            self._greeting = []
+            for reply in replies:
+                _check_protocol(reply, self.proto)
             self._server.host.effect()
             self._received = b""
             self._server.host.main_thread.at_own_time(partial(self._answer, replies))
@@ -205,13 +220,13 @@ class Session:
 
 
 def split_replies(data: bytes, start: int = 0) -> list[bytes]:
-    """Return the complete replies in some bytes of RESP2."""
+    """Return the complete replies in some bytes."""
     replies, at, missing = [], start, 1
     while (end := data.find(b"\r\n", at)) >= 0:
         kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
         missing -= 1
-        if kind == b"*":
-            missing += max(int(line), 0)
+        if kind in _ITEMS_PER_ELEMENT:
+            missing += max(int(line), 0) * _ITEMS_PER_ELEMENT[kind]
         elif kind == b"$" and line != b"-1":
             at += int(line) + 2
         if not missing and at <= len(data):
@@ -221,5 +236,21 @@ def split_replies(data: bytes, start: int = 0) -> list[bytes]:
 
 
 def items_of(array: bytes) -> list[bytes]:
-    """Return the replies in an array."""
+    """Return the replies in an array, a set or a map."""
     return split_replies(array, array.index(b"\n") + 1)
+
+
+def words_in(reply: bytes) -> list[bytes]:
+    """Return the strings and numbers in a reply, however they are nested, which differs between protocols."""
+    if reply[:1] in _ITEMS_PER_ELEMENT:
+        return [word for item in items_of(reply) for word in words_in(item)]
+    return [reply.partition(b"\n")[2][:-2] if reply.startswith(b"$") else reply[1:-2]]
+
+
+def _check_protocol(reply: bytes, proto: int) -> None:
+    Checker.REPLIES.require(
+        not reply.startswith(_NEVER_IN[proto]), f"a client of RESP{proto} got {reply[:TRACED_BYTES]!r}"
+    )
+    if reply[:1] in _ITEMS_PER_ELEMENT:
+        for item in items_of(reply):
+            _check_protocol(item, proto)

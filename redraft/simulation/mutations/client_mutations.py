@@ -1,0 +1,74 @@
+"""Mutations of replies, users, memory accounting, and the time of commands over several groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from redraft.accel.scan import key_slot
+from redraft.base.long_reply import LongReply, Piece
+from redraft.keyspace.group_votes import Branch
+from redraft.keyspace.keyspace import Keyspace
+from redraft.node.control import cluster_users
+from redraft.server.execution.script_calls import _Caller
+from redraft.simulation.mutations.registry import mutation
+from redraft.simulation.world.patching import replaced
+from redraft.state import group_transactions
+from redraft.transactions import workspace
+from redraft.transactions.read_set import ReadSet
+
+
+@mutation("each reply of a transaction is in the protocol of its client")
+def branches_reply_in_resp2() -> Iterator[None]:
+    runs = group_transactions._runs
+
+    def in_resp2(branches: Sequence[Branch]) -> list[tuple[int, list[bytes]]]:
+        return [(2, requests) for _proto, requests in runs(branches)]
+
+    with replaced(group_transactions, _runs=in_resp2):
+        yield
+
+
+@mutation("the first piece of a long reply is not empty")
+def long_reply_begins_empty() -> Iterator[None]:
+    def of(first: Piece, rest: Sequence[Piece]) -> LongReply:
+        reply = LongReply(first)
+        reply.rest, reply.length = rest, len(first) + sum(map(len, rest))
+        return reply
+
+    with replaced(LongReply, of=staticmethod(of)):
+        yield
+
+
+@mutation("a change of users is acknowledged only when no node can rely on the old ones")
+def users_changed_within_lease() -> Iterator[None]:
+    with replaced(cluster_users, ACL_CHANGE_WAIT_MS=0):
+        yield
+
+
+@mutation("the commands of a script need the permissions of its user")
+def script_ignores_permissions() -> Iterator[None]:
+    with replaced(_Caller, denial=lambda *_arguments, **_options: None):
+        yield
+
+
+@mutation("a value that grows in place counts toward `maxmemory`")
+def growth_is_not_counted() -> Iterator[None]:
+    put = Keyspace.put_collection
+
+    def put_uncounted(self: Keyspace, slot: int, key: bytes, record: bytes, old: bytes, _grown: int) -> None:
+        put(self, slot, key, record, old, 0)
+
+    with replaced(Keyspace, put_collection=put_uncounted):
+        yield
+
+
+@mutation("a command on keys of several groups expires none of them by the clock of another group")
+def first_key_sets_the_clock() -> Iterator[None]:
+    with replaced(ReadSet, slot_with_earliest_clock=lambda _self, keys: key_slot(keys[0])):
+        yield
+
+
+@mutation("a key that a command takes to another group keeps its expiry time in Unix time")
+def written_deadline_not_shifted() -> Iterator[None]:
+    with replaced(workspace, shifted=lambda record, _by_ms: record):
+        yield
