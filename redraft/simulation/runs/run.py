@@ -36,6 +36,7 @@ from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.queues import LIST, Queues
 from redraft.simulation.workloads.transactions import Transactions
+from redraft.simulation.workloads.users import Users
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.log_capture import capture_logs
@@ -56,7 +57,9 @@ class Shape:
     groups: int = 1
     settings: Mapping[str, Any] = field(default_factory=dict)
     old_nodes: Collection[int] = ()
-    """Those that begin with the oldest release; half of the restarts install the newest."""
+    """These begin with an earlier release; half of the restarts install the newest."""
+    old_semantics: int = semantics.OLDEST
+    """The semantics version of that release."""
     front_ends: bool = False
     """Whether nodes have their front ends, which queues, transactions and backups need."""
     all_slots: bool = False
@@ -121,14 +124,15 @@ class Run(ABC):
         cluster.has_front_ends = shape.front_ends
         cluster.reads_all, cluster.busy_max_s = shape.only_busy, shape.busy_max_s
         for number in shape.old_nodes:
-            cluster.machines[number].semantics = semantics.OLDEST
+            cluster.machines[number].semantics = shape.old_semantics
         self.clients = Clients(cluster, self.rng_of("clients"))
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
         self.transactions = Transactions(cluster, self.rng_of("transactions"), one_tag=shape.one_tag)
         self.backups = Backups(cluster, self.rng_of("backups"))
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
-        self._workloads = (self.queues, self.transactions, self.backups, self.caches, self.fields)
+        self.users = Users(cluster, self.rng_of("users"))
+        self._workloads = (self.queues, self.transactions, self.backups, self.caches, self.fields, self.users)
         self.layouts = layouts.Layouts(cluster, self.rng_of("layouts"))
         self.administration = Administration(cluster, self.rng_of("operator"))
         self.faults = Faults(
@@ -214,7 +218,7 @@ class Run(ABC):
         self._converge()
 
     def _converge(self) -> None:
-        workloads = (self.clients, self.queues, self.transactions, self.backups, self.fields)
+        workloads = (self.clients, self.queues, self.transactions, self.backups, self.fields, self.users)
         progress.converge(
             self.cluster, lambda: sum(each.unanswered for each in workloads), lambda: self.administration.done
         )
