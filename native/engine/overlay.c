@@ -81,10 +81,21 @@ static PyObject *clock_of(const overlay *o, int slot) {
     return clock;
 }
 
-static bool has_plain_keys(const overlay *o, const request *r) {
+static int64_t time_of(PyObject *clock) { return PyLong_AsLongLong(PyTuple_GetItem(clock, 0)); }
+
+/* Returns the earliest clock of the keys' groups, as `ReadSet.slot_with_earliest_clock` does; NULL like `clock_of`. */
+static PyObject *earliest_clock(const overlay *o, const request *r) {
+    PyObject *earliest = clock_of(o, r->keys[0].slot);
+    for (int i = 1; earliest && i < r->key_count; i++) {
+        PyObject *clock = clock_of(o, r->keys[i].slot);
+        if (!clock || time_of(clock) < time_of(earliest)) earliest = clock;
+    }
+    return earliest;
+}
+
+static bool has_plain_keys(const request *r) {
     for (int i = 0; i < r->key_count; i++) {
         if (has_database_prefix(r->keys[i].name.data, r->keys[i].name.size)) return false;
-        if (i && !clock_of(o, r->keys[i].slot)) return false;
     }
     return true;
 }
@@ -144,7 +155,7 @@ static PyObject *execute_allowed(overlay *o, request *r, slice *words, PyObject 
         return DECLINED;
     }
     PyObject *name = new_bytes(r->command->name), *id = PyDict_GetItem(o->commands, name), *reply = DECLINED;
-    PyObject *clock = id && has_plain_keys(o, r) && is_permitted(o, id, r) ? clock_of(o, r->keys[0].slot) : NULL;
+    PyObject *clock = id && has_plain_keys(r) && is_permitted(o, id, r) ? earliest_clock(o, r) : NULL;
     if (clock && Py_SIZE(o->prefix)) add_prefix(o, r, words);
     if (clock) reply = execute_at(o, r, proto, clock);
     if (reply != DECLINED && !count_call(o, name)) Py_CLEAR(reply);

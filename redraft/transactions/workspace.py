@@ -186,7 +186,7 @@ class Workspace:
         elif keys := [words[at] for at in command.key_positions(words)]:
             self.reads.prefetch(keys)
             ctx.slot = SEVERAL
-            self._use_clock_of(key_slot(keys[0]))
+            self._use_clock_of(self.reads.slot_with_earliest_clock(keys))
         if self._overlay is not None:
             reply = self._overlay.execute(proto, words, (ctx.now_ms, ctx.clock_offset_ms))
             if reply is None:

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 from redraft.simulation.mutations import (
     busy_mutations,
+    client_mutations,
     crash_mutations,
     disk_mutations,
     field_mutations,
@@ -20,6 +21,7 @@ from redraft.simulation.mutations.registry import MUTATIONS, Mutation
 from redraft.simulation.scenarios import (
     blocking,
     busy_nodes,
+    clients,
     crash_loops,
     disks,
     expiring_fields,
@@ -43,6 +45,7 @@ MODULES = (
     raft_mutations,
     node_mutations,
     busy_mutations,
+    client_mutations,
     crash_mutations,
     disk_mutations,
     field_mutations,
@@ -186,6 +189,13 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "lost-cancel-never-heals": (blocking.woken_worker_is_cut_off, Checker.WAKE_UPS),
     "locked-taken-for-empty": (blocking.pop_from_locked_queue, Checker.QUEUES),
     "slot-lock-starves-wake-up": (blocking.neighbour_stays_locked, Checker.WAKE_UPS),
+    "branches-reply-in-resp2": (clients.both_protocols_with_long_replies, Checker.REPLIES),
+    "long-reply-begins-empty": (clients.both_protocols_with_long_replies, Checker.ASSERTIONS),
+    "users-changed-within-lease": (clients.password_changes_behind_partition, Checker.REPLIES),
+    "script-ignores-permissions": (clients.restricted_user, Checker.REPLIES),
+    "growth-is-not-counted": (clients.documents_and_filters_fill_the_cache, Checker.SLOTS),
+    "first-key-sets-the-clock": (clients.one_group_is_ahead, Checker.REPLIES),
+    "written-deadline-not-shifted": (clients.groups_have_different_offsets, Checker.REPLIES),
     "watch-by-slot": (transactions.writes_beside_watched_keys, Checker.REPLIES),
     "timed-out-request-unanswered": (requests.leader_without_quorum, Checker.ANSWERS),
     "snapshot-never-sent": (raft.follower_is_behind_the_log, Checker.CONVERGENCE),
