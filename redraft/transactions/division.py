@@ -67,12 +67,16 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
     branches: dict[int, Branch] = {}
     mergers: list[Merger | int] = []
     resp3: dict[int, list[int]] = {}
+    whole: dict[int, list[tuple[int, int]]] = {}  # the slots of the groups that are needed entirely
     for command in commands:
         row, keys = command.row, command.keys
         if len(keys) == 1 and not row.has_patterns:  # as most are
             slot = key_slot(keys[0])
             parts = {slot_map[slot]: Branch([slot], keys.copy(), [command.request])}
             mergers.append(slot_map[slot])
+        elif row.all_groups:
+            parts, merger = _divide_by_slot(row, command.words, slot_map, whole)
+            mergers.append(merger)
         elif (division := _divide(command, slot_map)) is not None:
             parts = division[0]
             mergers.append(division[1])
@@ -84,7 +88,7 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
                 branch.slots += part.slots
                 branch.keys += part.keys
                 branch.requests += part.requests
-                if part.whole_slots:
+                if part.whole_slots and part.slots:
                     branch.slots, branch.whole_slots = list(set(branch.slots)), True
             if command.proto == 3:
                 resp3.setdefault(group, []).append(len(branch.requests) - 1)
@@ -96,8 +100,6 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
 def _divide(command: ClientCommand, slot_map: Sequence[int]) -> tuple[dict[int, Branch], Merger | int] | None:
     """Return one request for each group of a command, and how to get its reply; None if it combines keys."""
     row, words, keys = command.row, command.words, command.keys
-    if row.all_groups:
-        return _divide_by_slot(row, words, slot_map)
     if row.has_patterns and reads_other_slots(words):
         return None  # nobody knows the keys yet
     if not keys:  # an invalid request: any group replies with the error, and has to lock something
@@ -118,23 +120,27 @@ def _divide(command: ClientCommand, slot_map: Sequence[int]) -> tuple[dict[int, 
 
 
 def _divide_by_slot(
-    row: Command, words: list[bytes], slot_map: Sequence[int]
+    row: Command, words: list[bytes], slot_map: Sequence[int], whole: dict[int, list[tuple[int, int]]]
 ) -> tuple[dict[int, Branch], Merger | int]:
-    slots: dict[int, list[int]] = {}
-    for slot, group in enumerate(slot_map):
-        slots.setdefault(group, []).append(slot)
+    """Only a transaction's first such command lists the slots of a group, and adds them to `whole`."""
     if row.merge is Merge.BY_CURSOR:
         try:
-            slot = min(parse_cursor(words[1])[0], SLOTS - 1)
+            groups = {slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]: None}
         except CommandError:  # the group will say so
-            slot = 0
-        group = slot_map[slot]
-        return {group: Branch(slots[group], [], [encode_request(words)], whole_slots=True)}, group
-    parts = {
-        group: Branch(own, [], [for_slots(ranges_of(own), words)], whole_slots=True)
-        for group, own in slots.items()
-    }
-    return parts, partial(_merge, row.name, slots)
+            groups = {slot_map[0]: None}
+    else:
+        groups = dict.fromkeys(slot_map)
+    parts = {group: Branch([], [], [], whole_slots=True) for group in groups}
+    if new := parts.keys() - whole.keys():
+        for slot, group in enumerate(slot_map):
+            if group in new:
+                parts[group].slots.append(slot)
+        whole |= {group: ranges_of(parts[group].slots) for group in new}
+    for group, part in parts.items():
+        part.requests.append(
+            encode_request(words) if row.merge is Merge.BY_CURSOR else for_slots(whole[group], words)
+        )
+    return parts, partial(_merge, row.name, groups)
 
 
 def is_short_write(command: ClientCommand) -> bool:

@@ -90,7 +90,7 @@ def _commands(client: redis.Redis, name: str, wrapping: str, rng: Random) -> lis
     """Store a value for a command, and return the requests of the case."""
     row, payload = ROWS[name.encode()], b""
     if row.key_specs or row.all_groups:
-        is_for_any_type = row.group in {"generic", "server", "scripting", "transactions", "pubsub"}
+        is_for_any_type = row.group in {"generic", "server", "scripting", "transactions", "pubsub", "cluster"}
         pipeline = client.pipeline(transaction=False)
         for words in rng.choice(VALUES[rng.choice(sorted(VALUES)) if is_for_any_type else row.group])():
             pipeline.execute_command(*(KEY if word is ... else as_bytes(word) for word in words))

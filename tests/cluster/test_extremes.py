@@ -44,6 +44,13 @@ def test_a_transaction_beyond_the_budget_leaves_nothing(client, other):
     assert (client.incr(other), client.execute_command("BF.CARD", "{a}f")) == (1, 0)
 
 
+def test_many_commands_on_all_keys_fit_into_one_transaction(client):
+    pipeline = client.pipeline()
+    for _ in range(1500):
+        pipeline.dbsize()
+    assert pipeline.execute() == [0] * 1500
+
+
 def test_a_script_beyond_the_budget_leaves_nothing(client):
     with pytest.raises(redis.ResponseError, match="exceeds the request budget"):
         client.eval("redis.call('set', 'a', 1) redis.pcall('setbit', 'b', 4000000000, 1)", 0)

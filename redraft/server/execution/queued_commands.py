@@ -410,7 +410,7 @@ def _run_local(connection: Session, commands: list[QueuedCommand], fiber: Fiber 
     for request, handler, *_ in commands:
         if handler is None:
             continue
-        if size > TRANSACTION_REPLIES_BYTES_MAX:
+        if size > min(TRANSACTION_REPLIES_BYTES_MAX, connection.front.node.request_memory // 3):
             yield error(TRANSACTION_REPLIES_TOO_LARGE)
             continue
         if connection.user is None:  # deleted while the groups executed their commands
