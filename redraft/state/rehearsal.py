@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 ESTIMATED_BYTES_MAX: Final = 4 * REQUEST_STEPS_MAX
 """A transaction that may handle more could exceed the budget for work."""
+SLOTS_STEPS: Final = 64 * 1024
+"""A command on the whole keyspace goes through all slots, however few keys there are."""
 
 Execute = Callable[[Context, int, list[bytes]], bytes]
 """Executes one request, given the id of its command and its words."""
@@ -98,7 +100,9 @@ def admit(ctx: Context, requests: bytes, execute: Execute) -> None:
 def _is_light(requests: bytes) -> bool:
     """C admits short transactions by the same rule (`native/engine/transactions.c`)."""
     numbers = scan_args(requests)[0][::3]
-    kinds = {COMMANDS[number & (LOOSE - 1)].cost for number in set(numbers) - {_REDRAFT} if number >= 0}
+    if numbers == [_REDRAFT]:  # a script's writes, or one command on some slots
+        return True
+    kinds = {COMMANDS[number & (LOOSE - 1)].cost for number in set(numbers) if number >= 0}
     if len(numbers) <= SHORT_TRANSACTION_COMMANDS:
         return all(cost.is_light for cost in kinds)
     return len(numbers) <= PIPELINE_COMMANDS_MAX and kinds <= {costs.PLAIN}
@@ -124,7 +128,7 @@ def _fits_by_estimates(keyspace: Keyspace, requests: bytes) -> bool:
         for key in reversed(keys):
             record = keyspace.engine.get(key_slot(key), key)
             size += grown[key] + (memory_bytes(record) if record is not None else 0)
-        left -= row.cost.estimate(words, size, record)
+        left -= row.cost.estimate(words, size, record) + row.all_groups * SLOTS_STEPS
         if left < 0 or (row.all_groups and row.kind is CommandKind.WRITE):
             return False
         if row.kind is CommandKind.WRITE:
@@ -151,7 +155,7 @@ def _rehearse(ctx: Context, requests: bytes, execute: Execute) -> None:
     try:
         for number, row, words in _commands(requests):
             if row.all_groups:
-                budget.spend(database_commands.visits_of(ctx, words))
+                budget.spend(SLOTS_STEPS + database_commands.visits_of(ctx, words))
                 databases.follow(row, words, overlay)
                 continue
             keys = databases.rename_keys(row, words)

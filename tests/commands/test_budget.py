@@ -102,14 +102,15 @@ def test_a_transaction_that_builds_too_much_writes_nothing(replicas, before, lin
     (f"JSON.SET k $ [{numbers(100).replace(' ', ',')}]", "JSON.NUMINCRBY k $[?(@>=0)] 1"),
     (f"RPUSH k {numbers(5000)}", "LREM k 0 none"),
     (f"RPUSH k {numbers(1000)}", "SORT k LIMIT 0 1"),
-], ids=["json", "lrem", "sort"])  # fmt: skip
+    ("SET k 1", "SWAPDB 1 2"),
+], ids=["json", "lrem", "sort", "swapdb"])  # fmt: skip
 def test_a_transaction_that_works_too_much_writes_nothing(replicas, monkeypatch, before, line):
     monkeypatch.setattr(budget, "REQUEST_STEPS_MAX", 200_000)
     monkeypatch.setattr(budget, "BATCH_STEPS", 1000)
     replicas.apply(before)
     replicas.assert_discards(*[line] * 100)
     assert replicas.apply(multi(line, line))[0].startswith(b"*2\r\n")
-    first, second = replicas.apply(line, line)
+    first, second = replicas.apply(multi(line), line)
     assert (first[:1] != b"-", second) == (True, POSTPONED)
 
 
