@@ -160,7 +160,8 @@ class WholeKeyspace(Query):
         if self.clock_ms != NOW:
             ctx.now_ms = self.clock_ms
         try:
-            reply = _ON_WHOLE_KEYSPACE[name](ctx, self.words)
+            with ctx.whole_replies():
+                reply = _ON_WHOLE_KEYSPACE[name](ctx, self.words)
             if name == b"keys" and keyspace.expiring_count:  # expiry is paused while keys are locked
                 return bulk_array([key for key in split_request(reply) if _is_alive(ctx, prefix + key)])
             if name == b"randomkey" and reply not in NIL and not _is_alive(ctx, prefix + payload(reply)):

@@ -16,8 +16,8 @@ from tests.server.harness import Client, request, whole_reply
 class ServedCluster:
     """The keys "b", "c" and "a" are in the groups 1, 2 and 3."""
 
-    def __init__(self, size=3, kind=Cluster, **settings):
-        self.cluster = cluster = kind(size=size, groups=3, settings=settings)
+    def __init__(self, size=3, kind=Cluster, groups=3, **settings):
+        self.cluster = cluster = kind(size=size, groups=groups, settings=settings)
         self.reactors = {number: Reactor() for number in cluster.nodes}
         self.fronts = {
             number: FrontEnd(node.api, self.reactors[number]) for number, node in cluster.nodes.items()
@@ -78,11 +78,14 @@ class WaitingClient(Client):
 
     def next(self):
         """Return the next reply or message, parsed."""
+        reader = hiredis.Reader(encoding="latin-1")
+        reader.feed(self.reply())
+        return reader.gets()
+
+    def reply(self):
         for _ in range(1000):
             if whole_reply(self.read()):
-                reader = hiredis.Reader(encoding="latin-1")
-                reader.feed(self.reply())
-                return reader.gets()
+                return super().reply()
             self._site.run(TICK_MS)
         raise AssertionError("no reply")
 
