@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from pathlib import Path
+
 import pytest
 
 from redraft.replica import request_batch
 from tests.node.cluster_in_memory import Cluster
+from tests.node.test_engines import Mixed
 from tests.node.test_snapshot_scheduler import keys, led_where_it_belongs
 
 EARLIER = 500
@@ -81,3 +85,26 @@ def test_read_of_an_expired_key_is_answered_while_writes_are_refused(cluster: Cl
     cluster.run(300)
     assert cluster.call(1, [b"GET", LATE[0]], write=False) == [b"$-1\r\n"]
     assert keys(cluster, 1) < len(LATE), "the earlier keys went first"
+
+
+@pytest.mark.parametrize("writer", [1, 2])
+@pytest.mark.parametrize("engine", ["hash", "rocksdb"])
+@pytest.mark.parametrize("expiring", [b"SET %d v PX 100", b"HSETEX %d PX 100 FIELDS 1 f v"])
+def test_writes_take_turns_with_the_removals_that_a_read_waits_for(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, writer: int, engine: str, expiring: bytes
+) -> None:
+    """Each entry removes one key here, so the keys that are removed meanwhile measure a write's wait."""
+    monkeypatch.setattr(request_batch, "EXPIRE_KEYS_MAX", 1)
+    monkeypatch.setattr("redraft.replica.replica.EXPIRE_KEYS_ON_DISK", 1)
+    with closing(Mixed(path=tmp_path, engines=(engine,))) as cluster:
+        cluster.elect()
+        led_where_it_belongs(cluster)
+        cluster.run(2000)
+        cluster.call(1, *[(expiring % number).split() for number in range(100)], write=True)
+        cluster.run(140)
+        read = cluster.ask(1, [b"KEYS", b"*"], write=False)
+        assert cluster.catch(1000, lambda: keys(cluster, 1) <= 70)
+        write = cluster.ask(writer, [b"DEL", b"absent"], write=True)
+        assert cluster.catch(1000, lambda: bool(write.replies))
+        assert keys(cluster, 1) >= 65
+        assert cluster.run(1000, until=lambda: read.replies == [b"*0\r\n"])

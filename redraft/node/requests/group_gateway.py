@@ -316,7 +316,14 @@ class GroupGateway:
             self._work.touch(self)
 
     def propose_expiry(self, replica: Replica) -> None:
-        """Propose the entry that removes expired keys, unless one is on its way."""
+        """Propose the entry that removes expired keys, unless one is on its way or it is the writes' turn.
+
+        A small write waits until no entry is in flight, so an unbroken series of these would starve it.
+        """
+        if self._expiry_index == replica.raft.last_index and (
+            self.writes.proposals.pending or replica.batches
+        ):
+            return
         if replica.can_propose and self._expiry_index <= replica.applier.applied_index:
             replica.propose_expiry(self._services.heartbeat.group_clock_ms(replica))
             self._expiry_index = replica.raft.last_index
