@@ -55,10 +55,10 @@ class BlockedRequest:
     """A request that waits at one group; `wake` is called when there may be something for it.
 
     `woken` says that it was, and that it has not waited again since.  Then `is_reserved` says whether an
-    element is kept for it.
+    element is kept for it, and `is_ahead` whether that element was only about to be pushed.
     """
 
-    __slots__ = ("command", "group", "is_reserved", "since_ms", "ticket", "wake", "woken")
+    __slots__ = ("command", "group", "is_ahead", "is_reserved", "since_ms", "ticket", "wake", "woken")
 
     def __init__(
         self, ticket: int, group: int, command: BlockingCommand, since_ms: float, wake: Wakeup
@@ -68,7 +68,7 @@ class BlockedRequest:
         self.command = command
         self.since_ms = since_ms
         self.wake = wake
-        self.woken = self.is_reserved = False
+        self.woken = self.is_reserved = self.is_ahead = False
 
 
 class _Release(Request):
@@ -184,13 +184,14 @@ class BlockedKeys:
             ):
                 self._send(route[0], group, Waiting(list(self._by_group[group])), self.on_waiting)
 
-    def on_wake(self, peer: int, group: int, message: Wake | Reserved) -> None:
+    def on_wake(self, peer: int, group: int, message: Wake | Reserved, *, is_ahead: bool = False) -> None:
         """There may be something for a request that waits here; a node that stops tries no more."""
         blocked = self._by_group.get(group, {}).get(message.ticket)
         if blocked is None or self._context.stopping:
             self._send(peer, group, CancelWait(message.ticket), self.on_cancel_wait)
         elif not blocked.woken:
             blocked.woken, blocked.is_reserved = True, isinstance(message, Reserved)
+            blocked.is_ahead = is_ahead
             blocked.wake(blocked)
 
     # ---- at the leaders ----
@@ -283,7 +284,7 @@ class BlockedKeys:
         assert condition is not None
         is_reserved = waiter.has_claim and self._context.semantics >= semantics.RELEASE_0_2
         message = Reserved(ticket, condition.key) if is_reserved else Wake(ticket)
-        self._send(node_id, group, message, self.on_wake)
+        self._send(node_id, group, message, partial(self.on_wake, is_ahead=waiter.is_ahead))
 
     def _release(self, group: int, queue: WaitQueue, replica: Replica) -> None:
         """See to another entry if the last one reserves elements that nobody claims: reads wait for that."""

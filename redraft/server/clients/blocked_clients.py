@@ -12,6 +12,9 @@ condition that the earlier keys don't exist.  If that finds nothing, it waits.  
 a second or at its timeout, or if its guesses keep failing: that step locks the keys of a busy queue.  Until
 all nodes know transactions, it tries the groups one by one.
 
+As in Redis, a client that is blocked goes on waiting when its key gets another type.  So WRONGTYPE is its
+reply only if the key may have had that type from the start, or if another of its keys has something for it.
+
 Always true: a client has one try in flight at most, and times out between two tries only.  It gets a null
 only after a try of the whole command was executed and has found nothing.  A try that was not executed, as a
 key is locked, reserved or migrating, shows nothing and is repeated.
@@ -29,7 +32,7 @@ from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request, error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES, BlockingCommand
-from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED, UNBLOCKED
+from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED, UNBLOCKED, WRONG_TYPE
 from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.blocking.blocked_keys import JUST_NOW
@@ -37,6 +40,7 @@ from redraft.replica.request import TRYAGAIN, PriorityRequest, Request
 from redraft.server.clients.pipeline import FanOut
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_ports import RouteQuery
+from redraft.state.stored_reads import NOW, Records, decode_answer, encode_fetch
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Outcome, Refused, WatchedKeyChanged
@@ -61,6 +65,7 @@ FIRST_TRY_MS: Final = 100.0
 """How long a pop of one group waits without a try, if its keys seem to be absent."""
 
 _NO_STREAM: Final = error(NO_SUCH_KEY)
+_WRONG_TYPE: Final = error(WRONG_TYPE)
 _LAST_ID: Final = b"last-generated-id\r\n"
 _ALL_GROUPS: Final = 0
 """In place of the group of a try."""
@@ -130,8 +135,9 @@ class BlockedClient:
 
     __slots__ = (
         "_by_group", "_client", "_coordinator", "_final_reply", "_found_nothing", "_groups", "_guesses",
-        "_has_priority", "_is_held", "_is_whole", "_is_woken", "_node", "_refusals", "_refused_ms",
-        "_registered", "_retry", "_since_ms", "_steps", "_try", "command", "deadline_ms", "trying",
+        "_has_priority", "_is_ahead", "_is_held", "_is_whole", "_is_woken", "_node", "_refusals",
+        "_refused_ms", "_registered", "_retry", "_since_ms", "_steps", "_try", "_unchecked", "command",
+        "deadline_ms", "trying",
     )  # fmt: skip
 
     def __init__(
@@ -150,8 +156,9 @@ class BlockedClient:
         """Whether a try is in flight."""
         self._steps: list[_Step] = []  # what is left of the try in flight
         self._try: Request | None = None  # its step in flight, if that is for one group
-        self._is_woken = self._is_whole = self._has_priority = False  # the try in flight
+        self._is_woken = self._is_ahead = self._is_whole = self._has_priority = False  # the try in flight
         self._found_nothing = False
+        self._unchecked = {each.key for each in command.conditions}  # may have had another type at the start
         self._guesses = 0
         self._refusals = 0  # in a row
         self._refused_ms = inf  # the first of these
@@ -193,6 +200,18 @@ class BlockedClient:
             ):
                 return False
         return True
+
+    def _confirm_absence(self) -> None:
+        """Ask the groups whether the keys are absent: it has begun to wait without a try of them all."""
+
+        def then(keys: list[bytes], reply: bytes) -> None:
+            if reply.startswith(b"$") and not any(decode_answer(reply).found):
+                self._unchecked.difference_update(keys)
+
+        for group, place in list(self._registered.items()) if self._node.semantics >= RELEASE_0_2 else ():
+            keys = [each.key for each in place.command.conditions]
+            request = encode_fetch(NOW, Records(keys, keys))
+            self._node.submit(_Try(self._node, group, request, partial(then, keys), proto=2, write=False))
 
     def _look_up_last_ids(self, ends: list[tuple[bytes, int]]) -> None:
         """Replace each `$` by the ID that it stands for, then try."""
@@ -241,6 +260,7 @@ class BlockedClient:
             self._reply(error(SLOT_UNSERVED))
             return
         self._is_woken, self._is_whole, self._retry = woken is not None, True, None
+        self._is_ahead = woken is not None and woken.is_ahead
         self._has_priority = woken.is_reserved if woken is not None else self._is_overdue()
         waker = woken.group if woken is not None and woken.group in shares else None  # its keys may have left
         if len(set(groups)) == 1:
@@ -340,6 +360,9 @@ class BlockedClient:
                 return
             self._found_nothing |= self._is_whole and not self._steps
             self._refusals, self._refused_ms = 0, inf
+        elif reply == _WRONG_TYPE and self._waits_despite_type():
+            self._found_nothing |= not self._unchecked
+            self._refusals, self._refused_ms = 0, inf
         elif reply.startswith((REFUSED, b"-TRYAGAIN")) or (
             self.has_waited and reply.startswith(b"-CLUSTERDOWN")
         ):
@@ -348,6 +371,14 @@ class BlockedClient:
             self._reply(reply)
             return
         self._continue()
+
+    def _waits_despite_type(self) -> bool:
+        """Whether the try that has met a key of another type is one that Redis would not have made."""
+        if self.command.reads_streams and self.pops:  # XREADGROUP has lost its consumer group
+            return False
+        if self._is_woken:
+            return self._is_ahead or len(set(self.command.keys)) == 1
+        return self._found_nothing or not self._unchecked
 
     def _refused(self, reply: bytes) -> None:
         """A try was not executed.  If that lasts beyond the timeout, the client is told so."""
@@ -423,6 +454,8 @@ class BlockedClient:
                 blocked_keys.wait_again(registered[group])
             else:
                 registered[group] = blocked_keys.wait(group, share, self._since_ms, self._wake)
+        if self._since_ms == JUST_NOW and not self._found_nothing:
+            self._node.timers.in_next_tick(self._confirm_absence)
         self._since_ms = min(self._since_ms, self._node.now_ms())
 
     def _wake(self, place: BlockedRequest) -> None:
