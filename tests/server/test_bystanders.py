@@ -286,7 +286,7 @@ def test_names_that_notifications_may_reach_are_recognised(kind, name, wants):
     channels.wants_key_events = told.append
     for change in (channels.add, channels.remove):
         for subscriber in "ab":
-            change(kind, name, subscriber)
+            change(kind, [name], subscriber)
     assert told == [True, False] * wants
 
 

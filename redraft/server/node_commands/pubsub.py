@@ -9,9 +9,13 @@ REPLY does not suppress them.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import partial
+
 from redraft.accel.glob import matching_texts
 from redraft.base.resp import CommandError
 from redraft.commands.errors import subcommand_syntax
+from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import Value
 from redraft.server.pubsub.channels import ChannelKind
 from redraft.server.sessions import subscriptions
@@ -22,20 +26,22 @@ from redraft.transport.node_messages import Published
 
 def _subscribe(verb: bytes, kind: ChannelKind) -> Handler:
     def subscribe(connection: Session, args: list[bytes]) -> Reply:
-        """(P)SUBSCRIBE name [name ...]."""
-        _withhold_confirmations(connection)
-        subscriptions.add(connection, verb, kind, args[1:])
-        return _send_confirmations(connection)
+        """(P|S)SUBSCRIBE name [name ...]; shard channels need a node that serves their slot."""
+        group = _groups_serving(connection, args[1:])[0] if kind is ChannelKind.SHARD else 0
+        user, slot_map = connection.user, connection.port.slot_map
+
+        def add(names: Sequence[bytes]) -> None:
+            """The user's rights and the slot's group may have changed since the first slice."""
+            if connection.user is not user and (not connection.user or connection.user.check([verb, *names])):
+                connection.close()
+                return
+            subscriptions.add(connection, verb, kind, names, group)
+            if group and connection.port.slot_map is not slot_map:
+                subscriptions.end_migrated(connection.front)
+
+        return _change_subscriptions(connection, args[1:], add)
 
     return subscribe
-
-
-def _ssubscribe(connection: Session, args: list[bytes]) -> Reply:
-    """SSUBSCRIBE channel [channel ...], at a node that serves the channels' slot."""
-    group = _groups_serving(connection, args[1:])[0]
-    _withhold_confirmations(connection)
-    subscriptions.add(connection, b"ssubscribe", ChannelKind.SHARD, args[1:], group)
-    return _send_confirmations(connection)
 
 
 def _unsubscribe(verb: bytes, kind: ChannelKind) -> Handler:
@@ -43,22 +49,32 @@ def _unsubscribe(verb: bytes, kind: ChannelKind) -> Handler:
         """(P|S)UNSUBSCRIBE [name ...]: of these names, or of all."""
         names = args[1:] or subscriptions.names(connection, kind)
         if names:
-            _withhold_confirmations(connection)
-            subscriptions.remove(connection, verb, kind, names)
-        else:
-            subscriptions.confirm_none(connection, verb, kind)
-        return _send_confirmations(connection)
+            return _change_subscriptions(
+                connection, names, partial(subscriptions.remove, connection, verb, kind)
+            )
+        subscriptions.confirm_none(connection, verb, kind)
+        connection.reply(b"")
+        return Reply.LATER
 
     return unsubscribe
 
 
-def _withhold_confirmations(connection: Session) -> None:
-    if connection.port is not connection.front.sentinel_port:
-        connection.front.peer_subscriptions.withhold(connection)
+def _change_subscriptions(
+    connection: Session, names: Sequence[bytes], change: Callable[[Sequence[bytes]], None]
+) -> Reply:
+    """Call `change` with a slice of the names at a time; the client's next command waits for the last."""
 
+    def change_slice(some: slice) -> None:
+        if connection.closed:
+            return
+        if connection.port is not connection.front.sentinel_port:
+            connection.front.peer_subscriptions.withhold(connection)
+        change(names[some])
+        if some.stop >= len(names):
+            connection.reply(b"")  # sends the pushed confirmations, unless they are withheld
 
-def _send_confirmations(connection: Session) -> Reply:
-    connection.reply(b"")  # sends the pushed confirmations, unless they are withheld
+    connection.block(BlockedOn.PEERS)
+    subscriptions.in_slices(connection, len(names), change_slice)
     return Reply.LATER
 
 
@@ -132,7 +148,7 @@ HANDLERS: dict[bytes, Handler] = {
     b"publish": _publish,
     b"punsubscribe": _unsubscribe(b"punsubscribe", ChannelKind.PATTERN),
     b"spublish": _spublish,
-    b"ssubscribe": _ssubscribe,
+    b"ssubscribe": _subscribe(b"ssubscribe", ChannelKind.SHARD),
     b"subscribe": _subscribe(b"subscribe", ChannelKind.CHANNEL),
     b"sunsubscribe": _unsubscribe(b"sunsubscribe", ChannelKind.SHARD),
     b"unsubscribe": _unsubscribe(b"unsubscribe", ChannelKind.CHANNEL),

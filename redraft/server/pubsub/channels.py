@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import IntEnum
 from typing import Protocol
 
@@ -25,7 +25,6 @@ BATCHED_SUBSCRIPTIONS_MAX = 16
 """With more, it is cheaper to encode each message once than all messages for each subscriber."""
 KEY_EVENTS_PREFIX = b"__key"
 """How the channels of keyspace notifications begin."""
-_SPECIAL = re.compile(rb"[*?[\\]")
 
 
 class ChannelKind(IntEnum):
@@ -34,6 +33,14 @@ class ChannelKind(IntEnum):
     CHANNEL = 1
     PATTERN = 2
     SHARD = 3
+
+
+_HEADS = b"|".join(KEY_EVENTS_PREFIX[:length] for length in range(len(KEY_EVENTS_PREFIX)))
+_FOR_KEY_EVENTS = {
+    ChannelKind.CHANNEL: re.compile(KEY_EVENTS_PREFIX),
+    ChannelKind.PATTERN: re.compile(rb"%b|(?:%b)[*?[\\]" % (KEY_EVENTS_PREFIX, _HEADS)),
+}
+"""Notifications may reach a name with the prefix, and a pattern with a wildcard after a part of it."""
 
 
 class Subscriber(Protocol):
@@ -48,13 +55,15 @@ class Subscriber(Protocol):
 
 Subscribers = dict[Subscriber, None]
 """In the order of subscribing."""
+Names = defaultdict[ChannelKind, set[bytes]]
+"""Names by kind; a kind without names is absent."""
 
 
 class Channels:
     """All subscriptions of a node: `subscribers` by kind and name."""
 
     __slots__ = (
-        "_key_event_names",
+        "_for_key_events",
         "_patterns",
         "_subscriptions",
         "changed",
@@ -63,50 +72,43 @@ class Channels:
     )
 
     def __init__(self) -> None:
-        self.changed: set[tuple[ChannelKind, bytes]] = set()
+        self.changed: Names = defaultdict(set)
         """The names whose counts have changed; the owner empties it."""
         self.subscribers: dict[ChannelKind, dict[bytes, Subscribers]] = {kind: {} for kind in ChannelKind}
         self.wants_key_events: Callable[[bool], None] = lambda _wants: None
         """Called when the first name comes that keyspace notifications may reach, and when the last goes."""
-        self._subscriptions = self._key_event_names = 0
+        self._subscriptions = self._for_key_events = 0
         self._patterns: Patterns | None = None
         """All patterns; None after a change, until the next message."""
 
-    def add(self, kind: ChannelKind, name: bytes, subscriber: Subscriber) -> None:
-        """Subscribe; there must be no such subscription yet."""
-        names = self.subscribers[kind]
-        if name not in names:
-            names[name] = {}
-            self._count_key_event_name(kind, name, 1)
-            if kind is ChannelKind.PATTERN:
-                self._patterns = None
-        assert subscriber not in names[name]
-        names[name][subscriber] = None
-        self._subscriptions += 1
-        self.changed.add((kind, name))
+    def add(self, kind: ChannelKind, names: Collection[bytes], subscriber: Subscriber) -> None:
+        """Subscribe to distinct names; there must be no such subscriptions yet."""
+        by_name = self.subscribers[kind]
+        for name in names:
+            by_name.setdefault(name, {})[subscriber] = None
+        self._note_change(kind, names, 1)
 
-    def remove(self, kind: ChannelKind, name: bytes, subscriber: Subscriber) -> None:
-        """Unsubscribe; there must be such a subscription."""
-        names = self.subscribers[kind]
-        del names[name][subscriber]
-        self._subscriptions -= 1
-        self.changed.add((kind, name))
-        if not names[name]:
-            del names[name]
-            self._count_key_event_name(kind, name, -1)
-            if kind is ChannelKind.PATTERN:
-                self._patterns = None
+    def remove(self, kind: ChannelKind, names: Collection[bytes], subscriber: Subscriber) -> None:
+        """Unsubscribe from distinct names; there must be such subscriptions."""
+        by_name = self.subscribers[kind]
+        for name in names:
+            del by_name[name][subscriber]
+            if not by_name[name]:
+                del by_name[name]
+        self._note_change(kind, names, -1)
 
-    def _count_key_event_name(self, kind: ChannelKind, name: bytes, change: int) -> None:
-        head = name[: len(KEY_EVENTS_PREFIX)]
-        if kind is ChannelKind.PATTERN and (special := _SPECIAL.search(head)):
-            may_match = KEY_EVENTS_PREFIX.startswith(head[: special.start()])
-        else:
-            may_match = head == KEY_EVENTS_PREFIX and kind is not ChannelKind.SHARD
-        if may_match:
-            before, self._key_event_names = self._key_event_names, self._key_event_names + change
-            if not (before and self._key_event_names):
-                self.wants_key_events(not before)
+    def _note_change(self, kind: ChannelKind, names: Collection[bytes], change: int) -> None:
+        if not names:
+            return
+        self._subscriptions += change * len(names)
+        self.changed[kind].update(names)
+        if kind is ChannelKind.PATTERN:
+            self._patterns = None
+        if kind in _FOR_KEY_EVENTS:
+            wanted = self._for_key_events > 0
+            self._for_key_events += change * len(list(filter(_FOR_KEY_EVENTS[kind].match, names)))
+            if wanted != (self._for_key_events > 0):
+                self.wants_key_events(not wanted)
 
     def count(self, kind: ChannelKind, name: bytes) -> int:
         """Return how many subscribers a name has."""

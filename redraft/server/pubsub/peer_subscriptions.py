@@ -5,9 +5,9 @@ them all, it gets every message.  What a peer has told is dropped with that link
 counts while the peer is silent.
 
 The confirmation of a (un)subscription is withheld until the peers that answer know of it, unless the client
-can't wait (`Connection.withhold`).  So the changes of a cycle are told in that cycle; the counts for a new
-link, and those that there was no room for, follow at a message for each tick; meanwhile the peer is
-asked for every message.
+can't wait (`Connection.withhold`).  So the changes that a client waits for are told in their cycle.  Other
+changes, the counts for a new link, and those that there was no room for, follow at a message for each tick;
+meanwhile the peer is asked for every message.
 
 A peer that learns of a subscription late, be it confirmed or not, sends the messages that it has kept.  Those
 are delivered that would have arrived after the subscription began, had they been sent at once.
@@ -15,7 +15,8 @@ are delivered that would have arrived after the subscription began, had they bee
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from redraft.node.peers.peer_questions import PeerQuestions
     from redraft.node.peers.publisher import Publisher
     from redraft.server.clients.connection import Connection
-    from redraft.server.pubsub.channels import Channels
+    from redraft.server.pubsub.channels import Channels, Names
     from redraft.transport.reactor import Reactor
 
 TOLD_BYTES_MAX: Final = 256 << 10
@@ -45,10 +46,10 @@ Key = tuple[ChannelKind, bytes]
 class _Peer:
     """What has passed over one link."""
 
-    def __init__(self, link_id: int, unsent: set[Key]) -> None:
+    def __init__(self, link_id: int, unsent: Names) -> None:
         self.link_id = link_id
         self.unsent = unsent
-        self.names: set[Key] = set()
+        self.names: dict[int, set[bytes]] = {kind: set() for kind in ChannelKind}
         """Those with subscribers at the peer."""
         self.sends_all = True
         """Whether the peer sends this node every message, as it was last told."""
@@ -69,11 +70,11 @@ class PeerSubscriptions:
         self._publisher, self._takes_all = publisher, takes_all
         self._peers: dict[int, _Peer] = {}
         self._silent: set[int] = set()
-        self._counts: dict[ChannelKind, dict[bytes, dict[int, int]]] = {kind: {} for kind in ChannelKind}
+        self._counts: dict[int, dict[bytes, dict[int, int]]] = {kind: {} for kind in ChannelKind}
         """By kind, name and peer; none is 0."""
         self._patterns: Patterns | None = None
         self._releases: list[Callable[[], None]] = []
-        self._since_ms: dict[Key, float] = {}
+        self._since_ms: dict[ChannelKind, dict[bytes, float]] = {kind: {} for kind in ChannelKind}
         """Since when each of this node's names has had subscribers."""
         self._changed_ms = inf
         """When the first change was made that is not told yet."""
@@ -118,48 +119,48 @@ class PeerSubscriptions:
         self._linked(peer, self._questions.link_id(peer))
         self._silent.discard(peer)
         self._publisher.catch_up(peer, self._newly_wanted(peer, message))
-        for number, name, count in message.counts:
-            self._set_count(peer, ChannelKind(number), name, count)
+        self._set_counts(peer, message.counts)
         (self._publisher.take_all.add if message.takes_all else self._publisher.take_all.discard)(peer)
 
     def _newly_wanted(self, peer: int, message: Subscribed) -> list[bytes]:
         """Return the channels whose kept messages a peer may need for its new names."""
         known, kept = self._peers[peer].names, self._publisher.kept
-        new = [(kind, name) for kind, name, count in message.counts if count and (kind, name) not in known]
-        patterns = [name for kind, name in new if kind == ChannelKind.PATTERN]
+        wanted: list[bytes] = []
+        patterns: list[bytes] = []
+        for kind, name, count in message.counts:
+            if count and name not in known[kind]:
+                (patterns if kind == ChannelKind.PATTERN else wanted).append(name)
         if message.takes_all or len(patterns) > MATCHED_PATTERNS_MAX:
             return kept.channels()
-        wanted = [name for kind, name in new if kind != ChannelKind.PATTERN]
         if patterns and (channels := kept.channels()):
             wanted += (channel for pattern in patterns for channel in matching_texts(pattern, channels))
         return wanted
 
-    def _set_count(self, peer: int, kind: ChannelKind, name: bytes, count: int) -> None:
-        counts, names = self._counts[kind], self._peers[peer].names
-        before = len(counts)
-        if count:
-            names.add((kind, name))
-            counts.setdefault(name, {})[peer] = count
-        elif (kind, name) in names:
-            names.remove((kind, name))
-            del counts[name][peer]
-            if not counts[name]:
-                del counts[name]
-        if kind is ChannelKind.PATTERN and len(counts) != before:
-            self._patterns = None
+    def _set_counts(self, peer: int, changes: Iterable[tuple[int, bytes, int]]) -> None:
+        known, by_pattern = self._peers[peer].names, self._counts[ChannelKind.PATTERN]
+        for kind, name, count in changes:
+            counts, names = self._counts[kind], known[kind]
+            if count:
+                names.add(name)
+                counts.setdefault(name, {})[peer] = count
+            elif name in names:
+                names.remove(name)
+                del counts[name][peer]
+                if not counts[name]:
+                    del counts[name]
+            if counts is by_pattern:
+                self._patterns = None
 
     def _linked(self, peer: int, link_id: int) -> None:
         if peer in self._peers and self._peers[peer].link_id != link_id:
             self._forget(peer)
         if peer not in self._peers:
-            everything = {
-                (kind, name) for kind, names in self._channels.subscribers.items() for name in names
-            }
-            self._peers[peer] = _Peer(link_id, everything)
+            everything = {kind: set(names) for kind, names in self._channels.subscribers.items() if names}
+            self._peers[peer] = _Peer(link_id, defaultdict(set, everything))
 
     def _forget(self, peer: int) -> None:
-        for kind, name in list(self._peers[peer].names):
-            self._set_count(peer, kind, name, 0)
+        for kind, names in self._peers[peer].names.items():
+            self._set_counts(peer, ((kind, name, 0) for name in list(names)))
         del self._peers[peer]
         self._silent.discard(peer)
 
@@ -185,7 +186,8 @@ class PeerSubscriptions:
         return found
 
     def _began_ms(self, key: Key) -> float:
-        return self._since_ms.get(key, self._changed_ms) if self._channels.count(*key) else inf
+        kind, name = key
+        return self._since_ms[kind].get(name, self._changed_ms) if self._channels.count(kind, name) else inf
 
     def await_confirmations(self, connection: Connection) -> None:
         """Take no command of a client until the peers know its subscriptions: a reply would confirm them."""
@@ -204,7 +206,9 @@ class PeerSubscriptions:
             if known.link_id != self._questions.link_id(peer):
                 self._forget(peer)
         self._silent = {
-            peer for peer, known in self._peers.items() if known.names and self._questions.is_silent(peer)
+            peer
+            for peer, known in self._peers.items()
+            if any(known.names.values()) and self._questions.is_silent(peer)
         }
         self._tell()
 
@@ -212,25 +216,21 @@ class PeerSubscriptions:
         linked = self._questions.link_ids()
         for peer, link_id in linked.items():
             self._linked(peer, link_id)
-        changed, self._channels.changed = self._channels.changed, set()
+        changed, self._channels.changed = self._channels.changed, defaultdict(set)
         releases, self._releases = self._releases, []
-        for key in changed:
-            if self._channels.count(*key):
-                self._since_ms.setdefault(key, self._changed_ms)
-            else:
-                self._since_ms.pop(key, None)
-        self._changed_ms = inf
+        self._note_times(changed)
         takes_all = self._takes_all()
         subjects = {}  # the last message for each peer
         for peer, known in self._peers.items():
-            backlog = len(known.unsent)
-            known.unsent |= changed
+            backlog = _size(known.unsent)
+            for kind, names in changed.items():
+                known.unsent[kind] |= names
             is_due = known.unsent or releases or known.sends_all != takes_all
             while is_due and peer in linked and self._questions.has_room(peer):
                 counts = self._take(known.unsent)
                 known.sends_all = takes_all or bool(known.unsent)
                 subject = Subscribed(counts, known.sends_all)
-                if len(known.unsent) <= backlog:
+                if not releases or _size(known.unsent) <= backlog:
                     subjects[peer] = subject
                     break
                 self._questions.ask({peer: subject}, lambda _results: None)
@@ -246,10 +246,28 @@ class PeerSubscriptions:
             self._questions.ask(subjects, release, insists=bool(releases))
             self._reactor.wake()
 
-    def _take(self, unsent: set[Key]) -> list[tuple[int, bytes, int]]:
+    def _note_times(self, changed: Names) -> None:
+        for kind, names in changed.items():
+            since_ms, subscribed = self._since_ms[kind], self._channels.subscribers[kind]
+            for name in names:
+                if name in subscribed:
+                    since_ms.setdefault(name, self._changed_ms)
+                else:
+                    since_ms.pop(name, None)
+        self._changed_ms = inf
+
+    def _take(self, unsent: Names) -> list[tuple[int, bytes, int]]:
         counts, size = [], 0
-        while unsent and size < TOLD_BYTES_MAX:
-            kind, name = unsent.pop()
-            counts.append((kind.value, name, self._channels.count(kind, name)))
-            size += len(name) + _COUNT_BYTES
+        for kind, names in list(unsent.items()):
+            number, subscribers = kind.value, self._channels.subscribers[kind]
+            while names and size < TOLD_BYTES_MAX:
+                name = names.pop()
+                counts.append((number, name, len(subscribers.get(name, ()))))
+                size += len(name) + _COUNT_BYTES
+            if not names:
+                del unsent[kind]
         return counts
+
+
+def _size(names: Names) -> int:
+    return sum(map(len, names.values()))

@@ -1,6 +1,6 @@
 """The subscriptions of one connection, and what follows from them.
 
-Always true: `Services.channels` has the connection under exactly these names; the bytes kept here
+Always true: `Services.channels` has an open connection under exactly these names; the bytes kept here
 are counted in `ClientMemory`; a connection without subscriptions has `subscriptions` None.
 A RESP2 connection with subscriptions is in *subscriber mode*: messages look like replies there, so Redis
 allows few other commands.
@@ -12,6 +12,7 @@ a message reaches its subscribers at any node.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from redraft.accel.scan import key_slot
@@ -24,13 +25,15 @@ from redraft.server.pubsub.channels import ChannelKind, Channels
 from redraft.state.execute import find_command
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from redraft.server.sessions.services import Services
     from redraft.server.sessions.session import Session
 
 SUBSCRIPTION_COST = 128
 """Bytes that a subscription counts for, besides its name."""
+SLICE_NAMES = 4096
+"""A connection's subscriptions change by so many names in one tick, which takes about 10 ms."""
 ALLOWED = ids_of(lambda command: command.while_subscribed)
 """The commands that are allowed in subscriber mode."""
 CONFIRMED = ids_of(lambda command: command.while_subscribed and command.group == "pubsub")
@@ -73,39 +76,46 @@ def _channels_of(connection: Session) -> Channels:
     return front.sentinel_port.channels if connection.port is front.sentinel_port else front.channels
 
 
-def _confirmations(connection: Session, verb: bytes) -> Callable[[bytes, int], bytes]:
-    """Return a function that encodes a message for a name and a count: a subscription began or ended."""
+def in_slices(connection: Session, size: int, change: Callable[[slice], None], start: int = 0) -> None:
+    """Call `change` with the first slice of `size` names now, and with another one in each tick."""
+    end = start + SLICE_NAMES
+    change(slice(start, end))
+    if end < size:
+        connection.front.node.timers.in_next_tick(partial(in_slices, connection, size, change, end))
+
+
+def _confirmation(connection: Session, verb: bytes) -> bytes:
+    """Return the format of the message that confirms a name; it takes the length, the name and the count."""
     head = encode(Push((verb, b"", 0)), connection.proto).partition(b"$0\r\n")[0]
-    return lambda name, total: b"%b$%d\r\n%b\r\n:%d\r\n" % (head, len(name), name, total)
+    return head + b"$%d\r\n%b\r\n:%d\r\n"
 
 
 def add(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[bytes], group: int = 0) -> None:
     """Subscribe to names and confirm each to the client; doing so twice has no further effect."""
-    subscriptions = connection.subscriptions
-    if subscriptions is None:
-        subscriptions = connection.subscriptions = Subscriptions()
-    held, channels = subscriptions.names[kind], _channels_of(connection)
-    confirmation, total, grown = _confirmations(connection, verb), count(connection, kind), 0
-    confirmations = []
+    subscriptions = connection.subscriptions or Subscriptions()
+    confirmation, before = _confirmation(connection, verb), count(connection, kind)
+    held, added, confirmations = subscriptions.names[kind], [], []
     for name in names:
         if name not in held:
-            channels.add(kind, name, connection)
-            grown += len(name) + SUBSCRIPTION_COST
-            total += 1
+            added.append(name)
         held[name] = group
-        confirmations.append(confirmation(name, total))
-    _resize(connection, subscriptions, grown)
-    update_subscriber_mode(connection)
+        confirmations.append(confirmation % (len(name), name, before + len(added)))
+    _channels_of(connection).add(kind, added, connection)
+    _update(connection, subscriptions, _cost(added))
     connection.push(b"".join(confirmations))
 
 
 def remove(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[bytes]) -> None:
     """Unsubscribe from names, if there are such subscriptions, and confirm each to the client."""
-    confirmation, total = _confirmations(connection, verb), count(connection, kind)
-    confirmations = []
+    subscriptions = connection.subscriptions or Subscriptions()
+    confirmation, before = _confirmation(connection, verb), count(connection, kind)
+    held, removed, confirmations = subscriptions.names[kind], [], []
     for name in names:
-        total -= _remove(connection, kind, name)
-        confirmations.append(confirmation(name, total))
+        if held.pop(name, None) is not None:
+            removed.append(name)
+        confirmations.append(confirmation % (len(name), name, before - len(removed)))
+    _channels_of(connection).remove(kind, removed, connection)
+    _update(connection, subscriptions, -_cost(removed))
     connection.push(b"".join(confirmations))
 
 
@@ -114,30 +124,33 @@ def confirm_none(connection: Session, verb: bytes, kind: ChannelKind) -> None:
     connection.push(encode(Push((verb, None, count(connection, kind))), connection.proto))
 
 
-def _remove(connection: Session, kind: ChannelKind, name: bytes) -> bool:
-    """End a subscription; return whether there was one."""
-    subscriptions = connection.subscriptions
-    if subscriptions is None or name not in subscriptions.names[kind]:
-        return False
-    _channels_of(connection).remove(kind, name, connection)
-    del subscriptions.names[kind][name]
-    _resize(connection, subscriptions, -len(name) - SUBSCRIPTION_COST)
-    if not subscriptions.any:
-        connection.subscriptions = None
-        update_subscriber_mode(connection)
-    return True
-
-
 def forget(connection: Session) -> None:
     """End all subscriptions without telling the client."""
-    for kind in ChannelKind if connection.subscriptions is not None else ():
-        for name in names(connection, kind):
-            _remove(connection, kind, name)
+    if (subscriptions := connection.subscriptions) is not None:
+        for kind, held in subscriptions.names.items():
+            _leave(connection, kind, list(held))
+            held.clear()
+        _update(connection, subscriptions, -subscriptions.size)
 
 
-def _resize(connection: Session, subscriptions: Subscriptions, size: int) -> None:
-    subscriptions.size += size
-    connection.memory.buffered_bytes += size
+def _leave(connection: Session, kind: ChannelKind, names: list[bytes]) -> None:
+    """A closed connection drops its messages, so it can leave in slices.  One that was RESET cannot."""
+    channels = _channels_of(connection)
+    if connection.closed:
+        in_slices(connection, len(names), lambda some: channels.remove(kind, names[some], connection))
+    else:
+        channels.remove(kind, names, connection)
+
+
+def _cost(names: Collection[bytes]) -> int:
+    return sum(map(len, names)) + SUBSCRIPTION_COST * len(names)
+
+
+def _update(connection: Session, subscriptions: Subscriptions, grown_bytes: int) -> None:
+    subscriptions.size += grown_bytes
+    connection.memory.buffered_bytes += grown_bytes
+    connection.subscriptions = subscriptions if subscriptions.any else None
+    update_subscriber_mode(connection)
 
 
 # ---- subscriber mode ----
@@ -185,7 +198,7 @@ def end_migrated(front: Services) -> None:
         subscriptions = connection.subscriptions
         if subscriptions is None or not connection.port.cluster_enabled:
             continue
-        shard_channels = subscriptions.names[ChannelKind.SHARD]
+        shard_channels, ended = subscriptions.names[ChannelKind.SHARD], []
         for channel, group in list(shard_channels.items()):
             owner = front.leaders.group_of_slot[key_slot(channel)]
             if owner == group and group in here:
@@ -193,4 +206,6 @@ def end_migrated(front: Services) -> None:
             if owner in connection.port.scope():
                 shard_channels[channel] = owner
             elif isinstance(groups_serving(connection, (channel,)), bytes):
-                remove(connection, b"sunsubscribe", ChannelKind.SHARD, (channel,))
+                ended.append(channel)
+        if ended:
+            remove(connection, b"sunsubscribe", ChannelKind.SHARD, ended)
