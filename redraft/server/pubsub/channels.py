@@ -55,8 +55,8 @@ class Subscriber(Protocol):
 
 Subscribers = dict[Subscriber, None]
 """In the order of subscribing."""
-Names = defaultdict[ChannelKind, set[bytes]]
-"""Names by kind; a kind without names is absent."""
+Counts = defaultdict[ChannelKind, dict[bytes, int]]
+"""Numbers of subscribers by kind and name; a kind without names is absent."""
 
 
 class Channels:
@@ -72,8 +72,8 @@ class Channels:
     )
 
     def __init__(self) -> None:
-        self.changed: Names = defaultdict(set)
-        """The names whose counts have changed; the owner empties it."""
+        self.changed: Counts = defaultdict(dict)
+        """The counts that have changed; the owner empties it."""
         self.subscribers: dict[ChannelKind, dict[bytes, Subscribers]] = {kind: {} for kind in ChannelKind}
         self.wants_key_events: Callable[[bool], None] = lambda _wants: None
         """Called when the first name comes that keyspace notifications may reach, and when the last goes."""
@@ -83,21 +83,25 @@ class Channels:
 
     def add(self, kind: ChannelKind, names: Collection[bytes], subscriber: Subscriber) -> None:
         """Subscribe to distinct names; there must be no such subscriptions yet."""
-        by_name = self.subscribers[kind]
+        by_name, changed = self.subscribers[kind], {}
         for name in names:
-            by_name.setdefault(name, {})[subscriber] = None
-        self._note_change(kind, names, 1)
+            subscribers = by_name.setdefault(name, {})
+            subscribers[subscriber] = None
+            changed[name] = len(subscribers)
+        self._note_change(kind, changed, 1)
 
     def remove(self, kind: ChannelKind, names: Collection[bytes], subscriber: Subscriber) -> None:
         """Unsubscribe from distinct names; there must be such subscriptions."""
-        by_name = self.subscribers[kind]
+        by_name, changed = self.subscribers[kind], {}
         for name in names:
-            del by_name[name][subscriber]
-            if not by_name[name]:
+            subscribers = by_name[name]
+            del subscribers[subscriber]
+            changed[name] = len(subscribers)
+            if not subscribers:
                 del by_name[name]
-        self._note_change(kind, names, -1)
+        self._note_change(kind, changed, -1)
 
-    def _note_change(self, kind: ChannelKind, names: Collection[bytes], change: int) -> None:
+    def _note_change(self, kind: ChannelKind, names: dict[bytes, int], change: int) -> None:
         if not names:
             return
         self._subscriptions += change * len(names)

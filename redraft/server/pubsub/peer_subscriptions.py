@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from redraft.node.peers.peer_questions import PeerQuestions
     from redraft.node.peers.publisher import Publisher
     from redraft.server.clients.connection import Connection
-    from redraft.server.pubsub.channels import Channels, Names
+    from redraft.server.pubsub.channels import Channels, Counts
     from redraft.transport.reactor import Reactor
 
 TOLD_BYTES_MAX: Final = 256 << 10
@@ -46,7 +46,7 @@ Key = tuple[ChannelKind, bytes]
 class _Peer:
     """What has passed over one link."""
 
-    def __init__(self, link_id: int, unsent: Names) -> None:
+    def __init__(self, link_id: int, unsent: Counts) -> None:
         self.link_id = link_id
         self.unsent = unsent
         self.names: dict[int, set[bytes]] = {kind: set() for kind in ChannelKind}
@@ -155,8 +155,12 @@ class PeerSubscriptions:
         if peer in self._peers and self._peers[peer].link_id != link_id:
             self._forget(peer)
         if peer not in self._peers:
-            everything = {kind: set(names) for kind, names in self._channels.subscribers.items() if names}
-            self._peers[peer] = _Peer(link_id, defaultdict(set, everything))
+            everything = {
+                kind: dict(zip(names, map(len, names.values()), strict=True))
+                for kind, names in self._channels.subscribers.items()
+                if names
+            }
+            self._peers[peer] = _Peer(link_id, defaultdict(dict, everything))
 
     def _forget(self, peer: int) -> None:
         for kind, names in self._peers[peer].names.items():
@@ -216,7 +220,7 @@ class PeerSubscriptions:
         linked = self._questions.link_ids()
         for peer, link_id in linked.items():
             self._linked(peer, link_id)
-        changed, self._channels.changed = self._channels.changed, defaultdict(set)
+        changed, self._channels.changed = self._channels.changed, defaultdict(dict)
         releases, self._releases = self._releases, []
         self._note_times(changed)
         takes_all = self._takes_all()
@@ -227,7 +231,7 @@ class PeerSubscriptions:
                 known.unsent[kind] |= names
             is_due = known.unsent or releases or known.sends_all != takes_all
             while is_due and peer in linked and self._questions.has_room(peer):
-                counts = self._take(known.unsent)
+                counts = _take(known.unsent)
                 known.sends_all = takes_all or bool(known.unsent)
                 subject = Subscribed(counts, known.sends_all)
                 if not releases or _size(known.unsent) <= backlog:
@@ -246,28 +250,30 @@ class PeerSubscriptions:
             self._questions.ask(subjects, release, insists=bool(releases))
             self._reactor.wake()
 
-    def _note_times(self, changed: Names) -> None:
+    def _note_times(self, changed: Counts) -> None:
         for kind, names in changed.items():
-            since_ms, subscribed = self._since_ms[kind], self._channels.subscribers[kind]
-            for name in names:
-                if name in subscribed:
+            since_ms = self._since_ms[kind]
+            for name, count in names.items():
+                if count:
                     since_ms.setdefault(name, self._changed_ms)
                 else:
                     since_ms.pop(name, None)
         self._changed_ms = inf
 
-    def _take(self, unsent: Names) -> list[tuple[int, bytes, int]]:
-        counts, size = [], 0
-        for kind, names in list(unsent.items()):
-            number, subscribers = kind.value, self._channels.subscribers[kind]
-            while names and size < TOLD_BYTES_MAX:
-                name = names.pop()
-                counts.append((number, name, len(subscribers.get(name, ()))))
-                size += len(name) + _COUNT_BYTES
-            if not names:
-                del unsent[kind]
-        return counts
+
+def _take(unsent: Counts) -> list[tuple[int, bytes, int]]:
+    """Remove and return the counts for one message."""
+    counts, size = [], 0
+    for kind, names in list(unsent.items()):
+        number = kind.value
+        while names and size < TOLD_BYTES_MAX:
+            name, count = names.popitem()
+            counts.append((number, name, count))
+            size += len(name) + _COUNT_BYTES
+        if not names:
+            del unsent[kind]
+    return counts
 
 
-def _size(names: Names) -> int:
+def _size(names: Counts) -> int:
     return sum(map(len, names.values()))
