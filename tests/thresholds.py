@@ -55,6 +55,7 @@ SCALED_DOWN: dict[str, dict[str, object]] = {
     "keyspace.group_votes": {"PART_BYTES": 1000},
     "keyspace.keyspace": {"NAMED_KEYS_MAX": 1},
     "node.requests.large_writes": {"ARGUMENT_BYTES_MIN": 320, "PARTS_MAX": 2, "PART_BYTES": 128},
+    "node.requests.read_expiry": {"CHEAP_BYTES_MAX": 30},
     "node.requests.read_prefetch": {"SHORT_BYTES_MAX": 30},
     "node.requests.write_prefetch": {"HELD_BYTES_MIN": 40},
     "replica.proposals": {"KEPT_BYTES_MAX": 40},

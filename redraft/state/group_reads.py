@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from redraft.accel.words import encode_each
+from redraft.accel.words import encode_each, split_request
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE
@@ -24,6 +24,7 @@ from redraft.commands.transaction import Execute, without_counting
 NAME: Final = b"LOOKUP"
 NO_REPLY: Final = b""
 
+_HEAD: Final = b"*5\r\n" + bulk(b"REDRAFT") + bulk(NAME)
 _ERROR: Final = ord("-")
 
 
@@ -43,6 +44,11 @@ _decode_found: Final = msgspec.msgpack.Decoder(Found).decode
 def encode_lookup(index: int, command: bytes, keys: Sequence[bytes]) -> bytes:
     """Return the request."""
     return encode_request([b"REDRAFT", NAME, b"%d" % index, command, msgspec.msgpack.encode(keys)])
+
+
+def keys_of_lookup(request: bytes) -> list[bytes]:
+    """Return the keys of such a request, and none for any other."""
+    return _decode_keys(split_request(request)[4]) if request.startswith(_HEAD) else []
 
 
 def decode_found(reply: bytes) -> Found:

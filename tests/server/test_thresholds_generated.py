@@ -192,16 +192,17 @@ def stream_requests(seed: int) -> list[Words]:
 
 
 def bloom_requests(seed: int) -> list[Words]:
-    forms = """BF.RESERVE <key> 0.01 2 | BF.MADD <key> <item> <item> <item> | BF.ADD <key> <item> | BF.INFO <key>
-        BF.MEXISTS <key> <item> <item> | BF.SCANDUMP <key> 1 | COPY <key> <key> REPLACE | RENAME <key> <key>"""
+    forms = """BF.RESERVE <key> 0.01 2 | BF.MADD <key> <item> <item> <item> | BF.ADD <key> <item>
+        BF.MEXISTS <key> <item> <item> | BF.SCANDUMP <key> 1 | COPY <key> <key> REPLACE
+        BF.INFO <key> | RENAME <key> <key>"""
     return drawn_requests(seed, 40, forms, item="1 | 2 | 3 | 4 | 5 | " + "x" * 60)
 
 
 def keyspace_requests(seed: int) -> list[Words]:
     forms = """SET <key> <value> EX 9999 | MSET a <value> b <value> x <value> y 1 | SADD {a}s 1 2 3 <value>
         MSETEX 2 <key> <value> <key> <value> EX 9999 | SET <key> <value> IFEQ <value> GET | DIGEST <key>
-        KEYS * | KEYS ? | SCAN 0 COUNT 99 | DBSIZE | MOVE <key> 9 | COPY <key> <key> DB 9 | SWAPDB 0 9 | FLUSHDB
-        MGET a b c x y | EXISTS a b c x y | APPEND <key> <value> | DELEX <key> IFNE <value>"""
+        KEYS * | KEYS ? | SCAN 0 COUNT 99 | DBSIZE | MOVE <key> 9 | COPY <key> <key> DB 9 | SWAPDB 0 9
+        MGET a b c x y | EXISTS a b c x y | APPEND <key> <value> | DELEX <key> IFNE <value> | FLUSHDB"""
     return drawn_requests(seed, 40, forms, value="1 | " + "x" * 60)
 
 
