@@ -107,7 +107,7 @@ def known(words: Sequence[bytes], reply: bytes) -> bytes:
         return re.sub(rb":\d+", b":1", reply)
     reply = re.sub(rb":1[6-9]\d{11}\r\n", b":1700000000000\r\n", reply)
     if b"CLAIM" in words:
-        return streams.known(words, reply)
+        return streams.known(words, reply.replace(b":-", b":0"))  # Delivery counts may wrap round.
     return groups.known(words, types.known(words, reply))
 
 
