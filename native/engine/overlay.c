@@ -19,7 +19,7 @@ typedef struct {
     PyObject_HEAD
     batch batch;
     PyObject *table, *context, *slot_map, *clocks;
-    PyObject *calls, *fallback, *commands, *permits, *prefix;
+    PyObject *calls, *fallback, *commands, *permits, *prefix, *uses, *touching;
     buffer prefixed; /* the keys of the current command */
     int64_t visits_max, checked_bytes;
     bool is_busy;
@@ -140,11 +140,22 @@ static void add_prefix(overlay *o, request *r, slice *words) {
     }
 }
 
-static bool count_call(const overlay *o, PyObject *name) {
-    PyObject *before = PyDict_GetItem(o->calls, name);
+static bool increment(PyObject *counts, PyObject *name) {
+    PyObject *before = PyDict_GetItem(counts, name);
     PyObject *after = PyLong_FromLongLong(1 + (before ? PyLong_AsLongLong(before) : 0));
-    bool ok = after && PyDict_SetItem(o->calls, name, after) == 0;
+    bool ok = after && PyDict_SetItem(counts, name, after) == 0;
     Py_XDECREF(after);
+    return ok;
+}
+
+static bool count_call(const overlay *o, PyObject *name, const request *r) {
+    int touches = o->uses && o->touching ? PySet_Contains(o->touching, name) : 0;
+    bool ok = touches >= 0 && increment(o->calls, name);
+    for (int i = 0; ok && touches && i < r->key_count; i++) {
+        PyObject *key = new_bytes(r->keys[i].name);
+        ok = increment(o->uses, key);
+        Py_DECREF(key);
+    }
     return ok;
 }
 
@@ -158,7 +169,7 @@ static PyObject *execute_allowed(overlay *o, request *r, slice *words, PyObject 
     PyObject *clock = id && has_plain_keys(r) && is_permitted(o, id, r) ? earliest_clock(o, r) : NULL;
     if (clock && Py_SIZE(o->prefix)) add_prefix(o, r, words);
     if (clock) reply = execute_at(o, r, proto, clock);
-    if (reply != DECLINED && !count_call(o, name)) Py_CLEAR(reply);
+    if (reply != DECLINED && !count_call(o, name, r)) Py_CLEAR(reply);
     Py_DECREF(name);
     return reply;
 }
@@ -194,7 +205,7 @@ static PyObject *save(overlay *o, PyObject *Py_UNUSED(arguments)) {
 static int clear(overlay *o) {
     save_context(&o->batch);
     PyObject **all[] = {&o->context, &o->slot_map, &o->clocks, &o->calls, &o->fallback, &o->commands, &o->permits,
-                        &o->prefix};
+                        &o->prefix, &o->uses, &o->touching};
     for (size_t i = 0; i < sizeof all / sizeof *all; i++) Py_CLEAR(*all[i]);
     return 0;
 }
@@ -318,6 +329,8 @@ static PyMethodDef methods[] = {
 
 static PyMemberDef members[] = {
     {"fallback", T_OBJECT_EX, offsetof(overlay, fallback), 0, NULL},
+    {"uses", T_OBJECT_EX, offsetof(overlay, uses), 0, NULL},
+    {"touching", T_OBJECT_EX, offsetof(overlay, touching), 0, NULL},
     {0},
 };
 

@@ -190,6 +190,9 @@ class Overlay:
     """Executes commands on a cache, for one workspace.  It must be closed: its references may be a cycle."""
 
     fallback: Callable[[int, list[bytes]], bytes]
+    touching: frozenset[bytes]
+    uses: dict[bytes, int]
+    """`call` counts here the keys of the commands whose names are in `touching`."""
 
     def __init__(
         self,

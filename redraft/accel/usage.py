@@ -19,7 +19,7 @@ from redraft.accel.pyscan import key_slot, words_and_keys
 
 CELL_BYTES: Final = 8
 COUNTER_MAX: Final = 255
-_COUNTER_NEW: Final = 5
+COUNTER_NEW: Final = 5
 _BUCKET_CELLS: Final = 8
 _QUEUED_AT: Final = 4
 _U32: Final = (1 << 32) - 1
@@ -91,13 +91,18 @@ def record_uses_python(table: bytearray, uses: bytes, slots: bytes, rules: Rules
             if slot >= len(slots) or not slots[slot]:
                 continue
             at, mark = _find(cells, crc, slot, rules)
-            counter = _COUNTER_NEW
+            counter = COUNTER_NEW
             if rules.by_frequency and cells[at] >> 40 == mark:
-                counter, seed = _counter(cells[at], rules), (seed * 1664525 + 1013904223) & _U32
-                odds = max(0, counter - _COUNTER_NEW) * rules.log_factor + 1
-                counter += counter < COUNTER_MAX and seed <= _U32 // odds
+                counter, seed = count_use(_counter(cells[at], rules), rules.log_factor, seed)
             cells[at] = mark << 40 | counter << 32 | rules.clock
     return seed
+
+
+def count_use(counter: int, log_factor: int, seed: int) -> tuple[int, int]:
+    """Return a counter after one more use, and the next random seed."""
+    seed = (seed * 1664525 + 1013904223) & _U32
+    odds = max(0, counter - COUNTER_NEW) * log_factor + 1
+    return counter + (counter < COUNTER_MAX and seed <= _U32 // odds), seed
 
 
 def scores_of_python(table: bytearray, keys: list[bytes], rules: Rules) -> list[int]:

@@ -19,7 +19,7 @@ from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.databases import prefix_of, split_database
 from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.base.resp import CommandError, encode_request
-from redraft.commands.context import Context
+from redraft.commands.context import Context, Usage
 from redraft.commands.reply import NIL, bulk, bulk_array, integer
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.engine.interface import Bounds, MemberMap
@@ -67,6 +67,10 @@ class Query(msgspec.Struct, array_like=True, tag=True):
         """Return the answer; raises ConflictError."""
         raise NotImplementedError
 
+    def execute(self, ctx: Context, index: int) -> Any:
+        """Return the answer to a request.  A query that needs more than the keyspace has only this method."""
+        return self.read(ctx.keyspace, index)
+
 
 class Records(Query):
     """The records of `keys`, also expired ones, on the condition that `checked` pass `check_key`.
@@ -96,6 +100,19 @@ class HasChanged(Query):
 
     def read(self, keyspace: Keyspace, _index: int) -> bool:
         return keyspace.has_changed(key_slot(self.key), self.key, self.since)
+
+
+class KeyUse(Query):
+    """The idle time and the frequency of a key; nodes know this query from `RELEASE_0_4` on."""
+
+    key: bytes
+
+    def execute(self, ctx: Context, _index: int) -> tuple[int | None, int | None]:
+        return self.look_up(ctx.usage) if ctx.usage is not None else (0, None)
+
+    def look_up(self, usage: Usage) -> tuple[int | None, int | None]:
+        """Return what a node knows."""
+        return usage.idle_seconds(self.key), usage.frequency(self.key)
 
 
 class _MemberQuery(Query):
@@ -151,7 +168,7 @@ class WholeKeyspace(Query):
     clock_ms: int
     """The reader's time, or NOW."""
 
-    def execute(self, ctx: Context) -> bytes:
+    def execute(self, ctx: Context, _index: int) -> bytes:
         """Return the reply; it needs a clock, so only a request can ask for it."""
         keyspace = ctx.keyspace
         votes, keyspace.transactions = keyspace.transactions, GroupVotes()  # or SCAN stops at the own locks
@@ -198,7 +215,7 @@ class Answer(msgspec.Struct, array_like=True):
 
 
 _decode_query: Final = msgspec.msgpack.Decoder(
-    Records | HasChanged | MemberValues | MemberRange | MemberCount | WholeKeyspace
+    Records | HasChanged | KeyUse | MemberValues | MemberRange | MemberCount | WholeKeyspace
 ).decode
 _decode_answer: Final = msgspec.msgpack.Decoder(Answer).decode
 
@@ -224,7 +241,7 @@ def fetch(ctx: Context, words: list[bytes]) -> bytes:
     if index == NOW:
         index = ctx.keyspace.index
     try:
-        found = query.execute(ctx) if isinstance(query, WholeKeyspace) else query.read(ctx.keyspace, index)
+        found = query.execute(ctx, index)
     except ConflictError:
         return CHANGED
     return bulk(msgspec.msgpack.encode(Answer(index, ctx.now_ms, ctx.clock_offset_ms, found)))

@@ -42,6 +42,7 @@ from redraft.state.stored_reads import ALL_KEYS, NOW, WholeKeyspace
 from redraft.state.write_sets import KeyWrite
 from redraft.topology.slots import SLOTS
 from redraft.transactions.read_set import ReadSet
+from redraft.transactions.workspace_usage import WorkspaceUsage
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -61,6 +62,7 @@ _WEIGHTS: Final = SlotWeights()
 """All workspaces write to them, and nobody reads them."""
 _MODIFIED: Final = SlotNumbers()
 """C writes to `Keyspace.modified`, which no workspace reads."""
+_TOUCHING: Final = frozenset(name for name, row in COMMANDS_BY_NAME.items() if not row.no_touch)
 
 Call = Callable[[int, list[bytes]], bytes]
 """Takes the protocol and the words of a command, and returns its reply."""
@@ -123,6 +125,9 @@ class Workspace:
             limits = native_limits(node.semantics, settings), REQUEST_STEPS_MAX
             groups = reads.slot_map, reads.local_clocks
             self._overlay = Overlay(engine.table, context, *limits, *groups, self._calls_in_c)
+        self.usage = context.usage = WorkspaceUsage(node, reads, seed)
+        if self._overlay is not None:
+            self._overlay.uses, self._overlay.touching = self.usage.uses, _TOUCHING
 
     def close(self) -> None:
         """Forget the writes; what was read and counted is kept."""

@@ -56,7 +56,8 @@ def test_scan_table_marks_keyspace_commands_as_local() -> None:
     """So the node handles them first."""
     kinds = {facts[0]: facts[1] for facts in scan_table()}
     assert kinds[b"dbsize"] == kinds[b"ping"] == CommandKind.LOCAL
-    assert kinds[b"get"] == kinds[b"object"] == CommandKind.READ
+    assert kinds[b"get"] == kinds[b"xinfo"] == CommandKind.READ
+    assert kinds[b"object"] == CommandKind.LOCAL
     assert kinds[b"set"] == CommandKind.WRITE
 
 

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
+from redraft.accel.words import split_request
+from redraft.node.requests.write_path import WritePath
 from redraft.replica import request_batch
+from redraft.replica.apply import Applier
+from redraft.state.group_reads import encode_lookup
 from tests.node.cluster_in_memory import Cluster
 from tests.node.test_engines import Mixed
 from tests.node.test_snapshot_scheduler import keys, led_where_it_belongs
@@ -44,6 +49,26 @@ def test_read_of_expired_keys_does_not_wait_for_earlier_ones(cluster: Cluster, r
     keyspace = cluster.nodes[2].replicas[1].applier.keyspace
     assert EARLIER - 50 < keyspace.key_count <= EARLIER
     assert keyspace.expired_keys == EARLIER + len(LATE) - keyspace.key_count
+
+
+def test_part_of_a_read_over_several_groups_does_not_wait_for_earlier_keys(cluster: Cluster) -> None:
+    request = encode_lookup(cluster.nodes[1].replicas[1].raft.last_index, b"GET", LATE)
+    assert cluster.call(2, split_request(request), write=False)[0].startswith(b"$")
+    assert keys(cluster, 1) > EARLIER - 50
+
+
+def test_read_of_many_keys_is_not_repeated_while_their_removal_is_under_way(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("redraft.node.requests.read_expiry.EXPIRE_KEYS_MAX", 4)
+    with patch.object(Applier, "read", autospec=True, side_effect=Applier.read) as tries:
+        with monkeypatch.context() as delayed:
+            delayed.setattr(WritePath, "forward", lambda *_: None)
+            read = cluster.ask(2, [b"EXISTS", *LATE * 10], write=False)
+            for _ in range(10):
+                cluster.call(1, [b"INCR", b"other"], write=True)
+        assert cluster.run(1000, until=lambda: read.replies == [b":0\r\n"])
+    assert tries.call_count <= 3
 
 
 def test_read_without_keys_waits_for_all_expired_ones(cluster: Cluster) -> None:

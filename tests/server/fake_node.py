@@ -6,6 +6,7 @@ import dataclasses
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
+from types import SimpleNamespace
 from typing import Any
 
 from redraft.base.config import Config
@@ -237,6 +238,8 @@ class FakeNode:
 
     def is_group_over_memory(self, _group: int) -> bool:
         return self.is_over_memory
+
+    key_usage = SimpleNamespace(flush=lambda: None, idle_seconds=lambda _key: 0, frequency=lambda _key: None)
 
     def keys_used(self, uses: bytes) -> None:
         pass

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from redraft.accel.words import split_request
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.generic.data_types import DATA_TYPES
 from redraft.commands.table.bitmaps import BITMAPS
@@ -61,6 +62,8 @@ BLOCKING_COMMANDS = ids_of(lambda command: command.is_blocking)
 CONTAINERS = ids_of(lambda command: command.subcommands)
 """Ids of the commands that have subcommands."""
 
+OBJECT = COMMAND_IDS[b"object"]
+
 assert len(COMMAND_IDS) == len(COMMANDS), "a command is in the table twice"
 
 
@@ -72,17 +75,22 @@ def find_row(words: Sequence[bytes]) -> Command | None:
     return command
 
 
+def reads_usage(number: int, request: bytes) -> bool:
+    """Whether a request for a command id asks when or how often a key was used, which no entry can tell."""
+    return number == OBJECT and b"".join(split_request(request)[1:2]).lower() in {b"freq", b"idletime"}
+
+
 def scan_table() -> list[tuple[bytes, int, int, int, int, int]]:
     """Return the table for `accel.scan.configure`: (name, kind, arity, first, last, step) by id.
 
-    Commands on the whole keyspace, blocking commands and those that name databases have the kind LOCAL here,
-    so that the node handles them first. Commands in `MOVABLE_KEY_COMMANDS` have no keys here, so that the
-    node finds their keys.
+    Commands on the whole keyspace, blocking commands, OBJECT and those that name databases have the kind
+    LOCAL here, so that the node handles them first. Commands in `MOVABLE_KEY_COMMANDS` have no keys here, so
+    that the node finds their keys.
     """
     return [(command.name, _scan_kind(command), command.arity, *command.routing_keys) for command in COMMANDS]
 
 
 def _scan_kind(command: Command) -> CommandKind:
     node_first = command.all_groups or (command.is_blocking and not command.has_movable_keys)
-    node_first |= command.databases is not None
+    node_first |= command.databases is not None or command is COMMANDS[OBJECT]
     return CommandKind.LOCAL if node_first else command.kind

@@ -215,7 +215,7 @@ class _Upload:
             b"$%d\r\n%b\r\n" % (len(word), word)
             for word in (b"%d" % self._command.slot, name, b"%d" % offset)
         )
-        part = memoryview(self._request.data)[start:end]
+        part = self._request.data[start:end]  # A view might outlive this call, and make `lazy_free` fail.
         self._pending += 1
         data = b"".join((head, b"$%d\r\n" % len(part), part, b"\r\n"))
         self._large.send(self._request, data, self._part_done)
@@ -236,7 +236,7 @@ class _Upload:
             self._executed([self._failure])
             return
         uploaded = {upload.position for upload in self._uploads}
-        data = memoryview(self._request.data)
+        data = self._request.data
         words = [
             b"" if position in uploaded else bytes(data[start:end])
             for position, (start, end) in enumerate(self._command.arguments)

@@ -549,7 +549,10 @@ class ReadPath:
                 [request for request, _clock in queue.expired], self._context.request_clock.now_ms()
             )
         for request, clock_ms in queue.take_expired():
-            self._execute_batch(replica, ReadBatch(0, [request], clock_ms=clock_ms))
+            if self._expiry.is_worth_retrying(request):
+                self._execute_batch(replica, ReadBatch(0, [request], clock_ms=clock_ms))
+            else:
+                queue.expired.append((request, clock_ms))
         if queue.expired:
             self._expiry.request(replica, queue.expired)
 

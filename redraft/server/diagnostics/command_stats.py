@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final
 
-from redraft.accel.usage import KeyRanges, count_commands, notable_replies, uses_of
+from redraft.accel.usage import KeyRanges, count_commands, notable_replies
 from redraft.base.resp import encode_request
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.reply import NULL_ARRAY
@@ -165,7 +165,7 @@ class CommandStats:
         hits, misses = workspace.lookups
         self.offsets["keyspace_hits"] += hits
         self.offsets["keyspace_misses"] += misses
-        self._node.keys_used(uses_of(list(workspace.engine.stored)))
+        workspace.usage.record()
 
     def count_lookups(self, hits: int, missed: list[bytes]) -> None:
         """Count the keys of a read that no group has counted."""

@@ -7,6 +7,9 @@ A `CommandDispatcher` takes the commands of one scan in order and builds pipelin
 changes what later ones mean, or that sends requests of its own, is executed alone: after the replies to all
 earlier commands, and before any later one starts.  With `ordered_pipelines` a pipeline also ends where the
 group changes.
+
+The keys of a pipeline count as used when it begins, and its writes take its reads into the log.  So OBJECT
+IDLETIME and OBJECT FREQ begin a new pipeline, which ends before the next command that uses a key.
 """
 
 from __future__ import annotations
@@ -27,7 +30,9 @@ from redraft.commands.table.all_commands import (
     BLOCKING_COMMANDS,
     COMMANDS,
     MOVABLE_KEY_COMMANDS,
+    OBJECT,
     ids_of,
+    reads_usage,
     scan_table,
 )
 from redraft.commands.table.unsupported import missing_command
@@ -53,7 +58,7 @@ Alone = Callable[[], None]
 HTTP_WORDS = frozenset((b"post", b"host:"))
 """How an HTTP request begins that has a body, and the header that all requests of a browser have."""
 
-_SLOW_IN_SCAN = BLOCKING_COMMANDS | ids_of(lambda command: command.databases)
+_SLOW_IN_SCAN = BLOCKING_COMMANDS | ids_of(lambda command: command.databases) | {OBJECT}
 """Commands for groups that are slow to the scanner, so that they come here."""
 
 _PLAIN = frozenset(
@@ -63,6 +68,7 @@ _PLAIN = frozenset(
 )
 """Commands that need no decision once a scan has found their group."""
 
+_USING_NO_KEY = ids_of(lambda command: command.no_touch) | {OBJECT}
 
 TOGETHER_MAX = 64
 """Commands of a pipeline, with keys in several groups, that are executed together."""
@@ -137,9 +143,14 @@ class CommandDispatcher:
     def _next_pipeline(self, connection: Session) -> MixedPipeline | None:
         pipeline: MixedPipeline | None = None
         found, is_ordered = self._found, connection.clients.config.ordered_pipelines
-        takes_runs = not (is_ordered or self._is_suspect) and len(self._data) < LONG_REQUEST_BYTES
+        inspects = not self.done and self._is_at_usage_read()
+        if inspects:
+            connection.front.node.key_usage.flush()  # Another node may answer.
+        takes_runs = not (is_ordered or self._is_suspect or inspects) and len(self._data) < LONG_REQUEST_BYTES
         while self._next < len(found):
             end, number, kind, slot, argc, group = found[self._next : self._next + COMMAND_FIELDS]
+            if (number not in _USING_NO_KEY) if inspects else (number == OBJECT and self._is_at_usage_read()):
+                break
             if takes_runs and group > 0 and number in _PLAIN:
                 pipeline = self._take_run(connection, pipeline)
                 takes_runs = self._offset >= end  # if not, none of this pipeline is worth another look
@@ -233,6 +244,11 @@ class CommandDispatcher:
                 query = RouteQuery(slot, group, kind == KIND_WRITE, connection.readonly, connection.audience)
                 _route(pipeline, connection, request, number, query)
         return pipeline
+
+    def _is_at_usage_read(self) -> bool:
+        end, number = self._found[self._next : self._next + 2]
+        is_executed = number == OBJECT and self._connection.transaction is None
+        return is_executed and reads_usage(number, self._data[self._offset : end])
 
     def _take_run(self, connection: Session, pipeline: MixedPipeline | None) -> MixedPipeline | None:
         """Take the plain commands that come next, unless the session needs a look at each."""

@@ -46,6 +46,8 @@ class DispatchedCalls:
             else:
                 self._executed += requests
                 self._stored += [queued.request for queued in commands]
+            if connection.transaction.has_scripts or connection.transaction.reads_usage:
+                self._stored.clear()  # It is executed alone, and its workspace counts the uses.
         self._add_executed(sent, stored, connection.database)
         if number in MOVABLE_KEY_COMMANDS and number not in CALLS and not connection.no_touch:
             connection.front.node.keys_used(uses_of(ClientCommand(stored, 2).keys))

@@ -34,7 +34,8 @@ from redraft.commands.errors import (
     wrong_arity,
 )
 from redraft.commands.reply import NULL_ARRAY, array
-from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of
+from redraft.commands.semantics import RELEASE_0_2
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of, reads_usage
 from redraft.commands.table.unsupported import missing_command
 from redraft.keyspace.budget import too_much_memory
 from redraft.server.access.logins import NO_LOGIN
@@ -99,6 +100,7 @@ def runs_alone(connection: Session, number: int, argc: int) -> bool:
     return (
         len(groups) > 1
         or SEVERAL in groups
+        or transaction.reads_usage
         or any(command.handler is not None for command in transaction.commands)
     )
 
@@ -177,6 +179,7 @@ def _queue(connection: Session, command: ScannedCommand) -> bytes:
         transaction.slots.add(slot)
     transaction.is_on_whole_keyspace |= COMMANDS[number].all_groups
     transaction.has_scripts |= number in scripts.CALLS
+    transaction.reads_usage |= reads_usage(number, request) and connection.front.node.semantics >= RELEASE_0_2
     transaction.write |= COMMANDS[number].kind is CommandKind.WRITE
     multi.enqueue(connection, QueuedCommand(request, None, command.sent, transaction.database))
     return QUEUED
@@ -307,7 +310,8 @@ def _take_transaction(connection: Session) -> _Execution | bytes:
         groups |= watched.groups
     if 0 in groups:
         return error(SLOT_UNSERVED)
-    if transaction.has_scripts and SEVERAL in groups:
+    may_combine = connection.port.splits_commands or len(transaction.slots) == len(groups) == 1
+    if (transaction.has_scripts and SEVERAL in groups) or (transaction.reads_usage and may_combine):
         return _Execution(SEVERAL, b"", True, transaction.commands, watched, has_scripts=True)
     if len(groups) > 1 or SEVERAL in groups:
         locks = transaction.write or watched is not None or transaction.is_on_whole_keyspace

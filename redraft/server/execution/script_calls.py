@@ -31,15 +31,17 @@ CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 class _Caller:
     """Implements `redraft.server.scripts.calls.Caller`, with the rights that the user had at the start."""
 
-    __slots__ = ("_connection", "_user", "is_checked", "permits")
+    __slots__ = ("_connection", "_user", "is_checked", "no_touch", "permits")
 
     def __init__(self, connection: Session) -> None:
         assert connection.user is not None
         self._connection = connection
         self._user = connection.user
         self.permits = None if self._user.may_do_everything else self._user.permits
+        self.no_touch = connection.no_touch
         self.is_checked = bool(
             connection.is_checked
+            or connection.no_touch
             or connection.tracking is not None
             or connection.front.monitors
             or connection.port.role != "master"

@@ -34,7 +34,9 @@ class Caller(Protocol):
     """The client of a script."""
 
     is_checked: bool
-    """False: only its user's rules restrict it, its port may write, and nobody observes it."""
+    """False: only its user's rules restrict it, its port may write, and it is not observed or `no_touch`."""
+    no_touch: bool
+    """Whether it has set CLIENT NO-TOUCH."""
     permits: tuple[Permit, ...] | None
     """Some of what these rules allow; None: they allow everything."""
 
@@ -135,7 +137,7 @@ class Call(_Job):
 
 
 class Transaction(_Job):
-    """The commands between MULTI and EXEC, of which at least one is a call."""
+    """The commands between MULTI and EXEC, of which at least one is a call or reads usage statistics."""
 
     __slots__ = ("calls", "commands", "watched")
 

@@ -100,12 +100,20 @@ class ScriptHost(Host):
         for call in job.calls:
             if call.is_unavailable:  # no transaction goes on without it
                 return Failed(call.failure)
+        self._caller = job.caller
         return self._run_commands(job.commands, job.watched)
 
     def _run_command(self, command: Call | ClientCommand) -> bytes:
         if isinstance(command, Call):
             return command.failure or self.run_call(command, self._node.now_ms())
+        self._count_uses(command.row.resolve(command.words), command.words)
         return super()._run_command(command)
+
+    def _count_uses(self, command: Command, words: list[bytes]) -> None:
+        if not (command.no_touch or self._caller.no_touch):
+            uses = self._workspace.usage.uses
+            for at in command.key_positions(words):
+                uses[words[at]] += 1
 
     def run_call(self, call: Call, now_ms: float) -> bytes:
         """Return the reply to a call that has its program; raises what the workspace does."""
@@ -188,6 +196,7 @@ class ScriptHost(Host):
         except CommandError as refused:
             return refused.reply
         if command.kind is not CommandKind.LOCAL:
+            self._count_uses(command, words)
             return self._workspace.execute(command, words, proto, in_script=True)
         if command.name == b"time":
             microseconds = int(self._node.wall_ms() * 1000)

@@ -51,6 +51,7 @@ class Transaction:
         "has_scripts",
         "is_on_whole_keyspace",
         "keyless_group",
+        "reads_usage",
         "sent_size",
         "size",
         "slot_map",
@@ -68,7 +69,8 @@ class Transaction:
         self.slots: set[int] = set()
         self.keyless_group = 0
         self.write = False
-        self.has_scripts = False
+        self.has_scripts = self.reads_usage = False
+        """With either, it runs like a script, which counts the uses of its keys one by one."""
         self.is_on_whole_keyspace = False
         """Whether one of the commands is FLUSHALL, DBSIZE or the like."""
         self.size = self.sent_size = 0
