@@ -6,14 +6,16 @@ import io
 import shutil
 import sys
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from redraft.base.address import Address
+from redraft.base.resp import encode_request
 from redraft.cli.main import INTERRUPTED, run
-from redraft.commands.semantics import OLDEST, RELEASE_0_3
+from redraft.commands.semantics import OLDEST, RELEASE_0_3, RELEASE_0_4
 from redraft.engine.cached_disk_engine import open_disk_engine
 from redraft.engine.registry import opener
 from redraft.keyspace.keyspace import Keyspace
@@ -28,6 +30,7 @@ from redraft.replica.apply import Applier
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier, topology_request
+from redraft.replica.witness import Incident
 from redraft.snapshot.format import Header
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slots import slots_in
@@ -306,4 +309,16 @@ def test_slots_without_a_copy_need_an_option(path: Path, capsys: pytest.CaptureF
     assert run(["recover", "--dir", str(path), "--yes"]) == 1
     assert "missed the migration of slots 8000-8191" in capsys.readouterr().err
     assert run(["recover", "--dir", str(path), "--yes", "--lose-groups"]) == 0
+    assert run(["recover", "--dir", str(path), "--yes"]) == 0
+
+
+def test_recover_leaves_out_a_request_that_the_group_has_skipped(path: Path) -> None:
+    """A step of a migration makes `recover` replay the log.  This one would leave slots without a group."""
+    request = encode_request([b"REDRAFT", b"MOVE", b"DROP", b"0", b"0-9"])
+    batch = encode_batch(1, 1, 1, 1, True, [mark(1, 2)], [request])
+    payload = encode_payload(CLOCK_MS, 0, False, [batch], RELEASE_0_4)
+    log_entries(path, 1, [Entry(1, 1, EntryKind.BATCHES, payload)], HardState(1, 1))
+    assert run(["recover", "--dir", str(path), "--yes"]) == 1
+    with closing(DataDirectory.open(path)) as directory:
+        directory.save(replace(directory.identity, incidents=(Incident(1, 1, 0, skipped=(1,)),)))
     assert run(["recover", "--dir", str(path), "--yes"]) == 0

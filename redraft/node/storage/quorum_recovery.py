@@ -44,6 +44,7 @@ from redraft.node.storage.replica_loader import align_log
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.replica.apply import Applier
+from redraft.replica.crash_guard import CrashGuard
 from redraft.replica.request_batch import decode_header, decode_split, encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import (
     SnapshotLoader,
@@ -53,6 +54,7 @@ from redraft.replica.snapshot_conversion import (
     stored_ownership,
 )
 from redraft.replica.topology_applier import TopologyApplier, topology_request
+from redraft.replica.witness import Witness
 from redraft.snapshot.format import Header
 from redraft.snapshot.store import SnapshotStore
 from redraft.state.splits import Action
@@ -232,6 +234,7 @@ def _holding(
         )
     else:
         applier = Applier(Keyspace(HashEngine(), slots), None)
+    applier.guard = CrashGuard(Witness(incidents=directory.identity.incidents), group)
     with closing(applier.keyspace.engine):
         _replay(applier, group, view, store)
     return Holding(
