@@ -141,7 +141,12 @@ class CrashLoops:
         now = {*raft.configuration_at(raft.commit_index).nodes, *raft.configuration.nodes}
         gone = {node for node in then - now if self._has_no_replica(node, group)}
         (entry,) = raft.log.slice(index, index + 1, 0)
-        clock_ms = decode_header(entry.data).clock_ms if entry.kind == EntryKind.BATCHES else 0
+        header = decode_header(entry.data) if entry.kind == EntryKind.BATCHES else None
+        is_witnessed = (
+            header is not None
+            and header.version >= RELEASE_0_4  # After a rollback, release 0.3 applies entries without a note.
+            and header.clock_ms - replica.applier.clock_offset_ms > incident.doubt_until_ms
+        )
         return SetAside(
             index,
             incident.round,
@@ -149,7 +154,7 @@ class CrashLoops:
             suspect.is_branch,
             suspect.command or f"{EntryKind(entry.kind).name.lower()} entry",
             ahead=min(self._progress.nodes_at(group, index), default=0),
-            has_doubt=bool(gone) or clock_ms - replica.applier.clock_offset_ms <= incident.doubt_until_ms,
+            has_doubt=bool(gone) or not is_witnessed,
             members=sorted(then - gone),
             newcomers=sorted(now - then),
         )

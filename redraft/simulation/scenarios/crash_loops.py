@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 from redraft.base.resp import CommandError
+from redraft.commands.semantics import NEWEST, RELEASE_0_3
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 from redraft.simulation.workloads.planted_bug import GROUP, PlantedBug
@@ -152,6 +153,23 @@ def applied_request_crashes_at_replay(stage: Stage) -> None:
         power = loop.rng.random() < 0.5
         for number in NODES:
             stage.restart(number, power=power)
+        loop.until_set_aside(NODES)
+        loop.run(PATIENCE_STEPS, loop.decide)
+        loop.bug.crashes.clear()
+        loop.until_past(NODES, partial(loop.decide, skips=False))
+
+
+@scenario(Shape(groups=2, old_nodes=NODES, old_semantics=RELEASE_0_3))
+def request_was_applied_during_rollback(stage: Stage) -> None:
+    """Release 0.3 acknowledges the request without a note in the witness.  It is not skipped later."""
+    with _crash_loop(stage, ()) as loop:
+        loop.poison()
+        loop.run(PATIENCE_STEPS)
+        loop.bug.crashes.update(NODES)
+        for number, machine in stage.cluster.machines.items():
+            stage.cluster.kill(number, power=False)
+            machine.witness.reset(0)
+            machine.semantics = NEWEST
         loop.until_set_aside(NODES)
         loop.run(PATIENCE_STEPS, loop.decide)
         loop.bug.crashes.clear()
