@@ -17,10 +17,11 @@ import msgspec
 
 from redraft.base.databases import DATABASES_MAX, has_prefix
 from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
-from redraft.base.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
+from redraft.base.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_MIN, VALUE_BYTES_MAX
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.engine.hash_engine import HashEngine
+from redraft.keyspace.budget import EXCEEDED, UNLIMITED
 from redraft.keyspace.keyspace import Keyspace
 from redraft.state.execute import execute_batch
 from redraft.topology.slots import SLOTS
@@ -42,26 +43,34 @@ class Capacity(NamedTuple):
     memory_bytes: float = math.inf
     semantics: int = NEWEST
     settings: EntrySettings = DEFAULT_SETTINGS
+    request_memory: int = UNLIMITED
+    """This is known only if it is set, because the default depends on the free memory during the load."""
 
     @classmethod
     def of(cls, client: Client, new_settings: Mapping[str, str]) -> Capacity:
         """Ask a node, and assume that the others are like it.  `new_settings` will be set before the load."""
-        listed, report = client.call_in(0, [("CONFIG", "GET", "*"), ("REDRAFT", "STATUS")])
+        [listed] = client.call_in(0, [("CONFIG", "GET", "*")])
         names = [name.decode().replace("-", "_") for name in listed[::2]]
         config = {**dict(zip(names, listed[1::2], strict=True)), **new_settings}
-        status = msgspec.json.decode(report)
-        replicas = min(len(group["voters"]) for group in status["groups"])
-        node_bytes = int(config["maxmemory"]) if config["engine"] == b"hash" else 0
         encodings: dict[str, Any] = {
             name: int(config[name]) for name in config.keys() & EntrySettings._fields
         }
-        return cls(
+        capacity = cls(
             int(config["databases"]),
             int(config["proto_max_bulk_len"]),
             int(config["client_query_buffer_limit"]),
-            node_bytes * len(status["nodes"]) // replicas or math.inf,
-            status.get("semantics", OLDEST),
-            EntrySettings(**encodings),
+            settings=EntrySettings(**encodings),
+            request_memory=max(int(config.get("request_memory", 0)) or UNLIMITED, REQUEST_MEMORY_BYTES_MIN),
+        )
+        [report] = client.pipeline_in(0, [("REDRAFT", "STATUS")])
+        if isinstance(report, Exception) and str(report).startswith("NOPERM"):
+            return capacity  # Loading keys does not need this permission.
+        status = msgspec.json.decode(client.checked(report))
+        replicas = min(len(group["voters"]) for group in status["groups"])
+        node_bytes = int(config["maxmemory"]) if config["engine"] == b"hash" else 0
+        return capacity._replace(
+            memory_bytes=node_bytes * len(status["nodes"]) // replicas or math.inf,
+            semantics=status.get("semantics", OLDEST),
         )
 
     def check_database(self, database: int) -> None:
@@ -119,7 +128,12 @@ class Rehearsal:
             ctx = Context(Keyspace(engine, range(SLOTS), (0, 0, 0)))
             ctx.keyspace.settings = self._capacity.settings
             for owners, requests in pipelines(records, self._on_command):
-                ctx.begin(now_ms=int(1000 * time.time()), write=True, version=semantics)
+                ctx.begin(
+                    now_ms=int(1000 * time.time()),
+                    write=True,
+                    version=semantics,
+                    memory_bytes_max=self._capacity.request_memory,
+                )
                 replies = execute_batch(ctx, requests, [(len(owners), 2)])
                 for record, reply in zip(owners, replies, strict=True):
                     if reply.startswith(b"-"):
@@ -134,6 +148,10 @@ class Rehearsal:
         """Return the error for a reply, unless a closer look at the value raises a more exact one."""
         for _ in commands_for(record):
             pass
+        if EXCEEDED in reply and reply.startswith(b"-OOM"):
+            return TransferError(
+                f"The key {quoted(record.key)} exceeds the request budget: raise request-memory."
+            )
         if semantics < NEWEST:
             self._load([record], NEWEST)
             return TransferError(

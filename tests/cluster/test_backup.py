@@ -113,9 +113,21 @@ def test_verify_and_restore_agree_before_anything_is_deleted(tmp_path, capsys, m
         assert (said.count("'document' is beyond a limit"), "intact" in said) == (2, False)
         node.call("ACL", "SETUSER", "default", "-restore")
         assert (at(node, "restore", backup, "--flush"), node.call("DBSIZE")) == (1, 2)
-        node.call("ACL", "SETUSER", "default", "+@all")
+        node.call("ACL", "SETUSER", "default", "+@all", "-redraft")
         assert at(node, "restore", backup, "--flush") == 0
         assert (node.call("KEYS", "*"), node.call("ACL", "LIST")) == ([b"document"], users)
+
+
+@pytest.mark.slow
+def test_a_document_beyond_request_memory_is_refused_before_the_flush(tmp_path, capsys):
+    backup = str(tmp_path / "backup")
+    with Cluster(tmp_path, size=1) as cluster, client_of(cluster.nodes[0].port) as node:
+        node.call("JSON.SET", "saved", "$", "[" + "{}," * 100_000 + "{}]")
+        assert at(node, "backup", backup) == 0
+        node.call("RENAME", "saved", "later")
+        node.call("CONFIG", "SET", "request-memory", "16mb")
+        assert (at(node, "restore", backup, "--flush"), node.call("KEYS", "*")) == (1, [b"later"])
+        assert "request budget" in capsys.readouterr().err
 
 
 def test_times():

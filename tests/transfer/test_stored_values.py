@@ -210,3 +210,15 @@ def test_groups_and_producers_are_loaded_in_parts(ctx, monkeypatch, part_bytes):
     assert (dump(ctx), ask(ctx, "XINFO GROUPS k")) == (payload, groups)
     executed(ctx, parts[1:], 2)
     assert (dump(ctx), ask(ctx, "XINFO GROUPS k")) == (payload, groups)
+
+
+def test_a_long_string_loads_within_the_smallest_budget():
+    payload = add_footer(b"\0" + encode_length(40 * MIB) + bytes(40 * MIB))
+    assert rehearse(record(payload), request_memory=16 * MIB) == 1
+
+
+def test_every_number_that_redraft_writes_is_loaded():
+    doubles = struct.unpack("<20000d", random.Random(1).randbytes(160_000))
+    numbers = [each for each in doubles if abs(each) < float("inf")]
+    numbers += [10.0**power / 3 for power in range(-25, 25)] + [5e-324, -0.0, 2.0**64, 2**64 - 1, -(2**63)]
+    assert rehearse(record(document(3, text.write(numbers)))) == 1
