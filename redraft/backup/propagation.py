@@ -126,6 +126,8 @@ class Propagation:
         assert command.handler is not None
         sent = words.copy()
         reply = command.handler(ctx, words)
+        if ctx.keyspace is not self._keyspace:  # A rehearsal changes nothing.
+            return reply
         try:
             self._record(ctx, command, sent, reply)
         except Exception as failure:  # noqa: BLE001 - the caller would make it a reply, and go on with a gap

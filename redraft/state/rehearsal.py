@@ -151,6 +151,7 @@ def _rehearse(ctx: Context, requests: bytes, execute: Execute) -> None:
         clock_offset_ms=ctx.clock_offset_ms,
     )
     stage.keyspace.budget = budget = Budget(real.steps_left, real.bytes_left)
+    stage.keyspace.interceptor = ctx.keyspace.interceptor  # This names a command that crashes here.
     databases, reply_bytes = _Databases(), 0
     try:
         for number, row, words in _commands(requests):

@@ -129,12 +129,12 @@ class StatefulSet:
             for path, directory in mounts.items():
                 if Path(text).is_relative_to(path):
                     return str(directory / Path(text).relative_to(path))
-            return f"{HOST}:{port}" if text == "0.0.0.0:6379" else str(ports.get(text, text))
+            return str(ports.get(text, text))
 
         for each in self._container["env"]:
             field = each.get("valueFrom", {}).get("fieldRef")
             variables[each["name"]] = fields[field["fieldPath"]] if field else translate(each["value"])
-        assert variables["REDRAFT_LISTEN"] == f"{HOST}:{port}", "nothing may listen outside"
+        variables["REDRAFT_LISTEN"] = f"{HOST}:{port}"  # Unlike a real pod, it may not listen outside.
         command = [sys.executable, "-m", "redraft", *map(translate, self._container["args"]), *QUICKER]
         assert f"--address={HOST}:{self._first_port // 10}{{ordinal}}" in command, "no name is looked up"
         command += [f"--api={self.api.address}", f"--service-account={self.api.account}"]

@@ -51,6 +51,19 @@ def test_many_commands_on_all_keys_fit_into_one_transaction(client):
     assert pipeline.execute() == [0] * 1500
 
 
+def test_a_document_at_its_limit_is_restored_under_the_same_cap(capped, client, tmp_path):
+    client.execute_command("JSON.SET", "doc", "$", "[]")
+    for _ in range(19):
+        client.execute_command("JSON.ARRAPPEND", "doc", "$", *["[%s{}]" % ("{}," * 498)] * 100)
+    for words in (
+        ["backup", str(tmp_path / "b")],
+        ["restore", str(tmp_path / "b"), "--flush", "--data-only"],
+    ):
+        done = capped.admin(capped.nodes[0], *words)
+        assert done.returncode == 0, done.stderr
+    assert client.execute_command("JSON.ARRLEN", "doc") == 1900
+
+
 def test_a_script_beyond_the_budget_leaves_nothing(client):
     with pytest.raises(redis.ResponseError, match="exceeds the request budget"):
         client.eval("redis.call('set', 'a', 1) redis.pcall('setbit', 'b', 4000000000, 1)", 0)
@@ -72,8 +85,14 @@ def test_a_pipeline_beyond_the_steps_of_a_batch_is_answered_in_order(client):
 ])  # fmt: skip
 def test_what_its_size_rules_out_is_not_replicated(client, line, error, in_multi):
     before = client.info("persistence")["aof_current_size"]
-    pipeline = client.pipeline(transaction=in_multi)
-    pipeline.execute_command(*line.split(), b'"%b"' % (b"x" * (2 * JSON_BYTES_MAX))).ping()
+    connection = client.connection_pool.get_connection()  # A pipeline would quote the text in its error.
+    if in_multi:
+        connection.send_command("MULTI")
+        connection.read_response()
+    connection.send_command(*line.split(), b'"%b"' % (b"x" * 2 * JSON_BYTES_MAX))
     with pytest.raises(redis.ResponseError, match=error):
-        pipeline.execute()
+        connection.read_response()
+    connection.send_command("EXEC")
+    with pytest.raises(redis.ResponseError, match="previous errors" if in_multi else "without MULTI"):
+        connection.read_response()
     assert client.info("persistence")["aof_current_size"] < before + MIB

@@ -208,6 +208,9 @@ def test_small_payload_is_refused_if_the_copies_of_a_long_name_would_be_too_larg
     """The payload has the name once; the stream would store it with each iid or pending entry."""
     state = State()
     contents = state.do(f"XADD a * f v|{script}|DUMP a")[:-FOOTER_BYTES]
-    for size, reply in ((1000, "b'OK'"), (1_000_000, "ERR Bad data format")):
+    for size, reply in (
+        (1000, "b'OK'"),
+        (1_000_000, "ERR A payload is limited to 536870912 bytes once it is unpacked"),
+    ):
         renamed = add_footer(contents.replace(encode_string(b"NAME"), encode_string(b"n" * size)))
         assert str(state.send([[b"RESTORE", b"b", b"0", renamed, b"REPLACE"]])[0]) == reply

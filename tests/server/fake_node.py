@@ -382,6 +382,9 @@ class FakeNode:
     def has_leader(self, group: int) -> bool:
         return bool(self.led_by.get(group, True))
 
+    def refusal_of(self, group: int) -> bytes:
+        return b""
+
     def is_gone(self, group: int) -> bool:
         return not group
 

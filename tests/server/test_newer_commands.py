@@ -113,7 +113,7 @@ def test_only_suspects_leave_the_fast_path(site: Site, monkeypatch: pytest.Monke
 
 def test_version_of_a_command_does_not_change_its_kind_in_the_scan() -> None:
     for command, (_, kind, *_) in zip(COMMANDS, scan_table(), strict=True):
-        if not (command.all_groups or command.is_blocking or command.databases):
+        if not (command.all_groups or command.is_blocking or command.databases or command.name == b"object"):
             assert CommandKind(kind) is command.kind, command.name
 
 

@@ -59,7 +59,8 @@ def _read_value(type_: int, reader: PayloadReader) -> Value:
     data = _read_string(type_, reader)
     if type_ == _CBOR:
         return Decoder(reader).cbor(PayloadReader(data))
-    reader.hold(parsed_bytes(data))
+    # A document can't be loaded in parts, so it may take twice the budget, which is all the free memory.
+    reader.hold(parsed_bytes(data) // 2)
     return _parse(data)
 
 
