@@ -123,13 +123,15 @@ class Requests:
             return self._payload
         if group == "json" and name == "value":
             return rng.choice(_TEXTS)
+        if (self._row.name, name) in {(b"setbit", "value"), (b"bitpos", "bit")}:
+            return rng.randrange(2)
         if group == "stream" and name in {"start", "end", "group", "consumer"}:
             return {"start": "-", "end": "+"}.get(name, 1)
         if name in _ORDINARY and (name in {"timeout", "path"} or rng.random() < 0.85):
             return rng.choice(_ORDINARY[name])
         if argument.type == "integer" or name in {"capacity", "radius", "number"}:
             return rng.choice(_NUMBERS)
-        return rng.choices((1, next(self._fresh), FAT, rng.choice(_NUMBERS)), (8, 8, 1, 1))[0]
+        return rng.choices((1, next(self._fresh), FAT, rng.choice(_NUMBERS)), (4, 12, 1, 1))[0]
 
 
 ODD_SCRIPTS = (

@@ -83,7 +83,7 @@ def run_case(cluster: Cluster, case: str, seed: int) -> str:
     if not name.startswith("odd") and ROWS[name.encode()].key_specs:
         assert first == last, f"{shown}: half a transaction"
         assert b"-EXECABORT" not in tail or first is None, f"{shown}: a discarded transaction has written"
-    return f"{stall_s:.1f} s, {shown} -> {tail[-110:-21]!r}"
+    return f"{stall_s:.1f} s, {shown} -> {tail[-200:-21]!r}"
 
 
 def _commands(client: redis.Redis, name: str, wrapping: str, rng: Random) -> list[list[bytes]]:

@@ -33,6 +33,10 @@ def test_an_extreme_request_harms_no_node(capped, case):
     extremes.run_case(capped, case, campaign.first_seed())
 
 
+def test_the_generated_request_that_ends_a_node_of_release_0_3_is_refused(capped):
+    assert "request budget" in extremes.run_case(capped, "bf.madd multi", seed=16)
+
+
 @pytest.mark.parametrize("other", ["{a}other", "{b}other"], ids=["one group", "two groups"])
 def test_a_transaction_beyond_the_budget_leaves_nothing(client, other):
     client.execute_command("BF.RESERVE", "{a}f", 0.001, 10**9)
