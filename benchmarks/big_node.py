@@ -21,17 +21,17 @@ from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.storage.replica_storage import MemoryStorage
+from redraft.node.transport.node_messages import NO_GROUP
 from redraft.raft.messages import LeaderClaims
 from redraft.replica.sessions import Session
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.server.ports.known_leaders import KnownLeaders
-from redraft.snapshot.store import SnapshotStore
-from redraft.snapshot.worker import Worker
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import initial_map
 from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, EndMigration
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Place, apply, encode_command, initial_topology
-from redraft.transport.node_messages import NO_GROUP
 from tests.node.cluster_in_memory import Disk, Link, MetadataInMemory, member_of
 from tests.wal.faulty_file_system import FaultyFileSystem
 

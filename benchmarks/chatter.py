@@ -16,20 +16,20 @@ from types import SimpleNamespace
 from typing import Any
 
 from benchmarks.big_node import least
-from redraft.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
-from redraft.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
-from redraft.balancer.policy import make_plan
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.config import Config
+from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.peers.heartbeat import Contact
+from redraft.node.transport.link import Link
+from redraft.node.transport.node_messages import NO_GROUP
+from redraft.node.transport.reactor import Reactor
 from redraft.raft.liveness import Liveness
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.topology.records import Topology
-from redraft.transport.link import Link
-from redraft.transport.node_messages import NO_GROUP
-from redraft.transport.reactor import Reactor
 
 GROUPS_LED = 100
 BEATS = 20

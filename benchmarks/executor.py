@@ -26,13 +26,13 @@ from benchmarks.compare import numbers
 from benchmarks.results import write_json
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
-from redraft.engine import registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Engine
-from redraft.keyspace.keyspace import Keyspace
-from redraft.state.execute import execute_batch
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine import registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Engine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 
 BATCH: Final = 100

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from itertools import pairwise
 
 from redraft.accel.usage import uses_of
-from redraft.monitoring.exposition import render
-from redraft.monitoring.metrics import all_metrics
 from redraft.node.runtime.measurements import SlotUses
+from redraft.server.monitoring.exposition import render
+from redraft.server.monitoring.metrics import all_metrics
 from tests.monitoring.watched_cluster import WatchedCluster
 from tests.node.cluster_in_memory import Cluster
 

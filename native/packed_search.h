@@ -1,4 +1,4 @@
-/* Searches the entries of a packed collection, whose format redraft/engine/value_record.py describes.
+/* Searches the entries of a packed collection, whose format redraft/storage/engine/value_record.py describes.
  *
  * redraft/accel/packed_search.py has the pure-Python implementation, which is the specification of this file.
  * No function reads beyond `size` bytes of a body, whatever its lengths say.

@@ -12,7 +12,7 @@
 #include "cache.h"
 #include "key_indexes.h"
 
-/* Python decides these: `Limits` in redraft/state/execute_native.py has the same fields. */
+/* Python decides these: `Limits` in redraft/replica/state/execute_native.py has the same fields. */
 typedef struct {
     uint64_t small_reply_bytes, large_reply_bytes, member_bytes;
     uint64_t loaded_member_bytes, free_growth_bytes, short_transaction, read_members, read_bytes;

@@ -1,5 +1,5 @@
 /*
- * A table as the cache of an engine on disk (redraft/engine/cached_disk_engine.py), so that commands run in C there.
+ * A table as the cache of an engine on disk (redraft/storage/engine/cached_disk_engine.py), so that commands run in C there.
  *
  * The table has some of the keys, and of some collections all members.  Every write also goes to a second table, the
  * memtable, which shares the items and keeps deletions.  A key that is not cached is looked up in the memtable, then

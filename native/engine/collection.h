@@ -1,7 +1,7 @@
 /*
  * A key's collection in either form, as in redraft/commands/collections/collection.py: open, read, write, save.
  *
- * A small one is packed into its record (redraft/engine/value_record.py): a letter, a count, and rows.  A large one
+ * A small one is packed into its record (redraft/storage/engine/value_record.py): a letter, a count, and rows.  A large one
  * has its members in a tree.  Both are read as rows, by index.
  *
  * The first change of a packed collection copies it to `b->record`, so a command may still decline until it saves.
@@ -21,7 +21,7 @@ typedef struct {
     uint64_t id, size, bytes;
 } header;
 
-/* A lower-case letter, except those of strings (redraft/engine/value_record.py). */
+/* A lower-case letter, except those of strings (redraft/storage/engine/value_record.py). */
 static inline bool has_members(char type) { return type >= 'a' && type <= 'z' && type != 'e' && type != 'r'; }
 
 static inline header read_header(slice body) {

@@ -17,7 +17,7 @@ enum effect { READS, WRITES, HEAVY };
 /* The keys begin with the second word, except that of XREAD and XREADGROUP: these get all words after the name. */
 enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
 
-/* The first bytes of bodies (redraft/engine/value_record.py).  Strings in pieces are left to the handlers. */
+/* The first bytes of bodies (redraft/storage/engine/value_record.py).  Strings in pieces are left to the handlers. */
 #define ANY ""
 #define STRINGS "$:re"
 #define HASHES "Hh"

@@ -140,7 +140,7 @@ bool save_context(batch *b) {
     return ok;
 }
 
-/* As `_add` in redraft/keyspace/database_counts.py. */
+/* As `_add` in redraft/storage/keyspace/database_counts.py. */
 static void add_by_slot(PyObject *counts, PyObject *attribute, hashed_key key, int change) {
     const char *digits = key.name.data + sizeof DATABASE_MARK - 1;
     long number = (digits[0] & 0x3f) << 6 | (digits[1] & 0x3f);

@@ -1,4 +1,4 @@
-/* Reads and writes keys as redraft/keyspace/keyspace.py does: with counts, and with the indexes that WATCH needs. */
+/* Reads and writes keys as redraft/storage/keyspace/keyspace.py does: with counts, and with the indexes that WATCH needs. */
 #include "../scan.h"
 #include "collection.h"
 

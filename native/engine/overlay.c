@@ -1,5 +1,5 @@
 /*
- * Commands on a workspace (redraft/engine/native_overlay.py).  Its table is a cache that is never written back: keys
+ * Commands on a workspace (redraft/storage/engine/native_overlay.py).  Its table is a cache that is never written back: keys
  * are loaded when a command meets them, and the memtable has all changes.
  *
  * The batch stays loaded from one command to the next.  Loading a key calls Python, which may wait or raise.

@@ -4,7 +4,7 @@
  * It is a hash table with a bucket for each slot.  A bucket is a tree that is sorted by the CRC-32 of the keys,
  * which is the order of SCAN.  So the table is never rehashed, and keys that collide cost a logarithm.
  *
- * Of a record (redraft/engine/value_record.py) the table knows only the deadline.  Invariants: `deadlines` has
+ * Of a record (redraft/storage/engine/value_record.py) the table knows only the deadline.  Invariants: `deadlines` has
  * exactly those items of `keys` that have one; `first_deadlines` has the first of each slot that is not paused.
  */
 #ifndef REDRAFT_TABLE_H

@@ -3,7 +3,7 @@
  *
  * C takes an EXEC of one segment if it has all of its commands, and if the slots of the watched keys have not
  * changed.  When one of the commands declines, or the reply gets large, Python executes the rest.  It gets all of
- * a transaction that the budget may not admit: one that is long, or has a heavy command (redraft/state/rehearsal.py).
+ * a transaction that the budget may not admit: one that is long, or has a heavy command (redraft/replica/state/rehearsal.py).
  */
 #include "requests.h"
 

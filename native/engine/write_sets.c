@@ -1,5 +1,5 @@
 /*
- * Write sets of scripts, whose format is in redraft/state/write_sets.py.
+ * Write sets of scripts, whose format is in redraft/replica/state/write_sets.py.
  *
  * C takes those that pass their check, unless they have events, or an old or a new record has expired or
  * has fields that expire.

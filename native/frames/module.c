@@ -1,6 +1,6 @@
 /*
  * The module redraft.accel._frames: the frequent frames between peers.  redraft/accel/frames.py has the interface,
- * redraft/transport/frames.py the grammar and the specification.
+ * redraft/node/transport/frames.py the grammar and the specification.
  *
  * Whatever is unusual is declined, without an exception: the Python code then handles it, or says what is wrong.
  */

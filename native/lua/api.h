@@ -84,7 +84,7 @@ static inline void need_stack(lua_State *L) {
  * needs two places on the stack.
  */
 void checkpoint(lua_State *L);
-/* Push a field of the table that the files of redraft/scripting/lua/ share. */
+/* Push a field of the table that the files of redraft/transactions/scripting/lua/ share. */
 void push_shared(lua_State *L, const char *name);
 
 enum { STEPS_PER_CHECKPOINT = 1024 };
@@ -130,7 +130,7 @@ static inline int push_output(const output *out) {
     return 1;
 }
 
-/* The libraries.  Each function has the arguments and results of its twin in redraft/scripting/lua/. */
+/* The libraries.  Each function has the arguments and results of its twin in redraft/transactions/scripting/lua/. */
 lua_function json_encode, json_decode, msgpack_pack, msgpack_unpack, resp_encode;
 lua_function struct_pack, struct_unpack, struct_size;
 void push_bit_library(lua_State *L);

@@ -1,4 +1,4 @@
-/* Numbers as big-endian bytes, as in redraft/scripting/lua/binary.lua, and the checks of arguments in sandbox.lua. */
+/* Numbers as big-endian bytes, as in redraft/transactions/scripting/lua/binary.lua, and the checks of arguments in sandbox.lua. */
 #ifndef REDRAFT_LUA_BINARY_H
 #define REDRAFT_LUA_BINARY_H
 

@@ -1,4 +1,4 @@
-/* The library `bit`; redraft/scripting/lua/bit.lua is the twin. */
+/* The library `bit`; redraft/transactions/scripting/lua/bit.lua is the twin. */
 #include <stdio.h>
 
 #include "binary.h"

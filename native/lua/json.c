@@ -1,4 +1,4 @@
-/* Encoding and decoding for `cjson`; redraft/scripting/lua/cjson.lua is the twin, and keeps the settings. */
+/* Encoding and decoding for `cjson`; redraft/transactions/scripting/lua/cjson.lua is the twin, and keeps the settings. */
 #include <limits.h>
 #include <math.h>
 #include <stdio.h>

@@ -1,6 +1,6 @@
 /*
  * The module redraft.accel._lua: runs a program in a Lua state of lupa's, and passes its commands to Python.
- * redraft/accel/_lua.pyi describes the functions.  Without it, lupa and redraft/scripting/lua/ do the same.
+ * redraft/accel/_lua.pyi describes the functions.  Without it, lupa and redraft/transactions/scripting/lua/ do the same.
  *
  * Only `run` lets Lua call Python from here, and it keeps Python's lock.  No Python object gets into Lua, and no
  * exception: one ends the script, and `run` raises it.

@@ -1,4 +1,4 @@
-/* Encoding and decoding for `cmsgpack`; redraft/scripting/lua/cmsgpack.lua is the twin, and checks the arguments. */
+/* Encoding and decoding for `cmsgpack`; redraft/transactions/scripting/lua/cmsgpack.lua is the twin, and checks the arguments. */
 #include "binary.h"
 
 enum { DEPTH_MAX = 16 }; /* deeper tables become nil */

@@ -1,4 +1,4 @@
-/* Replies as Lua values and back; redraft/scripting/lua/resp.lua is the twin.  Python's lock must be held. */
+/* Replies as Lua values and back; redraft/transactions/scripting/lua/resp.lua is the twin.  Python's lock must be held. */
 #include "../engine/doubles.h"
 #include "api.h"
 

@@ -1,4 +1,4 @@
-/* The library `struct`; redraft/scripting/lua/struct.lua is the twin. */
+/* The library `struct`; redraft/transactions/scripting/lua/struct.lua is the twin. */
 #include <ctype.h>
 
 #include "binary.h"

@@ -108,7 +108,7 @@ class Table:
     def keys_in_store(
         self, slots: list[int], keys: list[bytes], versions: dict[int, int], first_version: int, /
     ) -> list[bytes]:
-        """Return the keys under which a store has them (`redraft.engine.disk_engine`)."""
+        """Return the keys under which a store has them (`redraft.storage.engine.disk_engine`)."""
 
     def fill(self, slots: list[int], keys: list[bytes], records: list[bytes | None], /) -> bool:
         """Cache what the store has of such keys; return whether one has an uncached collection."""

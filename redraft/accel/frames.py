@@ -1,7 +1,7 @@
 """Encodes and decodes the frequent frames between peers in C (`native/frames/`).
 
-`encode` and `decode` of `redraft.transport.frames` are the specification, and handle all that C declines:
-other types, large frames, and anything malformed.  So the Python versions here decline everything.
+`encode` and `decode` of `redraft.node.transport.frames` are the specification, and handle all that C
+declines: other types, large frames, and anything malformed.  So the Python versions here decline everything.
 """
 
 from __future__ import annotations

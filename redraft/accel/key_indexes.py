@@ -1,4 +1,4 @@
-"""A log index for each hash of a key: the tables of `redraft.keyspace.recent_writes`.
+"""A log index for each hash of a key: the tables of `redraft.storage.keyspace.recent_writes`.
 
 `PythonKeyIndexes` is the specification of `native/engine/key_indexes.c`.
 

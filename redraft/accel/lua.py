@@ -1,4 +1,4 @@
-"""Lua's libraries and `redis.call` in C (`native/lua/`); `redraft/scripting/lua/` has the twins."""
+"""Lua's libraries and `redis.call` in C (`native/lua/`); `transactions/scripting/lua/` has the twins."""
 
 from __future__ import annotations
 

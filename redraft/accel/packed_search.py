@@ -1,7 +1,8 @@
 """Searches the entries of a packed collection, in C or in Python.
 
-The functions in Python are the specification of `native/packed_search.c`.  `redraft.engine.value_record` has
-the format of a body.  An entry is one member with its value or score.
+The functions in Python are the specification of `native/packed_search.c`.
+`redraft.storage.engine.value_record` has the format of a body.  An entry is one member with its value or
+score.
 """
 
 from __future__ import annotations

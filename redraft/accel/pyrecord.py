@@ -4,7 +4,7 @@ Defines the layout of batches and records (docs/internals/log.md describes it in
 files nor the meaning of entries.  Numbers are little-endian; `crc(from, bytes)` is CRC-32C continued from
 `from`.
 
-    segment  = segment header (redraft/wal/segment_format.py), batch*, zeros
+    segment  = segment header (redraft/storage/wal/segment_format.py), batch*, zeros
     batch    = batch header, record{count}, zeros up to a multiple of 8
     batch header (40 bytes)
          0 u32 crc       crc(seed of the segment, header[4:40])

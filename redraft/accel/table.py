@@ -1,4 +1,4 @@
-"""The table of the engine in memory, in C; `redraft.engine.python_hash_engine` is its twin in Python."""
+"""The table of the engine in memory, in C; `storage.engine.python_hash_engine` is its twin in Python."""
 
 from __future__ import annotations
 

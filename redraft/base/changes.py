@@ -1,6 +1,6 @@
 """What entries have changed, as tracking clients and keyspace notifications need to know it.
 
-The fields are part of the peer protocol (`redraft.transport.keyspace_messages`).
+The fields are part of the peer protocol (`redraft.node.transport.keyspace_messages`).
 """
 
 from __future__ import annotations

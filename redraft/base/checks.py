@@ -11,7 +11,7 @@ from redraft.base.plurals import listed
 
 
 class Check(StrEnum):
-    """The questions; `redraft.monitoring.checks` has their rules."""
+    """The questions; `redraft.server.monitoring.checks` has their rules."""
 
     CLUSTER = "cluster"
     """Does the node reach a leader of every group?"""

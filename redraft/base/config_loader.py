@@ -129,7 +129,7 @@ def read_secret(path: Path) -> str:
     """Return the cluster secret in a file, without surrounding white space; raises ConfigError.
 
     A byte-order mark stays, as release 3bb590a takes it for a part of the secret; the handshake accepts the
-    secret with and without it (`redraft.transport.handshake`).
+    secret with and without it (`redraft.node.transport.handshake`).
     """
     secret = read_text(path, "The cluster secret file", keep_mark=True).strip()
     if not secret.removeprefix(codecs.BOM_UTF8.decode()):

@@ -86,7 +86,7 @@ TRACKED_PREFIXES_BYTES_MAX = 64 * KIB
 REWRITTEN_BYTES_MAX = GIB
 """The keys that a SWAPDB, or a FLUSHDB in slots with other databases, writes one by one in a group."""
 
-# The budget of a request (`redraft.keyspace.budget`).  All are part of the semantics.
+# The budget of a request (`redraft.storage.keyspace.budget`).  All are part of the semantics.
 REQUEST_STEPS_MAX: Final = 100_000_000  # five to ten seconds
 BATCH_STEPS: Final = 2_000_000  # after these, the other requests of a batch are postponed
 REQUEST_MEMORY_BYTES_MIN: Final = 16 * MIB  # a request may use this much even on a full node

@@ -73,7 +73,7 @@ CONTROLLER_KINDS = (
     "restore", "drain", "localities", "spread", "gather", "follow", "replicas", "leaders", "slots", "split",
     "merge",
 )  # fmt: skip
-"""The kinds of decisions of the controller (`redraft.balancer.plan.DecisionKind`)."""
+"""The kinds of decisions of the controller (`redraft.node.balancer.plan.DecisionKind`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)  # `Config` has these

@@ -1,7 +1,8 @@
 """The process that makes a node's reply to SYNC (`redraft.server.clients.rdb_sync`).
 
 Its arguments are the node's directory and address, a mode, and a number that no other such process has; for a
-server also its dialect and the types of its modules (`redraft.backup.recipient`).  The modes for a file are
+server also its dialect and the types of its modules (`redraft.tools.backup.recipient`).  The modes for a file
+are
 "functions", "memory" and "disk"; those for a replica "sync" and "psync".  Standard input is a
 connection to the node, so it needs no port or certificate; standard output takes the reply, and the node
 logs the standard error.
@@ -22,19 +23,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from redraft.backup.export import export
-from redraft.backup.recipient import Recipient
-from redraft.backup.replication_stream import ReplicationStream, open_stream, repeating
 from redraft.base.address import Address, parse_address
 from redraft.base.errors import RedraftError
 from redraft.base.resp import error
-from redraft.cli.credentials import local_credentials
+from redraft.cli.client.credentials import local_credentials
 from redraft.commands.generic.dialects import Dialect
 from redraft.node.startup.data_directory import EXPORT
-from redraft.scripting.programs import dumped_libraries
-from redraft.transfer.client import Client, Endpoint, TransferError, UnavailableError
-from redraft.transfer.rdb_file import write_rdb
-from redraft.transfer.reporter import SILENT
+from redraft.tools.backup.export import export
+from redraft.tools.backup.recipient import Recipient
+from redraft.tools.backup.replication_stream import ReplicationStream, open_stream, repeating
+from redraft.tools.transfer.client import Client, Endpoint, TransferError, UnavailableError
+from redraft.tools.transfer.rdb_file import write_rdb
+from redraft.tools.transfer.reporter import SILENT
+from redraft.transactions.scripting.programs import dumped_libraries
 
 TIMEOUT_SECONDS: Final = 20.0
 KEEPALIVE_SECONDS: Final = 1.0

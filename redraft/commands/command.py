@@ -79,7 +79,7 @@ class Blocking(NamedTuple):
     """What a blocking command waits for."""
 
     value_type: int
-    """The type of its keys (`redraft.engine.value_record`)."""
+    """The type of its keys (`redraft.storage.engine.value_record`)."""
     timeout_at: int | None = -1
     """The position of the timeout in seconds, 1 if the number of keys follows it; None: the option BLOCK."""
     moves: bool = False

@@ -21,8 +21,8 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.commands.reply import double
 from redraft.commands.splitmix import SplitMix64
-from redraft.keyspace.budget import UNLIMITED, Budget, OlderBudget
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.budget import UNLIMITED, Budget, OlderBudget
+from redraft.storage.keyspace.keyspace import Keyspace
 
 REPLY_BYTES_UNLIMITED: Final = 1 << 62
 

@@ -1,8 +1,8 @@
 """The kinds of cost that a row of the command table can declare (`Command.cost`).
 
-A cost tells the budget (`redraft.keyspace.budget`) what a visited member is worth, and gives an estimate with
-which most transactions are admitted without a rehearsal (`redraft.state.rehearsal`).  An estimate that is too
-high only costs time, so the default is UNKNOWN.
+A cost tells the budget (`redraft.storage.keyspace.budget`) what a visited member is worth, and gives an
+estimate with which most transactions are admitted without a rehearsal (`redraft.replica.state.rehearsal`).
+An estimate that is too high only costs time, so the default is UNKNOWN.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A type is a folder whose `table.py` has its `DataType`.  `redraft.commands.generic.data_types` lists them.
 Engines, snapshots, migration, RENAME, COPY, expiry and MEMORY USAGE need nothing of it: the first byte of a
-record tells them whether there are members (`redraft.engine.value_record`).
+record tells them whether there are members (`redraft.storage.engine.value_record`).
 """
 
 from __future__ import annotations

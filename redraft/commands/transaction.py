@@ -14,7 +14,7 @@ or repeats: they are no hits or misses.  Release 0.2 reads the same number, and 
 
 A transaction is one entry, or one read of the applied state, so no other command runs in between.  If a
 command fails, only that command is undone.  EXEC never misses a change of a watched key, and within the
-limits of `redraft.keyspace.recent_writes` it reports no other.
+limits of `redraft.storage.keyspace.recent_writes` it reports no other.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from redraft.commands.context import REPLY_BYTES_UNLIMITED, Context
 from redraft.commands.reply import NULL_ARRAY, array, array_head, bulk, integer
 
 Execute = Callable[[Context, bytes, Sequence[tuple[int, int]]], list[bytes]]
-"""`redraft.state.execute.execute_served`."""
+"""`redraft.replica.state.execute.execute_served`."""
 
 Segment = tuple[int, int, bytes]
 """The number of requests, the protocol of their replies, and the requests' bytes."""

@@ -25,8 +25,8 @@ from redraft.node.allocator import keep_freed_memory
 from redraft.node.doze import until_next_tick_ms
 from redraft.node.flush_cycle import NOW, ON_INPUT
 from redraft.node.node import Node
-from redraft.snapshot.worker import Worker
-from redraft.transport.reactor import Reactor
+from redraft.node.transport.reactor import Reactor
+from redraft.storage.snapshot.worker import Worker
 
 IDLE_TICK_MS = 50
 """How often an idle node ticks, until it dozes (`redraft.node.doze`)."""

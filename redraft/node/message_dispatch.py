@@ -6,24 +6,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from redraft.raft.messages import (
-    AppendEntries,
-    AppendReply,
-    Busy,
-    InstallSnapshot,
-    InstallSnapshotReply,
-    LeaderClaims,
-    Ping,
-    Pong,
-    RequestVote,
-    Support,
-    TimeoutNow,
-    VoteReply,
-    WithdrawSupport,
-)
-from redraft.transport.client_messages import Answer, Question
-from redraft.transport.crash_messages import Decision, SetAside
-from redraft.transport.keyspace_messages import (
+from redraft.node.transport.client_messages import Answer, Question
+from redraft.node.transport.crash_messages import Decision, SetAside
+from redraft.node.transport.keyspace_messages import (
     EvictRequest,
     Hold,
     KeysChanged,
@@ -37,7 +22,7 @@ from redraft.transport.keyspace_messages import (
     WaitedSlots,
     Waiting,
 )
-from redraft.transport.node_messages import (
+from redraft.node.transport.node_messages import (
     AclVersion,
     BatchReply,
     CancelWait,
@@ -55,7 +40,22 @@ from redraft.transport.node_messages import (
     Wait,
     Wake,
 )
-from redraft.transport.snapshot_messages import SnapshotFloor, SnapshotOffer, SnapshotRefusal
+from redraft.node.transport.snapshot_messages import SnapshotFloor, SnapshotOffer, SnapshotRefusal
+from redraft.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    Busy,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    LeaderClaims,
+    Ping,
+    Pong,
+    RequestVote,
+    Support,
+    TimeoutNow,
+    VoteReply,
+    WithdrawSupport,
+)
 
 if TYPE_CHECKING:
     from redraft.node.control.divisions import Divisions

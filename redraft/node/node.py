@@ -63,12 +63,12 @@ from redraft.node.storage.replica_loader import ReplicaLoader
 from redraft.node.storage.replica_storage import ReplicaStorage
 from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
 from redraft.node.storage.weigher import Weigher
+from redraft.node.transport.node_messages import NO_GROUP, LoadReport
 from redraft.raft.messages import Ping, Pong
 from redraft.replica.replica import Replica
 from redraft.replica.witness import Witness
-from redraft.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.store import SnapshotStore
 from redraft.topology.map_builder import topology_group
-from redraft.transport.node_messages import NO_GROUP, LoadReport
 
 EXPIRE_KEYS_MS = 100.0
 """How often a leader looks for expired keys."""

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from redraft.keyspace.group_votes import Phase
 from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.status import info_of, status_in_parts, status_of
+from redraft.storage.keyspace.group_votes import Phase
 
 if TYPE_CHECKING:
     from redraft.base.config import Config
-    from redraft.keyspace.keyspace import Keyspace
     from redraft.node.node import Node
     from redraft.node.runtime.context import Clients, Transactions
     from redraft.node.runtime.machine_share import MachineShare
     from redraft.node.startup.startup_state import StartupState
     from redraft.replica.replica import Replica
+    from redraft.storage.keyspace.keyspace import Keyspace
     from redraft.topology.cluster_map import ClusterMap, Group, Member
     from redraft.topology.records import MigrationRecord, Topology
 
@@ -101,7 +101,7 @@ class NodeApi:
 
     @property
     def request_memory(self) -> int:
-        """The bytes that one request may need on this node (`redraft.keyspace.budget`)."""
+        """The bytes that one request may need on this node (`redraft.storage.keyspace.budget`)."""
         return self._node.health.request_memory
 
     @property

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from redraft.base.progress import BYTES, SAMPLE_S, Countdown, Operation, TimeLeft
-from redraft.engine.disk_engine import DiskEngine
+from redraft.storage.engine.disk_engine import DiskEngine
 
 if TYPE_CHECKING:
     from redraft.node.node import Node

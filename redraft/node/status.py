@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from redraft.base.databases import name_of
-from redraft.keyspace.database_counts import totals
-from redraft.keyspace.group_votes import LOCKING, Phase
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.core import Role
 from redraft.raft.messages import DISK_FULL, OVER_MEMORY
+from redraft.storage.keyspace.database_counts import totals
+from redraft.storage.keyspace.group_votes import LOCKING, Phase
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.machines import by_machine
 from redraft.topology.state import TOPOLOGY_GROUP
 

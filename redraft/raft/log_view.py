@@ -1,8 +1,8 @@
 """The interface of a log as the core needs it, and how Raft compares two logs.
 
-`redraft.wal` implements the interface on disk, the tests in memory.  Invariants: indexes are dense, terms
-never decrease along the log, and appended entries are readable at once and durable later.  The core never
-waits for the disk: messages that need a durable log go into `Output.messages_after_sync`.
+`redraft.storage.wal` implements the interface on disk, the tests in memory.  Invariants: indexes are dense,
+terms never decrease along the log, and appended entries are readable at once and durable later.  The core
+never waits for the disk: messages that need a durable log go into `Output.messages_after_sync`.
 """
 
 from __future__ import annotations

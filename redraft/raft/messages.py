@@ -1,10 +1,10 @@
 """Messages of the consensus layer: Raft's RPCs per group, and liveness messages per pair of nodes.
 
-`redraft.transport.frames` defines their encoding, `core` and `liveness` their handling.  Messages contain
-neither group nor sender: the frame carries the group, and the link identifies the sender.  Requests and
-replies are one-way messages.  A reply names what it answers, so a late or duplicate one is harmless.  Terms,
-indexes, rounds and versions are unsigned 64-bit numbers, groups are 16-bit; `wall_ms` is the sender's wall
-clock in milliseconds since 1970.
+`redraft.node.transport.frames` defines their encoding, `core` and `liveness` their handling.  Messages
+contain neither group nor sender: the frame carries the group, and the link identifies the sender.  Requests
+and replies are one-way messages.  A reply names what it answers, so a late or duplicate one is harmless.
+Terms, indexes, rounds and versions are unsigned 64-bit numbers, groups are 16-bit; `wall_ms` is the sender's
+wall clock in milliseconds since 1970.
 """
 
 from __future__ import annotations

@@ -24,11 +24,6 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Usage
-from redraft.engine.store_reader import NotCachedError
-from redraft.keyspace.budget import UNLIMITED
-from redraft.keyspace.keyspace import ExpiredKeyError, Keyspace
-from redraft.keyspace.observers import ChangeObserver
-from redraft.keyspace.slot_ownership import SplitPoint
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.log_view import LogView
 from redraft.replica.crash_guard import UNGUARDED, RequestFilter, decode_amended
@@ -45,11 +40,16 @@ from redraft.replica.request_batch import (
     expired_keys_max,
 )
 from redraft.replica.sessions import ENDED, Sessions
+from redraft.replica.state.change_recorder import ChangeRecorder
+from redraft.replica.state.eviction import evict
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.splits import Action, apply_step
 from redraft.replica.witness import ENTRY, GROUP_BITS, Suspect
-from redraft.state.change_recorder import ChangeRecorder
-from redraft.state.eviction import evict
-from redraft.state.execute import execute_batch
-from redraft.state.splits import Action, apply_step
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.keyspace.budget import UNLIMITED
+from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
+from redraft.storage.keyspace.observers import ChangeObserver
+from redraft.storage.keyspace.slot_ownership import SplitPoint
 
 log = logging.getLogger("redraft.replica")
 

@@ -13,8 +13,8 @@ from typing import Final
 
 import msgspec
 
-from redraft.engine.interface import Chunk, Engine, ReadView
 from redraft.replica.apply import Applier
+from redraft.storage.engine.interface import Chunk, Engine, ReadView
 
 DIGEST_BYTES: Final = 16
 STEP_BYTES: Final = 1 << 20

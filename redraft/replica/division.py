@@ -12,14 +12,14 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.value_record import collection_id
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.slot_ownership import ImportDecision, SlotOwnership, SplitPoint
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import encode_checkpoint, open_checkpoint
-from redraft.state.splits import outgoing_of
+from redraft.replica.state.splits import outgoing_of
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.value_record import collection_id
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import ImportDecision, SlotOwnership, SplitPoint
 
 COPY_NAMES: Final = 1000
 COPY_BYTES: Final = 4 << 20

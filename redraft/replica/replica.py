@@ -27,8 +27,8 @@ from redraft.replica.request_batch import (
     encode_payload,
     encode_split,
 )
+from redraft.replica.state.splits import SplitStep
 from redraft.replica.wait_queue import WaitQueue
-from redraft.state.splits import SplitStep
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
 

@@ -41,8 +41,8 @@ from redraft.base.errors import OutdatedError
 from redraft.base.limits import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
-from redraft.keyspace.budget import UNLIMITED
-from redraft.state.splits import SplitStep
+from redraft.replica.state.splits import SplitStep
+from redraft.storage.keyspace.budget import UNLIMITED
 
 FLAG_DENY_OOM: Final = 1
 """Payload: the leader was over `maxmemory`; commands that may grow memory answer -OOM, on every replica."""

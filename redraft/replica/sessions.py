@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from redraft.base.long_reply import whole
 from redraft.replica.request_batch import RequestBatch
-from redraft.snapshot.format import SessionState
+from redraft.storage.snapshot.format import SessionState
 
 ENDED = (1 << 64) - 1
 """The incarnation of a session that has ended for good: no batch is as new."""

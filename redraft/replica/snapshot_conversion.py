@@ -14,12 +14,12 @@ from itertools import islice
 from typing import Final
 
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.engine.interface import Chunk, DurableEngine, Engine, is_durable
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.slot_ownership import SlotOwnership
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
-from redraft.snapshot.format import (
+from redraft.storage.engine.interface import Chunk, DurableEngine, Engine, is_durable
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
+from redraft.storage.snapshot.format import (
     BLOCK_BYTES,
     DatabaseState,
     Decoder,

@@ -15,10 +15,10 @@ from redraft.base.limits import EVALUATED_SCRIPTS_BYTES_MAX, LOADED_SCRIPTS_BYTE
 from redraft.base.resp import encode_request, error
 from redraft.commands.context import Context
 from redraft.commands.reply import OK, ONE
-from redraft.engine.value_record import memory_bytes, payload
-from redraft.keyspace.keyspace import Keyspace
-from redraft.state.execute import execute_batch
-from redraft.state.group_transactions import CHANGED
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.group_transactions import CHANGED
+from redraft.storage.engine.value_record import memory_bytes, payload
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.scripts import ChangeLibraries, ScriptCommand, StoreScript
 
 LOADED: Final = b"{06S}loaded-scripts"

@@ -18,14 +18,14 @@ from typing import Final
 import msgspec
 
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.value_record import payload, string_body
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.log_view import LogView
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
 from redraft.replica.request import Request
 from redraft.replica.request_batch import RequestBatch
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.value_record import payload, string_body
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.changes import ChangeAllowance, change_of, decode_change, encode_change, patched
 from redraft.topology.records import Topology, decode_topology, encode_topology
 from redraft.topology.scripts import ScriptCommand

@@ -33,10 +33,10 @@ from redraft.accel.scan import key_slot
 from redraft.base.databases import name_of
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import BlockingCommand, WaitCondition
-from redraft.keyspace.keyspace import NO_SLOTS, Keyspace
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import commands_of
-from redraft.state.request_slots import keys_in_batch, pushed_keys
+from redraft.replica.state.request_slots import keys_in_batch, pushed_keys
+from redraft.storage.keyspace.keyspace import NO_SLOTS, Keyspace
 
 WOKEN_MS_MAX: Final = 1000.0
 """A woken request of which nothing is heard for so long is forgotten, and the next one is woken."""

@@ -21,6 +21,21 @@ from redraft.base.limits import CLIENTS_CRON_MS, LEADERS_REFRESH_MS, SENTINEL_RE
 from redraft.commands.table.all_commands import scan_table
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.node_api import NodeApi
+from redraft.node.transport.client_messages import (
+    CatchUp,
+    ChangedSettings,
+    ClientCommand,
+    Invalidate,
+    Metrics,
+    Readiness,
+    Result,
+    Subject,
+    Subscribed,
+)
+from redraft.node.transport.listening import listen_unix
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.security import Security
+from redraft.node.transport.tls_socket import AnySocket
 from redraft.replica.request import Request
 from redraft.server.cluster.peer_clients import ID_STEP, id_before_first
 from redraft.server.execution.executor import execute
@@ -35,21 +50,6 @@ from redraft.server.sessions import authentication, tracking
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.transactions.coordinator import Coordinator
-from redraft.transport.client_messages import (
-    CatchUp,
-    ChangedSettings,
-    ClientCommand,
-    Invalidate,
-    Metrics,
-    Readiness,
-    Result,
-    Subject,
-    Subscribed,
-)
-from redraft.transport.listening import listen_unix
-from redraft.transport.reactor import Reactor
-from redraft.transport.security import Security
-from redraft.transport.tls_socket import AnySocket
 
 log = logging.getLogger("redraft.server")
 

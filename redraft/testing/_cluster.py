@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from redraft.base.config_loader import load_config
-from redraft.cli.local_directory import LISTENERS
+from redraft.cli.serve.local_directory import LISTENERS
 from redraft.testing._logs import shown_on_failure
 from redraft.testing._network import RELAYED_NODE, Network
 from redraft.testing._node import HOST, BaseNode, hold_ports, wait_for

@@ -17,13 +17,13 @@ from redraft.base.address import Address
 from redraft.base.config_loader import load_config, read_password
 from redraft.base.errors import AddressError, ConfigError
 from redraft.base.local_login import LOCAL_LOGIN, LOCAL_USER
-from redraft.cli.free_ports import free_port
+from redraft.cli.serve.free_ports import free_port
 from redraft.commands.errors import NOT_CURRENT
 from redraft.testing._process import DiedError, Process
 from redraft.testing._settings import node_environment
 from redraft.testing._wait import DeadlineError, wait_until
 from redraft.testing._workspace import Workspace
-from redraft.transfer.client import Client, Endpoint, TransferError
+from redraft.tools.transfer.client import Client, Endpoint, TransferError
 
 HOST: Final = "127.0.0.1"
 WAIT_S: Final = 60.0

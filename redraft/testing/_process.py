@@ -12,7 +12,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from redraft.cli.process_end import describe_exit, read_log
+from redraft.cli.serve.process_end import describe_exit, read_log
 
 STOP_S = 15.0
 LOG_TAIL_BYTES = 8_192

@@ -2,7 +2,7 @@
 
 A placement is a group's wanted voters, the preferred leader first.  This module computes the placements of a
 new cluster, of a new group, and after a node has joined or is removed.  The balancer improves them later
-(`redraft.balancer`).
+(`redraft.node.balancer`).
 
 No placement has two nodes of one machine, so a group has `replication_factor` replicas or one on each.
 

@@ -36,7 +36,7 @@ class NodeRecord(msgspec.Struct, frozen=True):
     """A member of the cluster; its ports but for the client port are 0 until it has announced them.
 
     `leaving`: it is being removed.  `draining`: it stays a member but should hold no replica, as far as other
-    nodes can take them (the balancer moves them: `redraft.balancer.replica_balance`).
+    nodes can take them (the balancer moves them: `redraft.node.balancer.replica_balance`).
     """
 
     node_id: int
@@ -145,7 +145,7 @@ class MigrationRecord(msgspec.Struct, frozen=True):
 
 
 class Gathering(msgspec.Struct, frozen=True):
-    """What the controller has to remember of gathering slots (`redraft.balancer.gathering`)."""
+    """What the controller has to remember of gathering slots (`redraft.node.balancer.gathering`)."""
 
     home: int = 0
     """The group in which slots are gathered; 0 while they are spread."""

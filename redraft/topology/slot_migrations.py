@@ -1,6 +1,6 @@
 """Migrations of slots between groups: their part of the topology's state machine.
 
-    BeginMigration     begins a migration; the groups' own logs carry it out (`redraft.state.migration`)
+    BeginMigration     begins a migration; the groups' own logs carry it out (`replica.state.migration`)
     MigrationAccepted  the target's log has accepted the slots: the target owns them from this epoch on
     CancelMigration    asks for the migration to be cancelled; the target's log decides whether it is
     EndMigration       the source's log has released the slots, or unfrozen them after a refusal
@@ -9,7 +9,7 @@ Invariants: each slot is owned by one group and is in one migration at most.  Th
 owned by the source until the target has accepted, and by the target from then on.
 
 The topology tells where a slot is to be asked for.  Whether a group owns a slot, its own log decides
-(`redraft.keyspace.slot_ownership`).
+(`redraft.storage.keyspace.slot_ownership`).
 """
 
 from __future__ import annotations

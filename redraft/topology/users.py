@@ -1,8 +1,8 @@
 """The cluster's users as data, and the command that changes them.
 
-The node that gets an ACL command works out the new records (`redraft.acl`), and they replace the old ones if
-nobody has changed any meanwhile.  So no entry holds a password, and applying one does not depend on the
-commands that a release knows.  Field names are a format, as in `redraft.topology.records`.
+The node that gets an ACL command works out the new records (`redraft.commands.acl`), and they replace the old
+ones if nobody has changed any meanwhile.  So no entry holds a password, and applying one does not depend on
+the commands that a release knows.  Field names are a format, as in `redraft.topology.records`.
 """
 
 from __future__ import annotations

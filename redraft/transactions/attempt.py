@@ -1,7 +1,7 @@
 """One try to commit a workspace: optimistic, or with keys locked beforehand.
 
     only reads           the groups confirm that the keys have not changed, or that the locks have held
-    writes, one group    one entry, which checks the keys (`redraft.state.write_sets`)
+    writes, one group    one entry, which checks the keys (`redraft.replica.state.write_sets`)
     anything else        an atomic commit (`redraft.transactions.commit`) that watches the unlocked keys
 
 A write set can't fail once all groups have voted yes, and its keys stay locked until it is stored.  So the
@@ -20,12 +20,12 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import encode_request
 from redraft.commands.reply import OK
-from redraft.keyspace.group_votes import Branch
 from redraft.node.requests.latches import Latch
-from redraft.scripting.interpreter import AbortError
-from redraft.state.stored_reads import ConflictError
-from redraft.state.write_sets import KeyWrite, encode_write_set
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.replica.state.write_sets import KeyWrite, encode_write_set
+from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit import NOT_UPGRADED, Branches, Commit
+from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
     from redraft.transactions.coordinator import Coordinator

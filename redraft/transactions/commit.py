@@ -1,6 +1,6 @@
 """One try at an atomic commit over several groups, under an id of its own.
 
-The groups' logs decide (`redraft.state.group_transactions`).  A try takes one of three ways:
+The groups' logs decide (`redraft.replica.state.group_transactions`).  A try takes one of three ways:
 
     vote, commit          the groups lock the keys as they vote
     lock, vote, commit    the writes depend on what is read under the locks
@@ -29,9 +29,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_LEADER, NO_QUORUM, SLOT_UNSERVED, locked_for_group
 from redraft.commands.reply import REFUSED
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.keyspace.group_votes import Branch, locks_of
-from redraft.scripting.interpreter import AbortError
-from redraft.state.group_transactions import (
+from redraft.replica.state.group_transactions import (
     ALL,
     CHANGED,
     LOCKED,
@@ -46,9 +44,11 @@ from redraft.state.group_transactions import (
     is_yes,
     left_out_by,
 )
-from redraft.state.stored_reads import INDEX_REQUEST, ConflictError
+from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
+from redraft.storage.keyspace.group_votes import Branch, locks_of
 from redraft.transactions.lock_waits import PATIENT_MS, RENEW_MS
 from redraft.transactions.retries import LockedError, ReservedError, Retries
+from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.steps import NOT_FORWARDED
 
 if TYPE_CHECKING:

@@ -21,10 +21,9 @@ from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import CROSSSLOT, KEYS_KEPT_LOCKED, NOT_EXECUTED, TRANSACTION_TOO_LARGE
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.keyspace.budget import TOO_MUCH_WORK
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX
-from redraft.scripting.interpreter import AbortError
-from redraft.state.stored_reads import ConflictError
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 from redraft.transactions import optimistic, reads, workspace_batches, writes
 from redraft.transactions.batches import Batches, RunningBatch
 from redraft.transactions.division import ClientCommand, make_plan
@@ -41,12 +40,13 @@ from redraft.transactions.outcomes import (
 )
 from redraft.transactions.recovery import Recovery
 from redraft.transactions.retries import READ_TRIES, WRITE_TRIES, ReservedError
+from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.steps import Steps
 from redraft.transactions.transaction import Transaction, WatchedKey
 
 if TYPE_CHECKING:
-    from redraft.keyspace.group_votes import TransactionId
     from redraft.node.node_api import NodeApi
+    from redraft.storage.keyspace.group_votes import TransactionId
     from redraft.transactions.commit import Commit
     from redraft.transactions.workspace import Workspace
 

@@ -21,8 +21,8 @@ from redraft.commands.command import Command, CommandKind, Merge
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.transaction import encode_exec
-from redraft.keyspace.group_votes import Branch
-from redraft.state.request_slots import has_patterns, reads_other_slots
+from redraft.replica.state.request_slots import has_patterns, reads_other_slots
+from redraft.storage.keyspace.group_votes import Branch
 from redraft.topology.slots import SLOTS, ranges_of
 from redraft.transactions.split_commands import for_slots, merge_errors, merge_replies
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.keyspace.group_votes import Branch, TransactionId, locks_of
-from redraft.keyspace.keyspace import NO_SLOTS
-from redraft.state.group_transactions import YES
-from redraft.state.shared_locks import may_share
+from redraft.replica.state.group_transactions import YES
+from redraft.replica.state.shared_locks import may_share
+from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
+from redraft.storage.keyspace.keyspace import NO_SLOTS
 from redraft.topology.slots import encode_ranges, ranges_of
 
 if TYPE_CHECKING:

@@ -28,8 +28,7 @@ from redraft.base.errors import CorruptionError
 from redraft.base.limits import SCRIPT_BATCH_BYTES, SCRIPT_BATCH_MS, TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, OVER_MEMORY
-from redraft.scripting.interpreter import AbortError
-from redraft.state.stored_reads import ConflictError
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.attempt import Attempt, OvertakenError, UnconfirmedError
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import (
@@ -42,6 +41,7 @@ from redraft.transactions.outcomes import (
 )
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.retries import WORKSPACE_READ_TRIES, WORKSPACE_WRITE_TRIES, Retries
+from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.workspace import AllKeysNeededError, Workspace
 
 if TYPE_CHECKING:
@@ -280,7 +280,7 @@ class Batch(Generic[_Job]):
                     time_ms = now_ms()
         except (AbortError, *_RUN_AGAIN, MemoryError, CorruptionError, OSError):
             raise
-        except Exception as bug:  # as in `redraft.state.execute`: it must not stop the node
+        except Exception as bug:  # as in `redraft.replica.state.execute`: it must not stop the node
             log.exception("internal error in a command on a workspace:")
             raise AbortError(error(INTERNAL_ERROR)) from bug
         finally:

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from redraft.base.resp import error
 from redraft.commands.errors import OVER_MEMORY
-from redraft.keyspace.budget import EXCEEDED
+from redraft.storage.keyspace.budget import EXCEEDED
 
 
 class Executed(Struct, gc=False):

@@ -30,13 +30,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.engine.cached_disk_engine import CachedDiskEngine
-from redraft.engine.interface import is_durable
-from redraft.engine.store_reader import NotCachedError
-from redraft.engine.value_record import shifted
-from redraft.keyspace.keyspace import KEY_BYTES, Keyspace
-from redraft.scripting.interpreter import AbortError
-from redraft.state.stored_reads import (
+from redraft.replica.state.stored_reads import (
     NOW,
     ConflictError,
     HasChanged,
@@ -50,11 +44,17 @@ from redraft.state.stored_reads import (
     decode_answer,
     encode_fetch,
 )
+from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
+from redraft.storage.engine.interface import is_durable
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.engine.value_record import shifted
+from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
+from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
-    from redraft.engine.interface import Bounds
-    from redraft.engine.overlay import Member
     from redraft.node.node_api import NodeApi
+    from redraft.storage.engine.interface import Bounds
+    from redraft.storage.engine.overlay import Member
     from redraft.transactions.fiber import Fiber
     from redraft.transactions.transaction import WatchedKey
 
@@ -76,7 +76,7 @@ class GroupView(Struct):
 
 
 class ReadSet:
-    """Implements `redraft.engine.overlay.Source`."""
+    """Implements `redraft.storage.engine.overlay.Source`."""
 
     def __init__(
         self,

@@ -25,11 +25,11 @@ from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.keyspace_commands import COMMITS
 from redraft.commands.reply import NIL, NULL_ARRAY, ONE, REFUSED, ZERO
 from redraft.replica.request import TRYAGAIN
-from redraft.scripting.interpreter import AbortError
-from redraft.state.group_reads import NO_REPLY, decode_found, encode_lookup
-from redraft.state.stored_reads import ConflictError
+from redraft.replica.state.group_reads import NO_REPLY, decode_found, encode_lookup
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.commit import Commit
 from redraft.transactions.outcomes import Executed, outcome_of_error
+from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.split_commands import for_slots, merge_replies
 
 if TYPE_CHECKING:

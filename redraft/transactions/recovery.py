@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from redraft.commands.reply import REFUSED
-from redraft.keyspace.group_votes import Phase, TransactionId, Vote
-from redraft.state.group_transactions import NO, is_yes, left_out_by
+from redraft.replica.state.group_transactions import NO, is_yes, left_out_by
+from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
 from redraft.transactions.steps import NOT_FORWARDED
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from redraft.base.limits import SCRIPT_TRIES_MIN
 from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.errors import KEYS_KEPT_CHANGING, KEYS_KEPT_LOCKED
-from redraft.scripting.interpreter import AbortError
-from redraft.state.stored_reads import ConflictError
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.outcomes import Failed, Refused, outcome_of_error
+from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi

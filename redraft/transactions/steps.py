@@ -1,4 +1,4 @@
-"""Sends the steps of transactions to the groups' logs (`redraft.state.group_transactions`).
+"""Sends the steps of transactions to the groups' logs (`redraft.replica.state.group_transactions`).
 
 Always true: a step that unlocks keys is taken by a full disk too, and FORGET is repeated until it arrives.
 """
@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import REPLIES_TOO_LARGE
 from redraft.commands.reply import OK, REFUSED
-from redraft.keyspace.group_votes import TransactionId
 from redraft.replica.proposals import MISCONF
 from redraft.replica.request import PriorityRequest
-from redraft.state.group_transactions import NAME
+from redraft.replica.state.group_transactions import NAME
+from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.transactions.fiber import Answers, Fiber, Question
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from redraft.commands.command import CommandKind
 from redraft.transactions.retries import Retries
 
 if TYPE_CHECKING:
-    from redraft.keyspace.group_votes import Branch
     from redraft.node.node_api import NodeApi
+    from redraft.storage.keyspace.group_votes import Branch
     from redraft.transactions.division import ClientCommand, Plan
     from redraft.transactions.outcomes import Then
 

@@ -28,20 +28,20 @@ from redraft.commands.generic.database_commands import check_flush_mode, keys_in
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME
-from redraft.engine.native_overlay import NativeOverlay
-from redraft.engine.overlay import WRITE_BYTES, OverlayEngine
-from redraft.engine.value_record import collection_id, collection_size, payload, shifted
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.observers import ChangeObserver
-from redraft.keyspace.slot_weights import SlotWeights
-from redraft.scripting.interpreter import AbortError
-from redraft.state.change_recorder import ChangeRecorder
-from redraft.state.execute import count_lookups
-from redraft.state.execute_native import native_limits
-from redraft.state.stored_reads import ALL_KEYS, NOW, WholeKeyspace
-from redraft.state.write_sets import KeyWrite
+from redraft.replica.state.change_recorder import ChangeRecorder
+from redraft.replica.state.execute import count_lookups
+from redraft.replica.state.execute_native import native_limits
+from redraft.replica.state.stored_reads import ALL_KEYS, NOW, WholeKeyspace
+from redraft.replica.state.write_sets import KeyWrite
+from redraft.storage.engine.native_overlay import NativeOverlay
+from redraft.storage.engine.overlay import WRITE_BYTES, OverlayEngine
+from redraft.storage.engine.value_record import collection_id, collection_size, payload, shifted
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.observers import ChangeObserver
+from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.slots import SLOTS
 from redraft.transactions.read_set import ReadSet
+from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.workspace_usage import WorkspaceUsage
 
 if TYPE_CHECKING:
@@ -50,8 +50,8 @@ if TYPE_CHECKING:
     from redraft.accel.pipeline_plan import Permit
     from redraft.commands.command import Command
     from redraft.commands.splitmix import SplitMix64
-    from redraft.engine.interface import Engine
     from redraft.node.node_api import NodeApi
+    from redraft.storage.engine.interface import Engine
     from redraft.transactions.transaction import WatchedKey
 
 DEFERRED_BYTES: Final = 400

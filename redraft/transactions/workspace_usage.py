@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.accel.scan import key_slot
 from redraft.accel.usage import COUNTER_NEW, count_use, uses_of
 from redraft.commands.semantics import RELEASE_0_4
-from redraft.state.stored_reads import KeyUse
+from redraft.replica.state.stored_reads import KeyUse
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi

@@ -25,9 +25,8 @@ from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.keyspace.group_votes import Branch, locks_of
-from redraft.scripting.interpreter import AbortError
-from redraft.state.stored_reads import ConflictError
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.storage.keyspace.group_votes import Branch, locks_of
 from redraft.transactions.commit import Commit, Replies
 from redraft.transactions.division import is_short_write, make_plan
 from redraft.transactions.lock_waits import PATIENT_MS
@@ -40,6 +39,7 @@ from redraft.transactions.outcomes import (
     outcome_of_error,
 )
 from redraft.transactions.retries import LockedError
+from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi

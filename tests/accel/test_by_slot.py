@@ -9,10 +9,10 @@ import pytest
 
 from redraft.accel.by_slot import PythonSlotNumbers, PythonSlotSet, SlotNumbers, SlotSet, by_slot
 from redraft.accel.scan import SLOTS
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.value_record import STRING
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.slot_ownership import SlotOwnership
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.value_record import STRING
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
 
 EDGES = (0, 1, 61, 62, 63, 64, 127, 128, 129, SLOTS - 3, SLOTS - 2, SLOTS - 1)
 

@@ -1,4 +1,4 @@
-"""The frames in C are those of `redraft.transport.frames`, and whatever that refuses is left to it."""
+"""The frames in C are those of `redraft.node.transport.frames`, and whatever that refuses is left to it."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from hypothesis import given
 from redraft.accel.frames import append_frame, decode_frames
 from redraft.accel.native import NATIVE
 from redraft.base.long_reply import LongReply
+from redraft.node.transport.frames import _FREQUENT, HEADER, JOIN_BYTES_MAX, Message, decode
+from redraft.node.transport.node_messages import BatchReply, ForwardBatch
 from redraft.raft.entry import Entry
 from redraft.raft.messages import AppendEntries, Ping
-from redraft.transport.frames import _FREQUENT, HEADER, JOIN_BYTES_MAX, Message, decode
-from redraft.transport.node_messages import BatchReply, ForwardBatch
 from tests.transport.test_frames import GOLDEN, groups, messages, whole
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="needs the C extension")

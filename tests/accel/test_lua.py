@@ -15,8 +15,8 @@ from redraft.base.resp import encode_request
 from redraft.commands.reply import bulk
 from redraft.commands.semantics import NEWEST
 from redraft.commands.table.claims import versions
-from redraft.scripting.interpreter import AbortError, Interpreter
-from redraft.scripting.programs import parse_script
+from redraft.transactions.scripting.interpreter import AbortError, Interpreter
+from redraft.transactions.scripting.programs import parse_script
 from tests.campaign import seeds
 from tests.scripting.test_oracle_lua import CHOICES, NUMBERS, value
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from redraft.accel import packed_search as search
 from redraft.commands.collections.packed import pack_strings
-from redraft.engine.value_record import packed_header
+from redraft.storage.engine.value_record import packed_header
 
 STRINGS = st.lists(st.sampled_from([0, 1, 2, 255]), max_size=3).map(bytes)
 """Their bytes look like lengths, so that a match in the wrong place is likely."""

@@ -15,7 +15,7 @@ from redraft.accel.cwriter import NativeWriter
 from redraft.accel.pyrecord import ScanCursor, ScanStatus
 from redraft.accel.pywriter import PythonWriter, Writer
 from redraft.base.histogram import Histogram
-from redraft.wal.pending_batch import encode_batch
+from redraft.storage.wal.pending_batch import encode_batch
 from tests.accel.test_record import unsealed
 
 SEED = 99

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from redraft.acl.categories import CATEGORIES
+from redraft.commands.acl.categories import CATEGORIES
 from redraft.commands.table.all_commands import ROWS
 from tests import redis_server
 from tests.commands.oracle import started

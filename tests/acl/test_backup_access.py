@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.acl.permissions import User
-from redraft.acl.rules import apply_rules, new_user
+from redraft.commands.acl.permissions import User
+from redraft.commands.acl.rules import apply_rules, new_user
 
 
 @pytest.mark.parametrize("subcommand", [b"BACKUP-READ", b"BACKUP-LOG"])

@@ -12,8 +12,8 @@ import pytest
 from redraft.accel.multiplexer import Multiplexer
 from redraft.accel.pipeline_plan import Profile, Role
 from redraft.accel.scan import SLOTS, configure
-from redraft.acl.permissions import User
 from redraft.base.resp import encode_request
+from redraft.commands.acl.permissions import User
 from redraft.commands.table.all_commands import COMMANDS, scan_table
 from redraft.server.execution.fast_path_rules import ROLES
 from tests.server.harness import Site

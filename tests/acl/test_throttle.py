@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from redraft.acl.throttle import LoginThrottle
 from redraft.base.limits import LOGIN_DELAY_LAST_MS, LOGIN_FAILURES_FORGOTTEN_MS
+from redraft.commands.acl.throttle import LoginThrottle
 
 
 def test_delay_grows_to_its_limit_and_is_forgotten() -> None:

@@ -6,17 +6,17 @@ import itertools
 
 import hiredis
 
-from redraft.archive.reader import Archive
-from redraft.archive.writer import ArchiveWriter
-from redraft.backup.chain import Chain
-from redraft.backup.download import take_backup
-from redraft.backup.point_in_time import Replay
-from redraft.backup.recipient import Recipient
-from redraft.backup.replication_stream import open_stream
-from redraft.backup.state import open_backup
 from redraft.base.address import Address
 from redraft.commands.rdb.payload import PayloadReader
-from redraft.transfer.client import Client, Endpoint, UnavailableError
+from redraft.storage.archive.reader import Archive
+from redraft.storage.archive.writer import ArchiveWriter
+from redraft.tools.backup.chain import Chain
+from redraft.tools.backup.download import take_backup
+from redraft.tools.backup.point_in_time import Replay
+from redraft.tools.backup.recipient import Recipient
+from redraft.tools.backup.replication_stream import open_stream
+from redraft.tools.backup.state import open_backup
+from redraft.tools.transfer.client import Client, Endpoint, UnavailableError
 from tests.server.served_cluster import ServedCluster
 
 BALANCER = 0

@@ -10,11 +10,15 @@ from functools import partial
 
 import pytest
 
-from redraft.archive.frames import Kind, frames_of
-from redraft.backup import download, fingerprints, group_file
-from redraft.backup.chain import Chain, parent_of
-from redraft.backup.group_file import GroupWriter, rows_of
-from redraft.backup.manifest import (
+from redraft.base.errors import CorruptionError
+from redraft.cli.main import run
+from redraft.commands.semantics import NEWEST
+from redraft.storage.archive.frames import Kind, frames_of
+from redraft.storage.engine.interface import Chunk
+from redraft.tools.backup import download, fingerprints, group_file
+from redraft.tools.backup.chain import Chain, parent_of
+from redraft.tools.backup.group_file import GroupWriter, rows_of
+from redraft.tools.backup.manifest import (
     FORMAT,
     MANIFEST,
     BackupError,
@@ -23,11 +27,7 @@ from redraft.backup.manifest import (
     snapshot_path,
     write_json,
 )
-from redraft.backup.state import open_backup
-from redraft.base.errors import CorruptionError
-from redraft.cli.main import run
-from redraft.commands.semantics import NEWEST
-from redraft.engine.interface import Chunk
+from redraft.tools.backup.state import open_backup
 from tests import campaign
 from tests.backup.site import Site
 from tests.node.test_checkpoints import OnDisk

@@ -8,18 +8,18 @@ from functools import partial
 
 import pytest
 
-from redraft.backup import download, state
-from redraft.backup.export import export
-from redraft.backup.manifest import MANIFEST, BackupError, read_manifest
-from redraft.backup.sources import Sources
-from redraft.backup.state import open_backup
 from redraft.base.errors import CorruptionError
-from redraft.engine import btree
-from redraft.engine.interface import Chunk
 from redraft.node.storage import backup_holds, snapshot_sources
-from redraft.snapshot.format import Decoder
-from redraft.transfer.client import UnavailableError
-from redraft.transfer.reporter import SILENT
+from redraft.storage.engine import btree
+from redraft.storage.engine.interface import Chunk
+from redraft.storage.snapshot.format import Decoder
+from redraft.tools.backup import download, state
+from redraft.tools.backup.export import export
+from redraft.tools.backup.manifest import MANIFEST, BackupError, read_manifest
+from redraft.tools.backup.sources import Sources
+from redraft.tools.backup.state import open_backup
+from redraft.tools.transfer.client import UnavailableError
+from redraft.tools.transfer.reporter import SILENT
 from tests.backup.site import BALANCER, Site
 from tests.node.test_checkpoints import OnDisk
 

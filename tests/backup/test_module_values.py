@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.backup.propagation import Propagation
-from redraft.backup.recipient import Recipient
 from redraft.commands.generic.dialects import Dialect
-from redraft.transfer.client import TransferError
+from redraft.tools.backup.propagation import Propagation
+from redraft.tools.backup.recipient import Recipient
+from redraft.tools.transfer.client import TransferError
 from tests.commands.executors import executed
 from tests.commands.test_json import ask, with_document, words_of
 

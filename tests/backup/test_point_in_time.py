@@ -7,9 +7,9 @@ import shutil
 
 import pytest
 
-from redraft.archive.frames import Frame, Kind, frames_of
-from redraft.archive.writer import ArchiveWriter
-from redraft.backup.manifest import BackupError
+from redraft.storage.archive.frames import Frame, Kind, frames_of
+from redraft.storage.archive.writer import ArchiveWriter
+from redraft.tools.backup.manifest import BackupError
 from tests import campaign
 from tests.backup.site import Site
 

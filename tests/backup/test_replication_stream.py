@@ -8,14 +8,14 @@ import threading
 import hiredis
 import pytest
 
-from redraft.backup import propagation, replication_stream
-from redraft.backup.merged_logs import StreamError
-from redraft.backup.recipient import Recipient
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.rdb.payload import PayloadReader
 from redraft.node.storage import backup_holds
-from redraft.transfer.client import TransferError
-from redraft.transfer.rdb_file import RdbFile
+from redraft.tools.backup import propagation, replication_stream
+from redraft.tools.backup.merged_logs import StreamError
+from redraft.tools.backup.recipient import Recipient
+from redraft.tools.transfer.client import TransferError
+from redraft.tools.transfer.rdb_file import RdbFile
 from tests import campaign
 from tests.backup.site import Site
 from tests.backup.test_point_in_time import Bank

@@ -6,10 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from redraft.backup.download import InterruptedBackupError
-from redraft.backup.manifest import FORMAT, MANIFEST, BackupError, Manifest, Parent, read_manifest, write_json
-from redraft.backup.rotation import SCRATCH, rotate_backups
-from redraft.cli.backup import backup
+from redraft.cli.data.backup import backup
+from redraft.tools.backup.download import InterruptedBackupError
+from redraft.tools.backup.manifest import (
+    FORMAT,
+    MANIFEST,
+    BackupError,
+    Manifest,
+    Parent,
+    read_manifest,
+    write_json,
+)
+from redraft.tools.backup.rotation import SCRATCH, rotate_backups
 
 DAY_MS = 86_400_000
 
@@ -74,6 +82,6 @@ def test_a_timeout_does_not_promise_that_the_backup_is_resumed(tmp_path, monkeyp
     def time_out(*_arguments):
         raise InterruptedBackupError("No node answers.")
 
-    monkeypatch.setattr("redraft.cli.backup.take_backup", time_out)
+    monkeypatch.setattr("redraft.cli.data.backup.take_backup", time_out)
     with pytest.raises(BackupError, match=r"^No node answers\. No backup was added, and the next run starts"):
         backup.main(["rotate", str(tmp_path), "--keep", "1"], standalone_mode=False)

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from redraft.backup import state
-from redraft.backup.state import open_backup
-from redraft.engine.rocksdb import RocksDBStore
 from redraft.node.storage.replica_storage import DiskStorage
 from redraft.server.node_commands import backup as backup_commands
+from redraft.storage.engine.rocksdb import RocksDBStore
+from redraft.tools.backup import state
+from redraft.tools.backup.state import open_backup
 from tests import campaign
 from tests.backup.site import Site
 from tests.backup.test_point_in_time import Bank

@@ -12,11 +12,11 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from redraft.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts, RangeFacts
-from redraft.balancer.plan import Action, Decision, DecisionKind, Plan
-from redraft.balancer.policy import make_plan
-from redraft.balancer.slot_choice import median_slot
-from redraft.balancer.thresholds import Thresholds
+from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts, RangeFacts
+from redraft.node.balancer.plan import Action, Decision, DecisionKind, Plan
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.slot_choice import median_slot
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.placement import place_replicas
 from redraft.topology.records import FORMAT, GroupRecord, MigrationRecord, NodeRecord, Topology

@@ -10,13 +10,13 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from redraft.balancer.cluster_state import ClusterFacts, ClusterState, GroupFacts, NodeFacts
-from redraft.balancer.gathering import describe
-from redraft.balancer.load_reports import Traffic
-from redraft.balancer.plan import Decision, DecisionKind, Plan
-from redraft.balancer.policy import make_plan
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.limits import GIB, MIB
+from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState, GroupFacts, NodeFacts
+from redraft.node.balancer.gathering import describe
+from redraft.node.balancer.load_reports import Traffic
+from redraft.node.balancer.plan import Decision, DecisionKind, Plan
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.load_reporter import NEARLY_FULL
 from redraft.topology.records import Topology, decode_topology, encode_topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted

@@ -7,14 +7,14 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from redraft.balancer.cluster_state import ClusterState
-from redraft.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
-from redraft.balancer.plan import DecisionKind
-from redraft.balancer.policy import make_plan
-from redraft.balancer.remaining import remaining
-from redraft.balancer.slot_choice import median_slot
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.limits import GIB, MIB
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
+from redraft.node.balancer.plan import DecisionKind
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.remaining import remaining
+from redraft.node.balancer.slot_choice import median_slot
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.records import Gathering, MigrationRecord
 from redraft.topology.slots import SLOTS
 from redraft.topology.state import SetGathering

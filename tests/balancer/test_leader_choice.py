@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.balancer.leader_choice import choose_successor, choose_transfer
+from redraft.node.balancer.leader_choice import choose_successor, choose_transfer
 from redraft.topology.cluster_map import Group
 
 GROUPS = [Group(1, ((0, 9),), (1, 2, 3)), Group(2, ((10, 19),), (2, 3, 1)), Group(3, ((20, 29),), (3, 1, 2))]

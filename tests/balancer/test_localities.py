@@ -8,10 +8,10 @@ from itertools import combinations
 import pytest
 from msgspec.structs import replace
 
-from redraft.balancer.plan import DecisionKind
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.errors import ConfigError
 from redraft.base.locality import parse_locality
+from redraft.node.balancer.plan import DecisionKind
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.group_changes import CreateGroup, SplitGroup
 from redraft.topology.records import Topology
 from redraft.topology.state import Remove, SetLocality, apply, topology_group_placement

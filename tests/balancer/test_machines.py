@@ -9,10 +9,10 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from redraft.balancer.plan import DecisionKind
-from redraft.balancer.policy import make_plan
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.limits import GIB, MIB
+from redraft.node.balancer.plan import DecisionKind
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.group_changes import CreateGroup, SplitGroup
 from redraft.topology.machines import by_machine, machine_of, processes_of
 from redraft.topology.records import Topology, decode_topology, encode_topology

@@ -10,9 +10,9 @@ import random
 
 import pytest
 
-from redraft.balancer.plan import DecisionKind
-from redraft.balancer.policy import make_plan
-from redraft.balancer.thresholds import Thresholds
+from redraft.node.balancer.plan import DecisionKind
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.slots import SLOTS
 from tests.balancer.simulated_cluster import (
     SimulatedCluster,

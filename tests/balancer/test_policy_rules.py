@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from redraft.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
-from redraft.balancer.plan import DecisionKind, Plan
-from redraft.balancer.policy import make_plan
-from redraft.balancer.thresholds import Thresholds
+from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.plan import DecisionKind, Plan
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.records import MigrationRecord, Topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import redis
 
-from redraft.acl.rules import describe, hash_password
 from redraft.base.config import Config
 from redraft.base.config_loader import load_config
 from redraft.base.config_rewrite import rewrite_config
 from redraft.base.errors import ConfigError
+from redraft.commands.acl.rules import describe, hash_password
 from redraft.node.control.acl_file import configured_users
 from tests import redis_server
 from tests.cluster.ports import HOST, free_ports

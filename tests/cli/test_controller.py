@@ -6,9 +6,14 @@ import io
 
 from rich.console import Console
 
-from redraft.cli.controller import ControllerReport, DecisionRow, print_controller_report, why_not_drained
-from redraft.cli.node import pending_drain
-from redraft.cli.status_report import GroupRow, NodeRow, Report
+from redraft.cli.admin.controller import (
+    ControllerReport,
+    DecisionRow,
+    print_controller_report,
+    why_not_drained,
+)
+from redraft.cli.admin.node import pending_drain
+from redraft.cli.client.status_report import GroupRow, NodeRow, Report
 
 PLANNED = DecisionRow("replicas", "Place", "group 3: node 1 has 4 replicas and node 2 has 2: one goes over")
 MADE = DecisionRow("restore", "Place", "group 1: node 5 has been dead for 300 s", "done", 1_700_000_000_000.0)

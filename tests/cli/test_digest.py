@@ -11,9 +11,10 @@ import trio.testing
 
 from redraft.base.address import Address
 from redraft.base.progress import Operation
-from redraft.cli import digest, status_report
-from redraft.cli.node_client import NoAnswerError
-from redraft.cli.status_report import GroupRow, NodeRow, Report
+from redraft.cli.admin import digest
+from redraft.cli.client import status_report
+from redraft.cli.client.node_client import NoAnswerError
+from redraft.cli.client.status_report import GroupRow, NodeRow, Report
 
 
 def report_with(

@@ -16,8 +16,8 @@ import pytest
 from redraft.base.address import Address
 from redraft.base.config_loader import load_config, read_settings
 from redraft.base.errors import AddressError, ConfigError
-from redraft.cli import free_ports
-from redraft.cli.free_ports import free_port, with_free_ports
+from redraft.cli.serve import free_ports
+from redraft.cli.serve.free_ports import free_port, with_free_ports
 from tests.cluster.harness import connect, server_environment
 from tests.cluster.ports import HOST
 

@@ -16,12 +16,12 @@ print(*sys.modules, file=sys.stderr)
 """
 NOT_FOR_A_NODE = (
     "h11", "importlib.metadata", "lupa", "prometheus_client", "rich", "rocksdict",
-    "redraft.backup", "redraft.simulation", "redraft.testing", "redraft.transfer",
+    "redraft.tools.backup", "redraft.simulation", "redraft.testing", "redraft.tools.transfer",
 )  # fmt: skip
 NOT_FOR_A_CLIENT = (
     *NOT_FOR_A_NODE,
     "redraft.commands.table",
-    "redraft.engine",
+    "redraft.storage.engine",
     "redraft.node.node",
     "redraft.server",
 )
@@ -31,8 +31,8 @@ NOT_FOR_A_CLIENT = (
     ("command", "needed", "unwanted"),
     [
         ([], "click", (*NOT_FOR_A_CLIENT, "trio", "redraft.base.settings")),
-        (["ping"], "redraft.cli.node_client", NOT_FOR_A_CLIENT),
-        (["server"], "redraft.cli.wiring", NOT_FOR_A_NODE),
+        (["ping"], "redraft.cli.client.node_client", NOT_FOR_A_CLIENT),
+        (["server"], "redraft.cli.serve.wiring", NOT_FOR_A_NODE),
     ],
 )
 def test_command_imports_only_what_it_needs(

@@ -14,10 +14,10 @@ import pytest
 import trio
 from rich.console import Console
 
-from redraft.cli import local, local_view, node_process, process_end
-from redraft.cli.local import LocalCluster
-from redraft.cli.local_directory import LocalDirectory
-from redraft.cli.local_view import LocalView
+from redraft.cli.serve import local, local_view, node_process, process_end
+from redraft.cli.serve.local import LocalCluster
+from redraft.cli.serve.local_directory import LocalDirectory
+from redraft.cli.serve.local_view import LocalView
 from tests.cluster.ports import LOCALHOST, free_client_port
 
 FAKE_NODE = str(Path(__file__).with_name("fake_node.py"))

@@ -12,8 +12,8 @@ import trio
 from redraft.base.config_loader import load_config
 from redraft.base.errors import ConfigError, DirectoryError
 from redraft.base.system_memory import system_memory
-from redraft.cli.local_directory import ClusterShape, LocalDirectory, node_environment
 from redraft.cli.main import run
+from redraft.cli.serve.local_directory import ClusterShape, LocalDirectory, node_environment
 from tests.certificates import Authority
 from tests.cluster.ports import LOCALHOST, free_client_port
 

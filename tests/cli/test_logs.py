@@ -11,7 +11,7 @@ import pytest
 
 import redraft
 from redraft.base.recent_log import _CLUSTER_TEMPLATES, RecentLog
-from redraft.cli.logs import JsonFormatter, LineFormatter, LogFile
+from redraft.cli.serve.logs import JsonFormatter, LineFormatter, LogFile
 
 
 def failure(text: str) -> logging.LogRecord:

@@ -9,12 +9,13 @@ from rich.console import Console
 
 from redraft.base.address import Address
 from redraft.base.limits import GROUPS_MAX, NODES_MAX
-from redraft.cli import credentials, node
-from redraft.cli.status_report import GroupRow, NodeRow, Report
-from redraft.cli.status_view import print_report
-from redraft.cli.topology_change import ChangeRefusedError
-from redraft.monitoring.screen import ROWS_OF_MANY, screen_of
-from redraft.monitoring.vitals import Load, NodeView, Overview
+from redraft.cli.admin import node
+from redraft.cli.client import credentials
+from redraft.cli.client.status_report import GroupRow, NodeRow, Report
+from redraft.cli.client.status_view import print_report
+from redraft.cli.client.topology_change import ChangeRefusedError
+from redraft.server.monitoring.screen import ROWS_OF_MANY, screen_of
+from redraft.server.monitoring.vitals import Load, NodeView, Overview
 
 AT = Address("10.0.0.0", 6379)
 

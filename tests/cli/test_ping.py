@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from redraft.cli import ping
+from redraft.cli.admin import ping
+from redraft.cli.client.node_client import AccessDeniedError, NotRunningError
 from redraft.cli.main import run
-from redraft.cli.node_client import AccessDeniedError, NotRunningError
 from redraft.commands.errors import NOT_CURRENT
 
 AT = ping.parse_address("127.0.0.1:1")

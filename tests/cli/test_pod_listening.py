@@ -5,9 +5,9 @@ from __future__ import annotations
 import trio
 
 from redraft.base.config_loader import load_config
-from redraft.cli.node_process import ChildProcess
 from redraft.cli.pod.server import Server
-from redraft.transport import listening
+from redraft.cli.serve.node_process import ChildProcess
+from redraft.node.transport import listening
 
 
 def test_a_pod_listens_on_all_addresses_of_both_families(monkeypatch, tmp_path):

@@ -13,9 +13,9 @@ from rich.console import Console
 from redraft.base.address import Address
 from redraft.base.progress import Operation
 from redraft.base.units import format_duration
-from redraft.cli import status_lags
-from redraft.cli.status_lags import lags_of
-from redraft.cli.status_report import (
+from redraft.cli.client import status_lags
+from redraft.cli.client.status_lags import lags_of
+from redraft.cli.client.status_report import (
     GroupRow,
     NoAnswerError,
     NodeRow,
@@ -25,7 +25,7 @@ from redraft.cli.status_report import (
     merge_reports,
     read_report,
 )
-from redraft.cli.status_view import format_numbers, print_report, stdout_console
+from redraft.cli.client.status_view import format_numbers, print_report, stdout_console
 
 HERE = Address("127.0.0.1", 6379)
 

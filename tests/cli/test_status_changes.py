@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from redraft.cli.status_changes import StatusChanges
-from redraft.cli.status_report import GroupRow, NodeRow, Report
+from redraft.cli.client.status_changes import StatusChanges
+from redraft.cli.client.status_report import GroupRow, NodeRow, Report
 
 
 def report(leader: int, *, alive: bool = True, term: int = 1) -> Report:

@@ -16,9 +16,9 @@ from click.testing import CliRunner
 
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError, DirectoryError, RedraftError, RemovedError
-from redraft.cli import supervisor, wiring
-from redraft.cli.recover import recover_command
-from redraft.cli.supervision import Assignment, Supervision
+from redraft.cli.admin.recover import recover_command
+from redraft.cli.serve import supervisor, wiring
+from redraft.cli.serve.supervision import Assignment, Supervision
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.machine_directory import (
     MachineDirectory,
@@ -26,7 +26,7 @@ from redraft.node.startup.machine_directory import (
     check_one_cluster,
     process_directories,
 )
-from redraft.transport.listening import bind_all, reserve_port
+from redraft.node.transport.listening import bind_all, reserve_port
 from tests.cluster.ports import HOST, free_ports
 
 COMMAND = [sys.executable, "-IS", str(Path(__file__).with_name("fake_process.py"))]
@@ -122,7 +122,7 @@ def test_a_hung_process_is_restarted_but_not_one_that_computes_or_starts(
 ) -> None:
     """Process 2 is silent for as long as it takes to kill process 1 twice, and process 3 never serves."""
     monkeypatch.setattr(supervisor, "CHECK_S", 0.01)
-    monkeypatch.setattr("redraft.cli.watchdog.BUSY_CHECKS_MAX", 10**6)
+    monkeypatch.setattr("redraft.cli.serve.watchdog.BUSY_CHECKS_MAX", 10**6)
 
     def has_recovered() -> bool:
         if machine.events.count("1 serves") < 3:

@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from redraft.cli.watchdog import (
+from redraft.cli.serve.watchdog import (
     BUSY_CHECKS_MAX,
     IDLE_CHECKS_MAX,
     STEADY_CHECKS,

@@ -8,7 +8,7 @@ import sys
 STUCK = """
 import threading
 from redraft.base.errors import StorageFailedError
-from redraft.cli import wiring
+from redraft.cli.serve import wiring
 
 wiring.CLOSE_S = 0.1
 wiring._end_soon(StorageFailedError("writing the log failed"))

@@ -20,14 +20,14 @@ from pathlib import Path
 from typing import Any
 
 from redraft.cli.main import main
-from redraft.engine.btree import BTreeStore
-from redraft.engine.rocksdb import RocksDBStore
-from redraft.engine.rocksdb_compaction import Compactions
 from redraft.node.control import divisions
 from redraft.node.storage import checkpoints, snapshot_receiver, snapshot_sender
 from redraft.node.storage.copy_check import CopyCheck
 from redraft.node.storage.snapshot_sinks import FilesSink
-from redraft.snapshot.file_tree import OsFileTree
+from redraft.storage.engine.btree import BTreeStore
+from redraft.storage.engine.rocksdb import RocksDBStore
+from redraft.storage.engine.rocksdb_compaction import Compactions
+from redraft.storage.snapshot.file_tree import OsFileTree
 from tests.cluster.small_disk import BYTES_MAX, SmallDisk
 
 STORE_CALLS = ("__init__", "write", "copy_to", "delete_ranges", "bulk_load", "finish_bulk_load")

@@ -3,7 +3,7 @@
 A worker is a thread with one connection to one node.  Some wait by BRPOP at the queues of all groups at once,
 some by BLMOVE, which takes a job from one list to another.  A job that a worker got is done; one whose reply
 was lost with a connection is in the worker's hands, as with Redis, and counts as missing at most once.
-`redraft.consistency.queues` judges the pushes and pops.
+`redraft.tools.consistency.queues` judges the pushes and pops.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from collections.abc import Callable
 
 import redis
 
-from redraft.consistency.history import Outcome
-from redraft.consistency.queues import Pop, Push, find_violation
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.consistency.queues import Pop, Push, find_violation
 from tests.cluster.harness import Cluster, Node, connect
 
 QUEUES = [b"jobs:%d" % number for number in range(8)]

@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from redraft.cli.main import run
-from redraft.transfer.client import Client
-from redraft.transfer.target import Phase, Target
+from redraft.tools.transfer.client import Client
+from redraft.tools.transfer.target import Phase, Target
 from tests.cluster.harness import Cluster
 from tests.cluster.wait import wait_until
 from tests.transfer.real_redis import assert_equal, client_of, fill, running, write_randomly

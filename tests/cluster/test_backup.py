@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from redraft.base.limits import ACL_RULES_MAX
-from redraft.cli.backup import parse_time
+from redraft.cli.data.backup import parse_time
 from redraft.cli.main import run
 from tests.cluster.harness import HOST, Cluster
 from tests.cluster.test_import_export import at

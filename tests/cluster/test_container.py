@@ -15,7 +15,7 @@ import pytest
 import redis
 
 from redraft.base.address import Address
-from redraft.cli.credentials import given_credentials, login_options
+from redraft.cli.client.credentials import given_credentials, login_options
 from redraft.cli.main import run, with_implied_server
 from tests.base.test_container import variables_of_service
 from tests.certificates import Authority

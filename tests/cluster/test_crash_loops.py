@@ -14,7 +14,7 @@ import pytest
 import redis
 
 from redraft.base.system_memory import system_memory
-from redraft.cli.backup import parse_time
+from redraft.cli.data.backup import parse_time
 from redraft.cli.main import run
 from redraft.replica.witness import DEATHS_MAX, KILLS_BEFORE_LIMITS
 from redraft.testing._process import DiedError

@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from redraft.commands.rdb.payload import add_footer
-from redraft.transfer import follower
-from redraft.transfer.append_only import CommandLog, Commands
-from redraft.transfer.client import Client, TransferError, encode
-from redraft.transfer.file_import import import_file
-from redraft.transfer.rdb_file import write_rdb
-from redraft.transfer.records import KeyRecord
-from redraft.transfer.reporter import SILENT
-from redraft.transfer.target import Target
+from redraft.tools.transfer import follower
+from redraft.tools.transfer.append_only import CommandLog, Commands
+from redraft.tools.transfer.client import Client, TransferError, encode
+from redraft.tools.transfer.file_import import import_file
+from redraft.tools.transfer.rdb_file import write_rdb
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.reporter import SILENT
+from redraft.tools.transfer.target import Target
 from tests.cluster.test_import_export import Output, at, node, send
 from tests.transfer.real_redis import LATER_MS, assert_equal, library, running
 

@@ -16,14 +16,14 @@ import pytest
 
 from redraft.base.limits import SCRIPT_BYTES_MAX
 from redraft.cli.main import run
-from redraft.transfer import follower, loader, psync_import, scan_import
-from redraft.transfer.client import Client, TransferError, UnavailableError
-from redraft.transfer.live_import import LiveImport
-from redraft.transfer.psync_import import PsyncImport
-from redraft.transfer.replication import ReplicationLink
-from redraft.transfer.reporter import SILENT, Reporter
-from redraft.transfer.source import Source
-from redraft.transfer.target import Phase, Position, TakenOverError, Target
+from redraft.tools.transfer import follower, loader, psync_import, scan_import
+from redraft.tools.transfer.client import Client, TransferError, UnavailableError
+from redraft.tools.transfer.live_import import LiveImport
+from redraft.tools.transfer.psync_import import PsyncImport
+from redraft.tools.transfer.replication import ReplicationLink
+from redraft.tools.transfer.reporter import SILENT, Reporter
+from redraft.tools.transfer.source import Source
+from redraft.tools.transfer.target import Phase, Position, TakenOverError, Target
 from tests import redis_server
 from tests.campaign import first_then_slow
 from tests.cluster.harness import Cluster
@@ -117,7 +117,7 @@ def test_a_file_is_resumed_and_overwrites_only_on_request(
 
     with monkeypatch.context() as patch:
         patch.setattr(loader, "WINDOW_KEYS_MAX", 10)
-        patch.setattr("redraft.cli.progress.Progress.update", interrupt)
+        patch.setattr("redraft.cli.client.progress.Progress.update", interrupt)
         assert at(node, "import", file, "--replace") == 130
     assert at(node, "import", file) == 0
     assert "complete (keys: 20," in capsys.readouterr().out

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from redraft.backup.state import open_backup
 from redraft.cli.main import run
-from redraft.transfer.client import Client
+from redraft.tools.backup.state import open_backup
+from redraft.tools.transfer.client import Client
 from tests.cluster.harness import Cluster
 from tests.cluster.move_in import add_keys, import_line, importer, timed, wait_for_offset
 from tests.cluster.test_redis_replica import assert_same, follow, stop_following

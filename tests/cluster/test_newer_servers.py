@@ -12,10 +12,10 @@ import pytest
 
 from redraft.cli.main import run
 from redraft.commands import semantics
-from redraft.transfer import scan_import
-from redraft.transfer.client import Client
-from redraft.transfer.replicated_commands import translate
-from redraft.transfer.target import POSITION_KEY
+from redraft.tools.transfer import scan_import
+from redraft.tools.transfer.client import Client
+from redraft.tools.transfer.replicated_commands import translate
+from redraft.tools.transfer.target import POSITION_KEY
 from tests import campaign, redis_server
 from tests.cluster.move_in import import_line
 from tests.cluster.test_import_export import at, catch_up, following, node, send
@@ -175,7 +175,7 @@ def test_a_comparison_tells_their_writes_from_their_reads(
     source: Client, node: Client, monkeypatch: pytest.MonkeyPatch, command: str, code: int
 ) -> None:
     """As if the cluster's table had neither."""
-    monkeypatch.setattr("redraft.transfer.source._WRITES", {})
+    monkeypatch.setattr("redraft.tools.transfer.source._WRITES", {})
     monkeypatch.setattr(scan_import, "_delete_surplus", lambda *_: len(source.pipeline([command.split()])))
     assert run(import_line(source, node, "--method", "scan", "--cut-over", "--pause", "0")) == code
 

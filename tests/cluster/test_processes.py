@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from redraft.cli.credentials import local_credentials
+from redraft.cli.client.credentials import local_credentials
 from redraft.cli.main import run
 from redraft.node.startup.data_directory import cluster_of
 from tests.cluster.harness import READY_S, ROOT

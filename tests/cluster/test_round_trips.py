@@ -14,9 +14,9 @@ from redraft.cli.main import run
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.generic.data_types import DATA_TYPES
 from redraft.commands.strings.uploads import upload_name
-from redraft.transfer.records import KeyRecord
-from redraft.transfer.target import POSITION_KEY
-from redraft.transfer.values import have_same_value
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.target import POSITION_KEY
+from redraft.tools.transfer.values import have_same_value
 from tests import campaign
 from tests.cluster.built_values import KEY, RECIPES
 from tests.cluster.harness import HOST, Cluster

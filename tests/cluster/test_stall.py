@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.consistency.linearizability import violations
+from redraft.tools.consistency.linearizability import violations
 from tests.cluster.harness import Cluster, redraft_command
 from tests.cluster.late_reads import LateReads
 from tests.cluster.parameters import CLIENTS, SEED, STALL_S, report

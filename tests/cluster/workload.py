@@ -19,8 +19,8 @@ from typing import Any
 
 import redis
 
-from redraft.consistency.history import NOT_EXECUTED, Kind, Operation, Outcome
-from redraft.consistency.linearizability import violations
+from redraft.tools.consistency.history import NOT_EXECUTED, Kind, Operation, Outcome
+from redraft.tools.consistency.linearizability import violations
 from tests.cluster.harness import Cluster, Node, connect
 from tests.cluster.parameters import REST_S
 from tests.cluster.wait import wait_until

@@ -24,14 +24,14 @@ from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.collections import collection
 from redraft.commands.context import Context
-from redraft.engine import registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.engine.value_record import collection_id, with_id
-from redraft.keyspace.keyspace import Counts, Keyspace
-from redraft.state import execute_native
-from redraft.state.execute import execute_batch
+from redraft.replica.state import execute_native
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine import registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.engine.value_record import collection_id, with_id
+from redraft.storage.keyspace.keyspace import Counts, Keyspace
 from redraft.topology.slots import SLOTS
 
 Requests = Sequence[Sequence[bytes]]

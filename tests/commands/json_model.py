@@ -15,7 +15,7 @@ import pytest
 from redraft.commands.json.document import JSON, Document
 from redraft.commands.json.paths.values import Work
 from redraft.commands.json.pieces import name_of, values_in_pieces
-from redraft.engine.value_record import body_of, collection_of
+from redraft.storage.engine.value_record import body_of, collection_of
 
 KEYS = ("a", "b", "c")
 """Of three groups."""

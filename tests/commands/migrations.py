@@ -8,13 +8,13 @@ import msgspec
 
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Engine
-from redraft.engine.value_record import collection_id
-from redraft.keyspace.keyspace import Keyspace
-from redraft.state.execute import execute_batch
-from redraft.state.migration.imported_keys import Operation, encode_operations
-from redraft.state.migration.migration_commands import MigrationStatus
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.migration.imported_keys import Operation, encode_operations
+from redraft.replica.state.migration.migration_commands import MigrationStatus
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Engine
+from redraft.storage.engine.value_record import collection_id
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import encode_ranges, ranges_of
 
 NOW_MS = 1_700_000_000_000

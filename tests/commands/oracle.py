@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, settings
 
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
-from redraft.state.execute import execute_batch
+from redraft.replica.state.execute import execute_batch
 from tests import redis_server
 from tests.campaign import runs
 from tests.commands.executors import (

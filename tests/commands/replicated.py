@@ -9,13 +9,6 @@ from pathlib import Path
 
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
-from redraft.engine import registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Engine
-from redraft.engine.value_record import collection_id, with_id
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.digest import DigestBuilder
@@ -26,7 +19,14 @@ from redraft.replica.snapshot_conversion import (
     encode_checkpoint,
     open_checkpoint,
 )
-from redraft.snapshot.format import Decoder
+from redraft.storage.engine import registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Engine
+from redraft.storage.engine.value_record import collection_id, with_id
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.format import Decoder
 from tests.commands.executors import check_counts
 from tests.raft.memory_log import MemoryLog
 

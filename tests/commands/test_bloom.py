@@ -16,9 +16,9 @@ from redraft.commands.bloom import bloom_filter, layout
 from redraft.commands.bloom.layout import LAYERS_MAX
 from redraft.commands.context import Context
 from redraft.commands.rdb.payload import add_footer
-from redraft.transfer.records import KeyRecord
-from redraft.transfer.replicated_commands import translate
-from redraft.transfer.values import commands_for, have_same_value
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.replicated_commands import translate
+from redraft.tools.transfer.values import commands_for, have_same_value
 from tests.campaign import seeds
 from tests.commands.executors import check_counts, executed, new_context, sequenced
 from tests.commands.newer_servers import drawn_requests

@@ -10,15 +10,15 @@ from redraft.base.resp import encode_request
 from redraft.commands import semantics, transaction
 from redraft.commands.rdb.payload import SparseString, add_footer
 from redraft.commands.reply import POSTPONED
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.keyspace import budget
-from redraft.keyspace.budget import EXCEEDED
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import decode_header, encode_batch, encode_payload, mark
-from redraft.state import rehearsal
+from redraft.replica.state import rehearsal
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.keyspace import budget
+from redraft.storage.keyspace.budget import EXCEEDED
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 
 FILTER = "BF.RESERVE f 0.001 1000000000"

@@ -10,7 +10,7 @@ import hiredis
 import msgspec
 import pytest
 
-from redraft.acl.categories import commands_of, is_absent
+from redraft.commands.acl.categories import commands_of, is_absent
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_BY_NAME, ROWS, scan_table
 from redraft.commands.table.unsupported import UNSUPPORTED, reason_for

@@ -10,18 +10,18 @@ from pathlib import Path
 import hiredis
 import pytest
 
-from redraft.acl.categories import CATEGORIES
-from redraft.backup.propagation import Propagation
 from redraft.base.entry_settings import EntrySettings
 from redraft.commands import semantics
+from redraft.commands.acl.categories import CATEGORIES
 from redraft.commands.context import Context
 from redraft.commands.generic.data_types import DATA_TYPES, register
 from redraft.commands.hashes.table import HASHES
 from redraft.commands.rdb.payload import add_footer
-from redraft.state.change_recorder import ChangeRecorder
-from redraft.transfer.rdb_file import RdbFile, write_rdb
-from redraft.transfer.records import KeyRecord
-from redraft.transfer.values import commands_for, have_same_value
+from redraft.replica.state.change_recorder import ChangeRecorder
+from redraft.tools.backup.propagation import Propagation
+from redraft.tools.transfer.rdb_file import RdbFile, write_rdb
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.values import commands_for, have_same_value
 from tests.commands.executors import check_counts, executed, new_context
 
 WITH_A_NEW_TYPE = """

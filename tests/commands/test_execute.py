@@ -11,11 +11,11 @@ from redraft.commands import context
 from redraft.commands.context import Context
 from redraft.commands.strings import string_commands
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.keyspace.keyspace import ExpiredKeyError, Keyspace
-from redraft.state import execute
-from redraft.state.execute import execute_batch
+from redraft.replica.state import execute
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts, set_native_limits
 from tests.commands.oracle import execute_one

@@ -18,10 +18,10 @@ from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.hashes.expiring_fields import INDEX
-from redraft.engine import registry
-from redraft.engine.disk_member_map import DiskMemberMap
-from redraft.engine.layered_store import LayeredStore
-from redraft.keyspace.keyspace import ExpiredKeyError
+from redraft.storage.engine import registry
+from redraft.storage.engine.disk_member_map import DiskMemberMap
+from redraft.storage.engine.layered_store import LayeredStore
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from tests.campaign import runs, seeds
 from tests.commands.replicated import ReplicatedGroup, check_consistent, contents
 
@@ -154,7 +154,7 @@ class Model:
 @pytest.mark.parametrize("seed", seeds(3, 60))
 def test_replicas_have_the_fields_of_a_model(seed: int, tmp_path: Path, monkeypatch) -> None:
     """Entries remove few fields here, so many are hidden; replicas restart and load snapshots."""
-    monkeypatch.setattr("redraft.keyspace.keyspace.EXPIRE_FIELDS_PER_COMMAND", 1)
+    monkeypatch.setattr("redraft.storage.keyspace.keyspace.EXPIRE_FIELDS_PER_COMMAND", 1)
     monkeypatch.setattr("redraft.replica.request_batch.EXPIRE_KEYS_MAX", 2)
     rng = random.Random(seed)
     with closing(Group(tmp_path, ("hash", *registry.STORES), seed)) as group:

@@ -14,11 +14,8 @@ from redraft.commands.context import Context
 from redraft.commands.reply import OK, REFUSED
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.commands.transaction import encode_exec
-from redraft.engine.value_record import LIST
-from redraft.keyspace import group_votes
-from redraft.keyspace.group_votes import CLAIM_MS, Branch, GroupVotes, TransactionId
-from redraft.state.execute import execute_batch
-from redraft.state.group_transactions import (
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.group_transactions import (
     ALL,
     CHANGED,
     KEPT_FREE_MS,
@@ -33,6 +30,9 @@ from redraft.state.group_transactions import (
     encode_branches,
     encode_step,
 )
+from redraft.storage.engine.value_record import LIST
+from redraft.storage.keyspace import group_votes
+from redraft.storage.keyspace.group_votes import CLAIM_MS, Branch, GroupVotes, TransactionId
 from redraft.topology.slots import SLOTS, encode_ranges, ranges_of
 from redraft.transactions.split_commands import for_slots
 from tests.commands.executors import new_context

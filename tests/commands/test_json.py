@@ -21,8 +21,8 @@ from redraft.commands.json.pieces import PIECE_BYTES, Pieces
 from redraft.commands.rdb.module_value import module_type, module_value
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.reply import bulk
-from redraft.transfer.records import KeyRecord
-from redraft.transfer.values import commands_for, have_same_value
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.values import commands_for, have_same_value
 from tests.commands.executors import check_counts, executed, new_context
 from tests.commands.json_model import check_pieces, text_of, use_small_pieces
 from tests.commands.test_long_reads import Group

@@ -12,11 +12,11 @@ from redraft.base.resp import encode_request
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.context import Context
 from redraft.commands.generic.key_listing import list_keys
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
+from redraft.replica.state.execute import execute_batch
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.state.execute import execute_batch
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.engine.expiry_queue import STALE_MAX
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.engine.value_record import string_body, with_deadline
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine.expiry_queue import STALE_MAX
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.engine.value_record import string_body, with_deadline
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts
 

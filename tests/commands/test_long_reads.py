@@ -13,9 +13,9 @@ from redraft.base.resp import encode_request
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.context import Context
-from redraft.engine.disk_engine import DiskEngine
-from redraft.keyspace.keyspace import Keyspace
-from redraft.state.execute import execute_batch
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.commands.executors import NOTHING, set_native_limits, without_packing

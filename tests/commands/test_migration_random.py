@@ -25,10 +25,10 @@ from redraft.commands import semantics
 from redraft.commands.reply import OK, REFUSED
 from redraft.commands.strings import long_string, string_value, uploads
 from redraft.commands.strings.uploads import Upload, encode_uploaded, is_upload, upload_name
-from redraft.state.migration.imported_keys import Operation, encode_operations
-from redraft.state.migration.migration_commands import MigrationStatus
-from redraft.state.migration.slot_copy import SlotCopy, decode_progress
-from redraft.state.migration.write_history import observe
+from redraft.replica.state.migration.imported_keys import Operation, encode_operations
+from redraft.replica.state.migration.migration_commands import MigrationStatus
+from redraft.replica.state.migration.slot_copy import SlotCopy, decode_progress
+from redraft.replica.state.migration.write_history import observe
 from redraft.topology.slots import SLOTS
 from tests.campaign import runs, seeds
 from tests.commands.executors import set_native_limits

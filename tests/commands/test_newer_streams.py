@@ -9,7 +9,7 @@ import pytest
 
 from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer
 from redraft.commands.streams.stream_payload import for_redis_7
-from redraft.engine.value_record import payload
+from redraft.storage.engine.value_record import payload
 from tests.campaign import seeds
 from tests.commands import test_oracle_consumer_groups, test_oracle_streams
 from tests.commands.newer_servers import NewerOracle, drawn_requests

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.commands.context import Context
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from tests.commands.oracle import Oracle, compare, context, execute_one, generated, now_ms, requests_of
 from tests.commands.strategies import KEYS, joined, options, request, sequences, word
 

@@ -12,7 +12,7 @@ from redraft.commands.context import Context
 from redraft.commands.reply import bulk_array
 from redraft.commands.sets.members import Members
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
-from redraft.engine.value_record import collection_id, deadline_of, payload
+from redraft.storage.engine.value_record import collection_id, deadline_of, payload
 from tests.campaign import runs
 from tests.commands.executors import check_captured, check_counts, executed, new_context
 from tests.commands.oracle import Oracle, compare, context, requests_of, without_small_sets

@@ -7,8 +7,8 @@ from redraft.commands.blocking.reserved_keys import ReservedKeys, encode_priorit
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.commands.context import Context
 from redraft.commands.reply import OK, ONE, REFUSED
-from redraft.engine.value_record import LIST
-from redraft.state.execute import execute_batch
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine.value_record import LIST
 from tests.commands.test_group_transactions import Group
 
 

@@ -11,8 +11,8 @@ from redraft.accel.scan import key_slot
 from redraft.commands.collections import member_scan
 from redraft.commands.context import Context
 from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, contiguous_ranges
 from tests.commands.executors import without_packing
 from tests.commands.oracle import execute_one

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from redraft.commands.reply import OK, REFUSED
-from redraft.keyspace.group_votes import GroupVotes, TransactionId
-from redraft.state.group_transactions import SOME, YES, encode_branches
+from redraft.replica.state.group_transactions import SOME, YES, encode_branches
+from redraft.storage.keyspace.group_votes import GroupVotes, TransactionId
 from tests.campaign import seeds
 from tests.commands.test_group_transactions import ONE, TWO, Group, branch
 

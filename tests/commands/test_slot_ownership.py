@@ -10,17 +10,22 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.commands.reply import OK, REFUSED
-from redraft.engine import registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Engine
-from redraft.engine.value_record import string_body, with_deadline
-from redraft.keyspace.group_votes import TransactionId
-from redraft.keyspace.slot_ownership import IncomingMigration, OutgoingMigration, SlotOwnership, SplitPoint
-from redraft.state.group_transactions import ALL, YES, encode_branches, encode_step
-from redraft.state.migration.imported_keys import Operation, encode_operations
-from redraft.state.migration.migration_commands import LOCKED, MigrationStatus
+from redraft.replica.state.group_transactions import ALL, YES, encode_branches, encode_step
+from redraft.replica.state.migration.imported_keys import Operation, encode_operations
+from redraft.replica.state.migration.migration_commands import LOCKED, MigrationStatus
+from redraft.storage.engine import registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Engine
+from redraft.storage.engine.value_record import string_body, with_deadline
+from redraft.storage.keyspace.group_votes import TransactionId
+from redraft.storage.keyspace.slot_ownership import (
+    IncomingMigration,
+    OutgoingMigration,
+    SlotOwnership,
+    SplitPoint,
+)
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts
 from tests.commands.migrations import NOW_MS, Group, encode_slots

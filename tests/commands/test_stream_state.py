@@ -15,8 +15,8 @@ from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer
 from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3
 from redraft.commands.streams import consumer_group, idempotence
 from redraft.commands.streams.stream import Stream
-from redraft.engine.native_hash_engine import NativeHashEngine
 from redraft.replica.request_batch import decode_header, encode_payload
+from redraft.storage.engine.native_hash_engine import NativeHashEngine
 from tests.campaign import seeds
 from tests.commands.executors import executed, new_context
 from tests.commands.newer_servers import drawn_requests

@@ -15,12 +15,12 @@ from redraft.commands.errors import TRANSACTION_REPLIES_TOO_LARGE
 from redraft.commands.reply import array, bulk
 from redraft.commands.strings.uploads import upload_name
 from redraft.commands.table.all_commands import COMMAND_IDS
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.keyspace import keyspace
-from redraft.keyspace.keyspace import ExpiredKeyError
-from redraft.state import execute
-from redraft.state.execute import execute_batch
+from redraft.replica.state import execute
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.keyspace import keyspace
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import CheckedKeyspace, check_counts, set_native_limits
 

@@ -8,23 +8,23 @@ from pathlib import Path
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.engine import disk_engine, registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Engine
-from redraft.engine.layered_store import SCAN_NAMES_MAX, SORT_NAMES_MAX
-from redraft.engine.ordered_map import UNORDERED_MAX
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.engine.value_record import STRING
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.recent_writes import Precision
-from redraft.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
-from redraft.state.migration.imported_keys import Operation, item_count, key_by_key
-from redraft.state.migration.slot_copier import READ_KEYS_MAX, STEP_SLOTS_MAX, Cursor, SlotCopier
-from redraft.state.migration.slot_copy import Progress, SlotCopy
-from redraft.state.migration.write_history import WriteHistory, observe
-from redraft.state.migration.write_tracker import MEMBER_BATCH_MAX, WriteTracker
+from redraft.replica.state.migration.imported_keys import Operation, item_count, key_by_key
+from redraft.replica.state.migration.slot_copier import READ_KEYS_MAX, STEP_SLOTS_MAX, Cursor, SlotCopier
+from redraft.replica.state.migration.slot_copy import Progress, SlotCopy
+from redraft.replica.state.migration.write_history import WriteHistory, observe
+from redraft.replica.state.migration.write_tracker import MEMBER_BATCH_MAX, WriteTracker
+from redraft.storage.engine import disk_engine, registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Engine
+from redraft.storage.engine.layered_store import SCAN_NAMES_MAX, SORT_NAMES_MAX
+from redraft.storage.engine.ordered_map import UNORDERED_MAX
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.engine.value_record import STRING
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.recent_writes import Precision
+from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
 from redraft.topology.slots import SLOTS, ranges_of
 from tests.commands.executors import without_packing
 from tests.commands.migrations import Group

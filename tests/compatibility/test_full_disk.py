@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_store import DiskStore, damage_note
-from redraft.engine.rocksdb import RocksDBStore
-from redraft.engine.value_record import string_body
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_store import DiskStore, damage_note
+from redraft.storage.engine.rocksdb import RocksDBStore
+from redraft.storage.engine.value_record import string_body
 from tests.cluster.small_disk import UNITS, SmallDisk, small_disk
 from tests.compatibility import release
 from tests.engine.test_engines import write_checkpoint

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from redraft.consistency.history import Kind, Operation, Outcome
-from redraft.consistency.linearizability import State, check_key, violations
+from redraft.tools.consistency.history import Kind, Operation, Outcome
+from redraft.tools.consistency.linearizability import State, check_key, violations
 
 INF = float("inf")
 

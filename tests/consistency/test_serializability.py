@@ -7,8 +7,8 @@ from collections import defaultdict
 
 import pytest
 
-from redraft.consistency.history import Outcome
-from redraft.consistency.serializability import Append, Read, Transaction, find_anomaly
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.consistency.serializability import Append, Read, Transaction, find_anomaly
 
 
 def history(text: str) -> list[Transaction]:

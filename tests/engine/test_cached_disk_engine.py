@@ -14,15 +14,15 @@ from redraft.accel.table import use_malloc
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.context import Context
-from redraft.engine import cached_member_map, registry
-from redraft.engine.btree import BTreeStore
-from redraft.engine.cached_disk_engine import ITEM_OVERHEAD_BYTES, CachedDiskEngine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.disk_store import StoreCorruptionError
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Cached
-from redraft.keyspace.keyspace import Keyspace
-from redraft.state.execute import execute_batch
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine import cached_member_map, registry
+from redraft.storage.engine.btree import BTreeStore
+from redraft.storage.engine.cached_disk_engine import ITEM_OVERHEAD_BYTES, CachedDiskEngine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.disk_store import StoreCorruptionError
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Cached
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.commands.executors import NOTHING, executed

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 
-from redraft.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
 
 SLOTS_FILLED = 50
 KEYS = [b"%d" % number for number in range(60)]

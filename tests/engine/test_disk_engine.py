@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from redraft.engine import disk_engine, registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_engine import CHECKPOINT_KEY, RECLAIM_KEY, STATE_KEY, TOMBSTONE, DiskEngine
-from redraft.engine.disk_store import DiskStore
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.memtable import SLOT_BYTES
-from redraft.engine.value_record import CollectionHeader, collection_body, string_body, with_deadline
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine import disk_engine, registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import CHECKPOINT_KEY, RECLAIM_KEY, STATE_KEY, TOMBSTONE, DiskEngine
+from redraft.storage.engine.disk_store import DiskStore
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.memtable import SLOT_BYTES
+from redraft.storage.engine.value_record import CollectionHeader, collection_body, string_body, with_deadline
+from redraft.storage.keyspace.keyspace import Keyspace
 from tests.campaign import seeds
 
 STORES: dict[str, Callable[[Path], DiskStore]] = {kind: registry.opener(kind) for kind in registry.STORES}
@@ -235,7 +235,7 @@ def test_garbage_collection_of_btree_removes_a_large_slot_in_steps(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each step has a limit, and the next one continues after a restart."""
-    monkeypatch.setattr("redraft.engine.btree.DELETED_KEYS_MAX", 40)
+    monkeypatch.setattr("redraft.storage.engine.btree.DELETED_KEYS_MAX", 40)
     open_store = partial(STORES["btree"], tmp_path)
     engine = open_disk_engine(open_store())
     for number in range(500):
@@ -357,7 +357,7 @@ def test_disk_read_view_limits_the_bytes_it_returns(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Chunks of large records have few of them: thousands would need too much memory."""
-    monkeypatch.setattr("redraft.engine.disk_engine.VIEW_BYTES_MAX", 1000)
+    monkeypatch.setattr("redraft.storage.engine.disk_engine.VIEW_BYTES_MAX", 1000)
     engine = open_disk_engine(open_store())
     for number in range(20):
         engine.put(1, b"%d" % number, b"x" * 400)

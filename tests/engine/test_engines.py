@@ -1,4 +1,4 @@
-"""The contract of all engines (redraft.engine.interface)."""
+"""The contract of all engines (redraft.storage.engine.interface)."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from redraft.engine import registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.copy_on_write_view import WHOLE_KEYS_MAX
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import POSITION_END, Engine, scan_position
-from redraft.engine.python_hash_engine import SORTED_KEYS_MIN, PythonHashEngine
-from redraft.engine.value_record import string_body, with_deadline
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine import registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.copy_on_write_view import WHOLE_KEYS_MAX
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import POSITION_END, Engine, scan_position
+from redraft.storage.engine.python_hash_engine import SORTED_KEYS_MIN, PythonHashEngine
+from redraft.storage.engine.value_record import string_body, with_deadline
+from redraft.storage.keyspace.keyspace import Keyspace
 from tests.campaign import seeds
 
 

@@ -11,12 +11,12 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.commands import semantics
 from redraft.commands.context import Context
-from redraft.engine import cached_member_map, disk_engine, registry
-from redraft.engine.btree import BTreeStore
-from redraft.engine.cached_disk_engine import CachedDiskEngine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine import cached_member_map, disk_engine, registry
+from redraft.storage.engine.btree import BTreeStore
+from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from tests.campaign import seeds
 from tests.engine import twins
 from tests.engine.test_cached_disk_engine import ask, continue_checkpoint

@@ -6,7 +6,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
-from redraft.state.execute_native import execute_native
+from redraft.replica.state.execute_native import execute_native
 from tests.campaign import seeds
 from tests.commands.executors import check_counts, executed, new_context
 from tests.commands.newer_servers import drawn_requests

@@ -20,13 +20,13 @@ from redraft.commands.reply import REFUSED
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.transaction import encode_exec
-from redraft.engine.native_hash_engine import NativeHashEngine
-from redraft.engine.python_hash_engine import LAZY_FREE_MAX
-from redraft.engine.value_record import with_deadline
-from redraft.keyspace.keyspace import NO_SINGLE_SLOT
-from redraft.state.execute import execute_batch
-from redraft.state.execute_native import Limits, execute_native
-from redraft.state.write_sets import KeyWrite, encode_write_set
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.execute_native import Limits, execute_native
+from redraft.replica.state.write_sets import KeyWrite, encode_write_set
+from redraft.storage.engine.native_hash_engine import NativeHashEngine
+from redraft.storage.engine.python_hash_engine import LAZY_FREE_MAX
+from redraft.storage.engine.value_record import with_deadline
+from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT
 from tests.campaign import seeds
 from tests.commands.executors import executed, new_context
 from tests.engine import twins
@@ -255,7 +255,7 @@ def test_c_checks_the_slots_of_all_keys(monkeypatch):
 
     for request in requests(b"foreign"):
         assert executed(ctx, [[b"GET", b"a"], request, [b"GET", b"a"]], 2) == [b"$1\r\n1\r\n", *[REFUSED] * 2]
-    monkeypatch.delattr("redraft.state.execute._execute_checked")
+    monkeypatch.delattr("redraft.replica.state.execute._execute_checked")
     replies = executed(ctx, [[b"BITCOUNT", b"c"], *requests(b"b")], 2)
     assert replies == [b":0\r\n", b"+OK\r\n", b"*2\r\n:3\r\n+OK\r\n"]
 

@@ -9,17 +9,17 @@ import pytest
 
 from redraft.accel.native import NATIVE
 from redraft.commands.context import Context
-from redraft.engine.cached_disk_engine import CachedDiskEngine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Cached
-from redraft.engine.memtable import SLOT_BYTES
-from redraft.engine.store_reader import NotCachedError
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
+from redraft.replica.state.preload import preload
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.snapshot.worker import Worker
-from redraft.state.preload import preload
+from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Cached
+from redraft.storage.engine.memtable import SLOT_BYTES
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.worker import Worker
 from tests.campaign import seeds
 from tests.engine import twins
 from tests.engine.test_cached_disk_engine import continue_checkpoint

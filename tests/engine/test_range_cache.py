@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from redraft.engine import range_cache
-from redraft.engine.range_cache import RangeCache, Rows
+from redraft.storage.engine import range_cache
+from redraft.storage.engine.range_cache import RangeCache, Rows
 from tests.campaign import seeds
 
 NAMES = [b"%03d" % number for number in range(300)] + [b"", b"\xff", b"\xff\xff"]

@@ -13,16 +13,16 @@ from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
-from redraft.engine.cached_disk_engine import CachedDiskEngine
-from redraft.engine.disk_engine import DiskEngine, EngineState
-from redraft.engine.disk_store import prefix_end
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.record_heads import HEADED_BYTES_MIN, HEADS, head_of
-from redraft.engine.value_record import string_body, with_deadline
-from redraft.keyspace.keyspace import Keyspace
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.preload import preload
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.state.execute import execute_batch
-from redraft.state.preload import preload
+from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
+from redraft.storage.engine.disk_engine import DiskEngine, EngineState
+from redraft.storage.engine.disk_store import prefix_end
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.record_heads import HEADED_BYTES_MIN, HEADS, head_of
+from redraft.storage.engine.value_record import string_body, with_deadline
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.engine.test_engines import write_checkpoint

@@ -15,15 +15,15 @@ from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.context import Context
 from redraft.commands.transaction import encode_exec
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.engine.value_record import body_of, collection_id, string_body, with_deadline
-from redraft.keyspace.keyspace import NO_SINGLE_SLOT, ExpiredKeyError, Keyspace
-from redraft.state.change_recorder import ChangeRecorder
-from redraft.state.execute import execute_batch
-from redraft.state.migration.write_history import observe
-from redraft.state.migration.write_tracker import WriteTracker
-from redraft.state.write_sets import KeyWrite, encode_write_set
+from redraft.replica.state.change_recorder import ChangeRecorder
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.migration.write_history import observe
+from redraft.replica.state.migration.write_tracker import WriteTracker
+from redraft.replica.state.write_sets import KeyWrite, encode_write_set
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.engine.value_record import body_of, collection_id, string_body, with_deadline
+from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT, ExpiredKeyError, Keyspace
 
 # In a form, K is a key, M a member, V a value, N a number, S a score, B a bound of scores, I the ID of an
 # entry and T a Unix time.  "/" separates choices, in which "_" is a space.  What follows "|" may be repeated.

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.node.transport.node_messages import ReadIndexReply
 from redraft.raft.messages import Ping, Pong
-from redraft.transport.node_messages import ReadIndexReply
 from tests.campaign import stride
 from tests.known_failures.scenarios import (
     bulk_reply,

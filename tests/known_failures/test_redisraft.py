@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Role
 from redraft.raft.entry import EntryKind
 from redraft.raft.messages import AppendEntries
-from redraft.transport.node_messages import ForwardBatch
 from tests.known_failures.scenarios import (
     bulk_reply,
     deliver,

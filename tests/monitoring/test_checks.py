@@ -4,7 +4,7 @@ import pytest
 
 from redraft.base.checks import Check, Verdict, verdict_of_machine
 from redraft.commands import semantics
-from redraft.monitoring.checks import LINKING_MS, SURVEY_MS, Checks
+from redraft.server.monitoring.checks import LINKING_MS, SURVEY_MS, Checks
 from redraft.topology.state import Place
 from tests.node.cluster_in_memory import Cluster, Link
 

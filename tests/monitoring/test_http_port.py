@@ -13,10 +13,10 @@ import trio
 from redraft.base.config import Config
 from redraft.base.errors import AddressError, ConfigError
 from redraft.base.limits import LOGIN_FAILURES_FREE, TICK_MS
-from redraft.monitoring import http_port, http_server
-from redraft.monitoring.http_port import HttpPort
-from redraft.monitoring.http_server import HttpClient, HttpError
-from redraft.transport.security import Security
+from redraft.node.transport.security import Security
+from redraft.server.monitoring import http_port, http_server
+from redraft.server.monitoring.http_port import HttpPort
+from redraft.server.monitoring.http_server import HttpClient, HttpError
 from tests.certificates import Authority
 from tests.cluster.ports import HOST, free_ports
 from tests.monitoring.watched_cluster import WatchedCluster, samples_of

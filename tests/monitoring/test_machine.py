@@ -15,10 +15,10 @@ import trio.testing
 from redraft.commands.command import CommandKind
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table.all_commands import ROWS
-from redraft.monitoring.http_port import HttpPort
-from redraft.monitoring.screen import screen_of
-from redraft.monitoring.vitals import Overview
 from redraft.server.diagnostics.latency import History
+from redraft.server.monitoring.http_port import HttpPort
+from redraft.server.monitoring.screen import screen_of
+from redraft.server.monitoring.vitals import Overview
 from redraft.server.node_commands import machine_command
 from redraft.topology.state import TOPOLOGY_GROUP, Place, initial_topology
 from tests.monitoring.test_http_port import Web, serving

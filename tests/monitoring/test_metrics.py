@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from redraft.monitoring import exposition
-from redraft.monitoring.exposition import render
-from redraft.monitoring.metrics import process_up
+from redraft.server.monitoring import exposition
+from redraft.server.monitoring.exposition import render
+from redraft.server.monitoring.metrics import process_up
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = yaml.safe_load((ROOT / "deploy/prometheus-alerts.yml").read_bytes())["groups"][0]["rules"]

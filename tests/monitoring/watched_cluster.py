@@ -4,10 +4,10 @@ import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
 from redraft.base.histogram import Histogram
-from redraft.monitoring.exposition import render
-from redraft.monitoring.metrics import all_metrics
-from redraft.monitoring.observer import Observer
-from redraft.monitoring.vitals import Overview
+from redraft.server.monitoring.exposition import render
+from redraft.server.monitoring.metrics import all_metrics
+from redraft.server.monitoring.observer import Observer
+from redraft.server.monitoring.vitals import Overview
 from tests.server.served_cluster import ServedCluster
 
 

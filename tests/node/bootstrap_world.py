@@ -30,11 +30,7 @@ from redraft.node.startup.data_directory import DataDirectory, Identity, PeerSta
 from redraft.node.startup.discovery import find_cluster
 from redraft.node.startup.initial_cluster import initial_cluster_of
 from redraft.node.startup.joining import JoinHandler
-from redraft.replica.request import Request
-from redraft.replica.topology_applier import decode_requests
-from redraft.topology.records import Topology, encode_topology
-from redraft.topology.state import Forget, Join, Refused, Remove, Settled, apply, decode_command
-from redraft.transport.handshake import (
+from redraft.node.transport.handshake import (
     Admitted,
     BootstrapStage,
     LocalRefusalError,
@@ -44,7 +40,11 @@ from redraft.transport.handshake import (
     RefusalKind,
     RemoteRefusalError,
 )
-from redraft.transport.peers import INTRODUCE_AGAIN_S, Peers
+from redraft.node.transport.peers import INTRODUCE_AGAIN_S, Peers
+from redraft.replica.request import Request
+from redraft.replica.topology_applier import decode_requests
+from redraft.topology.records import Topology, encode_topology
+from redraft.topology.state import Forget, Join, Refused, Remove, Settled, apply, decode_command
 
 ADDRESSES = tuple(Address(f"node-{number}", 6379) for number in range(5))
 STEP_S = 0.15

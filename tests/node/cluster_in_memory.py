@@ -30,8 +30,8 @@ from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.raft.log_view import CompactedError
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import TopologyRequest, reason_of, topology_of
-from redraft.snapshot.store import SnapshotStore
-from redraft.snapshot.worker import Worker
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Member, initial_map
 from redraft.topology.records import Topology
 from redraft.topology.state import Command, Join, initial_topology

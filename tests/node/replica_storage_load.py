@@ -16,14 +16,14 @@ import random
 import sys
 from pathlib import Path
 
-from redraft.engine import btree, registry, rocksdb
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.interface import Engine
 from redraft.node.storage.replica_storage import DiskStorage
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import encode_checkpoint
-from redraft.snapshot.worker import Worker
+from redraft.storage.engine import btree, registry, rocksdb
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.interface import Engine
+from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Group
 from tests.engine.syscall_recorder import mark
 

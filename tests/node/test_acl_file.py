@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from redraft.acl.permissions import User
-from redraft.acl.rules import apply_rules, new_user
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError
+from redraft.commands.acl.permissions import User
+from redraft.commands.acl.rules import apply_rules, new_user
 from redraft.node.control.acl_file import configured_users, save_users
 
 TEXT = "# users\n\n  USER app\ton  >sécret %RW~* %R~a -debug (+get ~b)  # the shop\nuser other"

@@ -9,9 +9,9 @@ from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.node.blocking.blocked_keys import SILENT_MS_MAX, BlockedRequest
 from redraft.node.blocking.reservations import RESTATE_MS
+from redraft.node.transport.keyspace_messages import Reserved, Waiting
+from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.replica.wait_queue import WOKEN_MS_MAX
-from redraft.transport.keyspace_messages import Reserved, Waiting
-from redraft.transport.node_messages import CancelWait, Wait, Wake
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, Link
 

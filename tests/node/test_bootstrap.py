@@ -18,7 +18,7 @@ from redraft.base.errors import DirectoryError
 from redraft.commands.semantics import NEWEST
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
-from redraft.transport.handshake import BootstrapStage, Purpose, RefusalKind
+from redraft.node.transport.handshake import BootstrapStage, Purpose, RefusalKind
 from tests.campaign import seeds
 
 THREE = parse_addresses("127.0.0.1:6379,127.0.0.1:6380,127.0.0.1:6381")

@@ -8,11 +8,11 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.commands.strings.uploads import encode_uploaded
-from redraft.engine.hash_engine import HashEngine
+from redraft.node.transport.node_messages import NO_GROUP
 from redraft.raft.messages import AppendEntries, Busy, RequestVote, Support, TimeoutNow, WithdrawSupport
 from redraft.replica.apply import BatchResult
 from redraft.replica.replica import Replica
-from redraft.transport.node_messages import NO_GROUP
+from redraft.storage.engine.hash_engine import HashEngine
 from tests.node.cluster_in_memory import Cluster, follower
 
 BUSY_FOR_MS = 10_000

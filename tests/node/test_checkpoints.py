@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from redraft.engine.btree import BTreeStore
-from redraft.engine.interface import is_durable
 from redraft.node.storage.replica_storage import DiskStorage, ReplicaStorage
-from redraft.snapshot.worker import Worker
+from redraft.storage.engine.btree import BTreeStore
+from redraft.storage.engine.interface import is_durable
+from redraft.storage.snapshot.worker import Worker
 from tests.campaign import first_then_slow
 from tests.node.cluster_in_memory import Cluster
 

@@ -8,9 +8,9 @@ from itertools import combinations
 
 import pytest
 
-from redraft.acl.rules import apply_rules, new_user, with_password
 from redraft.base.limits import ACL_BYTES_MAX, ACL_LEASE_MS
 from redraft.commands import semantics
+from redraft.commands.acl.rules import apply_rules, new_user, with_password
 from redraft.node.startup.startup_state import AccessSettings, StartupState
 from redraft.topology.records import encode_topology
 from redraft.topology.state import TOPOLOGY_GROUP

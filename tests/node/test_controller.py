@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.balancer.cluster_state import ClusterFacts
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.config import Config
 from redraft.commands import semantics
+from redraft.node.balancer.cluster_state import ClusterFacts
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control import fills
 from redraft.node.control.controller import thresholds_of
 from redraft.node.control.reconciler import Reconciler

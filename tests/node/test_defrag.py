@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from redraft.engine import btree
 from redraft.node.storage.replica_storage import DiskStorage, ReplicaStorage
-from redraft.snapshot.worker import Worker
+from redraft.storage.engine import btree
+from redraft.storage.snapshot.worker import Worker
 from tests.node.test_engines import SETTINGS, Mixed, contents, in_step
 
 

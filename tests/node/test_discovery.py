@@ -14,8 +14,8 @@ from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.discovery import form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
-from redraft.transport.peers import Peers
-from redraft.transport.reactor import Reactor
+from redraft.node.transport.peers import Peers
+from redraft.node.transport.reactor import Reactor
 
 
 async def free_ports(count: int) -> list[int]:

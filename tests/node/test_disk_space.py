@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from redraft.engine import rocksdb_compaction, shrinkage
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.rocksdb_compaction import Compactions
-from redraft.engine.shrinkage import GRADUAL_BYTES_MIN, SUDDEN_BYTES_MIN, Shrinkage
+from redraft.storage.engine import rocksdb_compaction, shrinkage
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.rocksdb_compaction import Compactions
+from redraft.storage.engine.shrinkage import GRADUAL_BYTES_MIN, SUDDEN_BYTES_MIN, Shrinkage
 from tests.node.test_engines import Mixed
 
 KEYS = [b"{k}%d" % number for number in range(300)]

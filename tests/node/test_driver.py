@@ -11,8 +11,8 @@ import pytest
 from redraft.base.errors import StorageFailedError
 from redraft.base.histogram import Histogram
 from redraft.node.driver import Driver
-from redraft.snapshot.worker import Worker
-from redraft.transport.reactor import Reactor
+from redraft.node.transport.reactor import Reactor
+from redraft.storage.snapshot.worker import Worker
 from tests.node.cluster_in_memory import Cluster, Disk
 
 

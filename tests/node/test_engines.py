@@ -12,10 +12,6 @@ from pathlib import Path
 import pytest
 
 from redraft.base.errors import CorruptionError, DirectoryError
-from redraft.engine import registry
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.disk_store import DiskStore, Write
-from redraft.engine.value_record import collection_id
 from redraft.node.node import Node
 from redraft.node.storage.digest_scheduler import BUSY
 from redraft.node.storage.engine_conversion import SUFFIX_DAMAGED, convert_engines
@@ -25,8 +21,12 @@ from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import reason_of
-from redraft.snapshot.store import SnapshotStore
-from redraft.snapshot.worker import Worker
+from redraft.storage.engine import registry
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.disk_store import DiskStore, Write
+from redraft.storage.engine.value_record import collection_id
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import Place
 from tests.campaign import first_then_slow, seeds

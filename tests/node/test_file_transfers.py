@@ -15,9 +15,6 @@ import pytest
 
 from redraft.base.limits import KIB
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.engine.disk_store import StoreCorruptionError, damage_note
-from redraft.engine.rocksdb import RocksDBStore
-from redraft.engine.rocksdb_compaction import BLOB_BYTES_MIN
 from redraft.node.storage import (
     snapshot_receiver,
     snapshot_sender,
@@ -26,10 +23,13 @@ from redraft.node.storage import (
     transfer_directories,
 )
 from redraft.node.storage.snapshot_sinks import check_file_list
+from redraft.node.transport.snapshot_messages import SnapshotOffer, StoreFileList
 from redraft.raft.messages import InstallSnapshot
-from redraft.snapshot.file_tree import OsFileTree
+from redraft.storage.engine.disk_store import StoreCorruptionError, damage_note
+from redraft.storage.engine.rocksdb import RocksDBStore
+from redraft.storage.engine.rocksdb_compaction import BLOB_BYTES_MIN
+from redraft.storage.snapshot.file_tree import OsFileTree
 from redraft.topology.state import Place
-from redraft.transport.snapshot_messages import SnapshotOffer, StoreFileList
 from tests.engine.test_rocksdb_compaction import is_paused
 from tests.node.cluster_in_memory import Link
 from tests.node.test_engines import Mixed, check_equal

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from redraft.node.requests.batch_delay import ANSWER_MS_MAX, CLIENTS_MIN
-from redraft.transport.node_messages import ForwardRead
+from redraft.node.transport.node_messages import ForwardRead
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 
 

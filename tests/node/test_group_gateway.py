@@ -13,10 +13,10 @@ from redraft.commands.reply import REFUSED
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.requests.batch_delay import RETURN_MS_MAX
+from redraft.node.transport.node_messages import ForwardBatch, ForwardRead, Published, ReadIndexReply
 from redraft.raft.messages import Pong
 from redraft.replica.request import TRYAGAIN, Request
-from redraft.state import execute
-from redraft.transport.node_messages import ForwardBatch, ForwardRead, Published, ReadIndexReply
+from redraft.replica.state import execute
 from tests.node.cluster_in_memory import Cluster
 
 

@@ -13,8 +13,8 @@ from redraft.raft.entry import HardState
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.topology_applier import reason_of
-from redraft.snapshot.format import Header
-from redraft.snapshot.worker import Worker
+from redraft.storage.snapshot.format import Header
+from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Group
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration

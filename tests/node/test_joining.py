@@ -17,8 +17,7 @@ from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import encode_join_info, join_cluster
-from redraft.topology.state import Join, apply
-from redraft.transport.handshake import (
+from redraft.node.transport.handshake import (
     Admitted,
     BootstrapStage,
     NodeDescriptor,
@@ -26,8 +25,9 @@ from redraft.transport.handshake import (
     Refusal,
     RefusalKind,
 )
-from redraft.transport.peers import Peers
-from redraft.transport.reactor import Reactor
+from redraft.node.transport.peers import Peers
+from redraft.node.transport.reactor import Reactor
+from redraft.topology.state import Join, apply
 from tests.node.test_discovery import free_ports
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from redraft.node.startup.known_members import KnownMembers
+from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, RefusalKind
 from redraft.topology.records import Topology
 from redraft.topology.state import Command, Forget, Remove, Settled, apply
-from redraft.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, RefusalKind
 from tests.topology.topologies import join, member, new_topology
 
 

@@ -12,8 +12,8 @@ from redraft.commands.reply import POSTPONED
 from redraft.commands.transaction import encode_exec
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.runtime.context import NoClients
+from redraft.node.transport.node_messages import ReadReply
 from redraft.replica.replica import Replica
-from redraft.transport.node_messages import ReadReply
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 
 LIMIT = 2500

@@ -7,12 +7,12 @@ from collections.abc import Callable
 
 from benchmarks.big_node import Clock, follow, node_of
 from redraft.node.requests.group_gateway import GroupGateway, UnusedGateway
+from redraft.node.transport.node_messages import NO_GROUP
 from redraft.raft.messages import LeaderClaims
 from redraft.server.ports.known_leaders import KnownLeaders
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup
 from redraft.topology.slot_migrations import BeginMigration, MigrationAccepted
 from redraft.topology.state import Place
-from redraft.transport.node_messages import NO_GROUP
 from tests.node.cluster_in_memory import Cluster, Link
 
 

@@ -15,11 +15,11 @@ from redraft.commands.strings import long_string, string_value, uploads
 from redraft.commands.transaction import encode_exec
 from redraft.node.control.migration_driver import SlotMigration
 from redraft.node.requests import large_writes, request_router
+from redraft.node.transport.node_messages import Published
 from redraft.replica.request import TRYAGAIN
 from redraft.server.execution.redirects import Redirects
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.transactions.coordinator import Coordinator
-from redraft.transport.node_messages import Published
 from tests.campaign import seeds
 from tests.commands.executors import check_counts, set_native_limits
 from tests.node.cluster_in_memory import Cluster, RecordedRequest

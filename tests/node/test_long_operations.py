@@ -9,16 +9,16 @@ from pathlib import Path
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.engine import btree, disk_engine
-from redraft.engine.cached_disk_engine import CachedDiskEngine
-from redraft.engine.store_reader import StoreReader
 from redraft.node.control import migration_driver
 from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.storage import follower_holds, snapshot_sources
 from redraft.node.storage.slice_size import SliceSize
 from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot
-from redraft.state.migration import slot_copier, write_history
+from redraft.replica.state.migration import slot_copier, write_history
+from redraft.storage.engine import btree, disk_engine
+from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
+from redraft.storage.engine.store_reader import StoreReader
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import Place
@@ -281,7 +281,7 @@ def test_distant_learner_becomes_a_voter(filled: Make) -> None:
 
 
 def test_defrag_ends_although_garbage_keeps_coming(filled: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.engine.btree.DELETED_KEYS_MAX", 4)
+    monkeypatch.setattr("redraft.storage.engine.btree.DELETED_KEYS_MAX", 4)
     cluster = filled("btree", Trees)
     defrag, fields = cluster.nodes[1].snapshots.defrag, [b"%d" % number * 70 for number in range(100)]
 

@@ -11,10 +11,6 @@ from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.base.limits import KIB, MIB
 from redraft.base.system_memory import SystemMemory
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.interface import Cached
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.storage import engine_caches, memory_budget
 from redraft.node.storage.heap_feedback import CHECK_MS, INTERPRETER_BYTES, HeapFeedback
 from redraft.node.storage.replica_storage import MemoryStorage, ReplicaStorage
@@ -24,7 +20,11 @@ from redraft.simulation.campaign import Failure, run_seeds
 from redraft.simulation.runs.random_run import Kind, RunOptions
 from redraft.simulation.workloads import long_operations
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.snapshot.worker import Worker
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.interface import Cached
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Group
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster

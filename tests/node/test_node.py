@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.transport.node_messages import ForwardBatch
+from redraft.node.transport.node_messages import ForwardBatch
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.engine import registry
-from redraft.engine.disk_engine import DiskEngine
+from redraft.storage.engine import registry
+from redraft.storage.engine.disk_engine import DiskEngine
 from tests.engine.lossy_disk import Disk
 from tests.engine.power_cuts import CUTS, SEED, check_recording, cut_everywhere
 from tests.engine.syscall_recorder import compiled, record
@@ -141,7 +141,7 @@ def test_state_in_an_unsynced_directory_is_not_used(
 
     states, worker, _applier, _index = opened(kind, tmp_path)
     with monkeypatch.context() as broken:
-        broken.setattr("redraft.snapshot.file_tree.OsFileTree.sync_directory", failing)
+        broken.setattr("redraft.storage.snapshot.file_tree.OsFileTree.sync_directory", failing)
         with pytest.raises(OSError, match="Input/output error"):
             states.stage(GROUP, NoLog())  # type: ignore[arg-type]
     worked(worker)

@@ -14,16 +14,16 @@ import pytest
 
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, LONG_READ_KEYS, SLICE_KEYS
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.interface import Cached
-from redraft.engine.store_reader import CHUNK_KEYS_MAX, COLD_FACTOR, NotCachedError, StoreReader
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.requests.prefetcher import KEPT_MS, Prefetcher
 from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.storage.replica_storage import MemoryStorage
 from redraft.replica.apply import Applier
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.snapshot.worker import Worker
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.interface import Cached
+from redraft.storage.engine.store_reader import CHUNK_KEYS_MAX, COLD_FACTOR, NotCachedError, StoreReader
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.worker import Worker
 from tests.node.cluster_in_memory import Cluster
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster

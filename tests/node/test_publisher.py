@@ -5,7 +5,7 @@ from __future__ import annotations
 from redraft.base.limits import MIB, PUBLISHED_BYTES_MAX
 from redraft.node.node import Node
 from redraft.node.runtime.context import NoClients
-from redraft.transport.node_messages import Published
+from redraft.node.transport.node_messages import Published
 from tests.node.cluster_in_memory import Cluster
 
 MESSAGE = Published(False, b"channel", b"message")

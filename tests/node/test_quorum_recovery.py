@@ -16,10 +16,6 @@ from redraft.base.address import Address
 from redraft.base.resp import encode_request
 from redraft.cli.main import INTERRUPTED, run
 from redraft.commands.semantics import OLDEST, RELEASE_0_3, RELEASE_0_4
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.registry import opener
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.slot_ownership import SlotOwnership
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.initial_cluster import initial_cluster_of
@@ -31,12 +27,16 @@ from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier, topology_request
 from redraft.replica.witness import Incident
-from redraft.snapshot.format import Header
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.registry import opener
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
+from redraft.storage.snapshot.format import Header
+from redraft.storage.wal.group_log import GroupLog
+from redraft.storage.wal.write_ahead_log import WriteAheadLog
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slots import slots_in
 from redraft.topology.state import Command, Join, Remove, apply
-from redraft.wal.group_log import GroupLog
-from redraft.wal.write_ahead_log import WriteAheadLog
 
 ADDRESSES = [Address("127.0.0.1", port) for port in (7001, 7002, 7003)]
 CLOCK_MS = 4_000_000_000_000

@@ -12,7 +12,7 @@ from redraft.accel.words import split_request
 from redraft.node.requests.write_path import WritePath
 from redraft.replica import request_batch
 from redraft.replica.apply import Applier
-from redraft.state.group_reads import encode_lookup
+from redraft.replica.state.group_reads import encode_lookup
 from tests.node.cluster_in_memory import Cluster
 from tests.node.test_engines import Mixed
 from tests.node.test_snapshot_scheduler import keys, led_where_it_belongs

@@ -8,8 +8,8 @@ import pytest
 
 from redraft.node.startup.data_directory import Identity
 from redraft.node.storage.quorum_recovery import Survivor, check_topology, examine, missing_groups, recover
-from redraft.snapshot.store import SnapshotStore
-from redraft.snapshot.worker import Worker
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
 from redraft.topology.state import Drain
 from tests.monitoring.test_machine import with_a_machine
 from tests.node import cluster_in_memory

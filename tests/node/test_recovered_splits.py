@@ -13,8 +13,8 @@ import pytest
 from redraft.base.errors import CorruptionError
 from redraft.node.storage.engine_conversion import find_checkpoints
 from redraft.node.storage.quorum_recovery import Survivor, examine, lost_slots, recover
-from redraft.snapshot.store import SnapshotStore
-from redraft.snapshot.worker import Worker
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.state import TOPOLOGY_GROUP, Drain
 from tests.campaign import first_then_slow

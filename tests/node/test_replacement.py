@@ -8,9 +8,9 @@ import pytest
 
 from redraft.commands.semantics import NEWEST
 from redraft.node.startup.replacement import make_room
+from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor
 from redraft.topology.records import Topology
 from redraft.topology.state import Join, Place, Refused, Remove, apply
-from redraft.transport.handshake import BootstrapStage, NodeDescriptor
 from tests.topology.topologies import new_topology
 
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from redraft.node.transport.node_messages import ReadIndexRequest
 from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Announce, Remove
-from redraft.transport.node_messages import ReadIndexRequest
 from tests.known_failures.scenarios import in_flight, replies_of, stable_cluster
 from tests.node.cluster_in_memory import Cluster
 

@@ -9,10 +9,6 @@ import pytest
 from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.commands.semantics import NEWEST, RELEASE_0_3
-from redraft.engine import disk_engine
-from redraft.engine.disk_store import prefix_end
-from redraft.engine.record_heads import HEADED_BYTES_MIN, HEADS, WITH_HEADS
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.control.divisions import Divisions
 from redraft.node.control.split_driver import SplitDriver
 from redraft.node.storage import weigher
@@ -20,7 +16,11 @@ from redraft.node.storage.checkpoints import Checkpoints
 from redraft.raft.entry import EntryKind
 from redraft.replica import snapshot_conversion
 from redraft.replica.digest import DigestBuilder
-from redraft.state.splits import is_over, outgoing_of
+from redraft.replica.state.splits import is_over, outgoing_of
+from redraft.storage.engine import disk_engine
+from redraft.storage.engine.disk_store import prefix_end
+from redraft.storage.engine.record_heads import HEADED_BYTES_MIN, HEADS, WITH_HEADS
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.state import Place

@@ -5,10 +5,10 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 
-from redraft.balancer.plan import DecisionKind
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.config import Config
 from redraft.base.settings import SETTING_BY_NAME
+from redraft.node.balancer.plan import DecisionKind
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.controller import thresholds_of
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/internals/controller.md").read_text(encoding="utf-8")

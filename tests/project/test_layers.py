@@ -13,28 +13,15 @@ PACKAGE = ROOT / "redraft"
 LAYERS = (
     "testing",
     "cli",
-    "verify",
-    "backup",
-    "transfer",
     "simulation",
-    "consistency",
-    "monitoring",
+    "tools",
     "server",
     "transactions",
     "node",
-    "balancer",
     "replica",
-    "archive",
-    "snapshot",
-    "scripting",
-    "acl",
-    "state",
     "commands",
-    "keyspace",
-    "transport",
-    "wal",
+    "storage",
     "raft",
-    "engine",
     "topology",
     "accel",
     "base",
@@ -42,24 +29,22 @@ LAYERS = (
 """From the top down; docs/internals/architecture.md lists the same."""
 
 PURE = (
-    "consistency",
-    "raft",
-    "acl",
-    "scripting",
-    "state",
-    "commands",
-    "keyspace",
-    "topology",
-    "balancer",
-    "engine",
-    "replica",
+    "tools/consistency/",
+    "transactions/scripting/",
+    "node/balancer/",
+    "replica/",
+    "commands/",
+    "storage/keyspace/",
+    "storage/engine/",
+    "raft/",
+    "topology/",
 )
 """What decides: clock and randomness are arguments there, and nothing waits."""
 IMPURE_MODULES = {
     "asyncio", "datetime", "multiprocessing", "os", "random", "secrets", "select",
     "socket", "ssl", "subprocess", "threading", "time", "trio",
 }  # fmt: skip
-ON_DISK = {"engine/disk_store.py": {"os"}, "engine/rocksdb_compaction.py": {"threading"}}
+ON_DISK = {"storage/engine/disk_store.py": {"os"}, "storage/engine/rocksdb_compaction.py": {"threading"}}
 """Where a layer that decides has its files."""
 FILES = sorted(PACKAGE.rglob("*.py"))
 OTHERS = [path for name in ("tests", "benchmarks") for path in sorted((ROOT / name).rglob("*.py"))]
@@ -131,7 +116,9 @@ def test_layers_that_decide_do_no_io() -> None:
     for path in FILES:
         impure = {module.split(".")[0] for module in imports_of(path)} & IMPURE_MODULES
         impure -= ON_DISK.get(str(path.relative_to(PACKAGE)), set())
-        assert not impure or layer_of(path) not in PURE, f"{name_of(path)} must stay pure"
+        assert not impure or not str(path.relative_to(PACKAGE)).startswith(PURE), (
+            f"{name_of(path)} must stay pure"
+        )
 
 
 def test_layers_are_all_there_and_listed() -> None:

@@ -10,8 +10,8 @@ import click
 
 from redraft.base import databases, limits
 from redraft.base.config_loader import OTHER_VARIABLES
+from redraft.cli.client.options import at_option
 from redraft.cli.main import commands
-from redraft.cli.options import at_option
 from redraft.commands.collections import member_scan, random_members
 from redraft.server.node_commands import migrate
 

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from redraft.base.errors import OutdatedError
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.raft.memory_log import MemoryLog
 

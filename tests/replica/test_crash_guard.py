@@ -5,13 +5,13 @@ from __future__ import annotations
 from redraft.base.resp import encode_request, error
 from redraft.base.system_memory import reachable_data_bytes
 from redraft.commands.semantics import NEWEST
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import SKIPPED, CrashGuard
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.witness import Incident, Witness
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 
 

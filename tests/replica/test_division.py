@@ -10,11 +10,6 @@ from redraft.accel.scan import key_slot
 from redraft.base.databases import prefix_of
 from redraft.base.resp import encode_request
 from redraft.commands.semantics import NEWEST
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Engine, is_durable
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica import division
@@ -22,8 +17,13 @@ from redraft.replica.apply import Applier
 from redraft.replica.digest import DigestBuilder
 from redraft.replica.request_batch import encode_batch, encode_payload, encode_split, mark
 from redraft.replica.snapshot_conversion import encode_checkpoint, open_checkpoint
+from redraft.replica.state.splits import Action, SplitStep
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.state.splits import Action, SplitStep
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Engine, is_durable
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import ranges_of
 from tests.campaign import seeds
 

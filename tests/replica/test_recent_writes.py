@@ -10,17 +10,17 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.python_hash_engine import PythonHashEngine
-from redraft.keyspace import keyspace, recent_writes
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.recent_writes import RECENT_KEYS, SMALL_GROUP_RECENT_KEYS, SMALL_GROUP_SLOTS
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.digest import DigestBuilder
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
-from redraft.snapshot.format import Decoder
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.keyspace import keyspace, recent_writes
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.recent_writes import RECENT_KEYS, SMALL_GROUP_RECENT_KEYS, SMALL_GROUP_SLOTS
+from redraft.storage.snapshot.format import Decoder
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 

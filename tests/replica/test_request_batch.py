@@ -10,7 +10,6 @@ from msgspec.structs import astuple
 from redraft.base.entry_settings import EntrySettings
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
-from redraft.engine.value_record import LIST
 from redraft.replica.request_batch import (
     batch_identity,
     decode_batches,
@@ -19,6 +18,7 @@ from redraft.replica.request_batch import (
     encode_payload,
     mark,
 )
+from redraft.storage.engine.value_record import LIST
 
 GOLDEN_HEADER = bytes.fromhex(
     "0300000007000000000000000900000000000000050000000000000001020000000200000005000000"

@@ -8,15 +8,15 @@ import pytest
 
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
-from redraft.engine.copy_on_write_view import WHOLE_KEYS_MAX
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Chunk
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
-from redraft.snapshot.format import Decoder
+from redraft.storage.engine.copy_on_write_view import WHOLE_KEYS_MAX
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Chunk
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.format import Decoder
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.commands.executors import check_counts

@@ -7,7 +7,6 @@ import random
 import pytest
 
 from redraft.commands.semantics import OLDEST, RELEASE_0_2, RELEASE_0_3
-from redraft.engine.value_record import payload
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import BatchResult
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
@@ -21,7 +20,8 @@ from redraft.replica.topology_applier import (
     topology_of,
     topology_request,
 )
-from redraft.snapshot.format import Decoder
+from redraft.storage.engine.value_record import payload
+from redraft.storage.snapshot.format import Decoder
 from redraft.topology.records import Topology, encode_topology
 from redraft.topology.state import Command, Drain, Place, Remove
 from tests.campaign import seeds

@@ -11,12 +11,12 @@ from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import UNLIMITED, BlockingCommand, WaitCondition
-from redraft.engine.value_record import LIST, STREAM, ZSET
-from redraft.keyspace.group_votes import Phase, TransactionId, Vote
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import encode_batch, mark
+from redraft.replica.state.execute import execute_batch
 from redraft.replica.wait_queue import SWEPT_KEYS_MAX, WOKEN_MS_MAX, Ticket, WaitQueue
-from redraft.state.execute import execute_batch
+from redraft.storage.engine.value_record import LIST, STREAM, ZSET
+from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
 from tests.campaign import seeds
 from tests.commands.executors import new_context
 

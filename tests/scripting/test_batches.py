@@ -16,13 +16,13 @@ from redraft.commands.table.all_commands import ROWS
 from redraft.replica import stored_scripts
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import Request
-from redraft.scripting.programs import sha1hex
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.host import ScriptHost
-from redraft.state.execute import execute_batch
-from redraft.state.stored_reads import ConflictError
 from redraft.transactions.attempt import Attempt
 from redraft.transactions.recovery import SLOW_MS
+from redraft.transactions.scripting.programs import sha1hex
 from tests.server.harness import Client, Site, request
 
 INCREMENT = "local n = (redis.call('get', 'a') or 0) + 1 redis.call('set', 'a', n) return n"
@@ -362,7 +362,7 @@ def test_script_that_is_killed_in_its_last_command_has_no_effect(site: Site) -> 
 
 def test_large_records_are_not_fetched_ahead(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """At a node without replicas: the second one comes when the script needs it."""
-    monkeypatch.setattr("redraft.state.stored_reads.SCRIPT_BATCH_BYTES", 10)
+    monkeypatch.setattr("redraft.replica.state.stored_reads.SCRIPT_BATCH_BYTES", 10)
     client, site.node.replicas = site.client(), {}
     client.ask("MSET", "a", "x" * 20, "{a}2", "y" * 30)
     site.node.submitted = []

@@ -11,11 +11,11 @@ from random import Random
 import pytest
 
 from redraft.commands.reply import bulk
-from redraft.engine import registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.value_record import payload
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine import registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.value_record import payload
+from redraft.storage.keyspace.keyspace import Keyspace
 from tests.campaign import seeds
 from tests.commands.executors import NOTHING
 from tests.commands.oracle import Oracle

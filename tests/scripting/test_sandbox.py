@@ -9,8 +9,8 @@ import pytest
 from redraft.base.limits import MIB
 from redraft.commands.semantics import NEWEST
 from redraft.commands.table.claims import versions
-from redraft.scripting.interpreter import AbortError, Interpreter
-from redraft.scripting.programs import parse_script
+from redraft.transactions.scripting.interpreter import AbortError, Interpreter
+from redraft.transactions.scripting.programs import parse_script
 
 
 class FailingHost:
@@ -149,7 +149,7 @@ def test_keepalive_thread_knows_when_lua_computes(
 
     program = parse_script(b"redis.call('PING') for _ = 1, 1e6 do end")
     interpreter.compile(program, lambda: None)
-    monkeypatch.setattr("redraft.scripting.interpreter._IN_SCRIPT", Flag())
+    monkeypatch.setattr("redraft.transactions.scripting.interpreter._IN_SCRIPT", Flag())
     interpreter.serve(Host(), lambda: events.append("checkpoint"))
     interpreter.run(program, [], 0, 2, 0)
     steps = " ".join(map(str, events))

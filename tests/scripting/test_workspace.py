@@ -12,12 +12,12 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.databases import prefix_of
 from redraft.commands.context import Context
-from redraft.engine import native_overlay, registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.value_record import collection_id, with_id
-from redraft.keyspace.keyspace import Keyspace
-from redraft.state.execute import execute_batch
-from redraft.state.write_sets import KeyWrite, encode_write_set
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.write_sets import KeyWrite, encode_write_set
+from redraft.storage.engine import native_overlay, registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.value_record import collection_id, with_id
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.transactions import workspace
 from tests.campaign import seeds
 from tests.commands.executors import new_context, without_packing

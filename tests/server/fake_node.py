@@ -15,8 +15,6 @@ from redraft.base.resp import CommandError
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.blocking.blocked_keys import BlockedRequest, Wakeup
 from redraft.node.blocking.reservations import Reservations
 from redraft.node.control.cluster_users import Edit
@@ -31,20 +29,22 @@ from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.timers import Timers
 from redraft.node.status import keyspace_fields
 from redraft.node.storage.saves import Saves
+from redraft.node.transport.node_messages import Published
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
 from redraft.replica.request import Request, deliver, postpone_rest
+from redraft.replica.state.change_recorder import ChangeRecorder
+from redraft.replica.state.execute import execute_batch
 from redraft.replica.topology_applier import decode_requests
 from redraft.replica.wait_queue import WaitQueue
-from redraft.state.change_recorder import ChangeRecorder
-from redraft.state.execute import execute_batch
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.cluster_map import ClusterMap, Group, Member, initial_map
 from redraft.topology.records import MigrationRecord, Topology
 from redraft.topology.scripts import ScriptCommand
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Refused, decode_command, initial_topology
 from redraft.topology.users import INITIAL_ACL, ChangeUsers, change_users
-from redraft.transport.node_messages import Published
 
 NOW_UNIX_MS = 1_700_000_000_000
 

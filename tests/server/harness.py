@@ -9,11 +9,11 @@ from types import TracebackType
 from typing import Any
 
 from redraft.base.resp import encode_request
+from redraft.node.transport.reactor import Reactor
 from redraft.server.clients.connection import Connection
 from redraft.server.frontend import FrontEnd
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import format_address
-from redraft.transport.reactor import Reactor
 from tests.commands.oracle import read_reply
 from tests.server.fake_node import FakeNode
 

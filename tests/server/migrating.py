@@ -16,11 +16,11 @@ from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.generic.keyspace_commands import COMMITS
 from redraft.commands.reply import POSTPONED, REFUSED
-from redraft.keyspace.keyspace import NO_SINGLE_SLOT
 from redraft.replica.request import Request, deliver
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.request_slots import slots_of_request
 from redraft.server.execution.redirects import split_requests
-from redraft.state.execute import execute_batch
-from redraft.state.request_slots import slots_of_request
+from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT
 from redraft.topology.cluster_map import Group
 from redraft.topology.slots import decode_ranges, owner_table, ranges_of
 from tests.server.fake_node import NOW_UNIX_MS, FakeNode

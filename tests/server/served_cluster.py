@@ -7,8 +7,8 @@ import re
 import hiredis
 
 from redraft.base.limits import TICK_MS
+from redraft.node.transport.reactor import Reactor
 from redraft.server.frontend import FrontEnd
-from redraft.transport.reactor import Reactor
 from tests.node.cluster_in_memory import Cluster
 from tests.server.harness import Client, request, whole_reply
 

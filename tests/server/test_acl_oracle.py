@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.acl.categories import CATEGORIES, is_absent
+from redraft.commands.acl.categories import CATEGORIES, is_absent
 from redraft.commands.table.all_commands import ROWS
 from tests.acl.generated import CATEGORIES_IN_7_2, OWN, random_user, recorded
 from tests.campaign import seeds

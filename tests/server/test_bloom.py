@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from redraft.acl.permissions import User
-from redraft.acl.rules import apply_rules, describe, new_user
+from redraft.commands.acl.permissions import User
+from redraft.commands.acl.rules import apply_rules, describe, new_user
 from tests.server.served_cluster import ServedCluster
 from tests.server.test_tracking import invalidated, tracker
 

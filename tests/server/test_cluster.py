@@ -15,10 +15,10 @@ from redis.cluster import ClusterNode, LoadBalancingStrategy, RedisCluster
 
 from redraft.accel.scan import key_slot
 from redraft.base.address import AnnouncedAddress
+from redraft.node.transport.reactor import Reactor
 from redraft.server.cluster.cluster_addresses import client_id, replica_id
 from redraft.server.frontend import FrontEnd
 from redraft.topology.cluster_map import Member, initial_map
-from redraft.transport.reactor import Reactor
 from tests.server.fake_node import THREE, FakeNode, keyspaces
 from tests.server.harness import Client, Site
 

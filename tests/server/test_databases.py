@@ -13,9 +13,9 @@ from redraft.base.resp import error
 from redraft.commands.errors import exec_aborted
 from redraft.commands.generic import database_commands
 from redraft.commands.semantics import OLDEST
-from redraft.keyspace.budget import TOO_MUCH_WORK
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.protocol.selected_database import RESERVED_NAME
+from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 from tests.campaign import runs
 from tests.server.harness import Site, request
 

@@ -9,8 +9,8 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.commands import semantics
-from redraft.engine.value_record import PACKED_LIST
-from redraft.transport.keyspace_messages import Hold
+from redraft.node.transport.keyspace_messages import Hold
+from redraft.storage.engine.value_record import PACKED_LIST
 from tests.cluster.wait import wait_until
 from tests.node.test_engines import Mixed
 from tests.redis_server import REDIS_8, program

@@ -12,11 +12,11 @@ import pytest
 from redraft.base.limits import CLIENT_READ_BYTES, FAST_PATH_REPLY_BYTES_MAX
 from redraft.commands.reply import OK, POSTPONED, REFUSED, bulk
 from redraft.node.requests.batch_delay import CLIENTS_MIN
+from redraft.node.transport import reactor
 from redraft.replica.request import Request, deliver, refuse_all
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.execution import executor
 from redraft.server.sessions.session import Session
-from redraft.transport import reactor
 from tests.server.harness import Client, Site, request
 
 NIL, QUEUED = b"$-1\r\n", b"+QUEUED\r\n"

@@ -8,9 +8,9 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from redraft.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.base.limits import TICK_MS
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.node.control import controller
 from redraft.topology.slots import SLOTS, slot_count
 from tests.node.cluster_in_memory import Cluster

@@ -8,8 +8,8 @@ from redraft.node.peers import kept_messages
 from redraft.node.peers.broadcast_budget import BURST_FRAMES, BroadcastBudget
 from redraft.node.peers.kept_messages import KEPT_MS
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX
-from redraft.transport.client_messages import Question
-from redraft.transport.keyspace_messages import Listen
+from redraft.node.transport.client_messages import Question
+from redraft.node.transport.keyspace_messages import Listen
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
 

@@ -7,10 +7,10 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.reply import REFUSED
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.group_transactions import ALL, YES, encode_branches, encode_step
 from redraft.server.clients.blocked_clients import RETRY_MS_MAX
 from redraft.server.execution.redirects import LOCKS_MS_MAX
-from redraft.state.execute import execute_batch
-from redraft.state.group_transactions import ALL, YES, encode_branches, encode_step
 from tests.commands.test_group_transactions import branch
 from tests.server.fake_node import NOW_UNIX_MS
 from tests.server.harness import Site, request

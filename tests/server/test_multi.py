@@ -12,8 +12,8 @@ from redraft.base.resp import encode_request, error
 from redraft.commands import semantics
 from redraft.commands.errors import several_groups
 from redraft.commands.semantics import OLDEST
-from redraft.scripting.programs import sha1hex
 from redraft.server.sessions import multi
+from redraft.transactions.scripting.programs import sha1hex
 from tests.commands.oracle import Oracle
 from tests.server.harness import Client, Site, request
 

@@ -15,10 +15,10 @@ from redraft.commands.newer_options import NewerOptions, options_from
 from redraft.commands.semantics import NEWEST, RELEASE_0_2
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import COMMANDS, ROWS, scan_table
+from redraft.replica.state.execute import execute_batch
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.execution.fast_path import FastPath
 from redraft.server.scripts import host
-from redraft.state.execute import execute_batch
 from tests.commands.executors import new_context
 from tests.node.cluster_in_memory import Link
 from tests.server.harness import Site, request

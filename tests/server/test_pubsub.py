@@ -9,8 +9,8 @@ from collections.abc import Iterator
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.node.transport.node_messages import Published
 from redraft.server.pubsub.channels import ChannelKind
-from redraft.transport.node_messages import Published
 from tests.commands.oracle import Oracle, items_of
 from tests.redis_server import is_newer
 from tests.server.harness import Site, request

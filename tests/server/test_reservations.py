@@ -12,13 +12,13 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.reply import REFUSED
 from redraft.node.blocking.reservations import RESTATE_MS
+from redraft.node.transport.keyspace_messages import Hold, Reserved, WaitedSlots, Waiting
+from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.replica.wait_queue import WOKEN_MS_MAX
 from redraft.server.clients.blocked_clients import FIRST_TRY_MS, BlockedClient
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import WatchedKeyChanged
 from redraft.transactions.workspace import Workspace
-from redraft.transport.keyspace_messages import Hold, Reserved, WaitedSlots, Waiting
-from redraft.transport.node_messages import CancelWait, Wait, Wake
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Link
 from tests.server.harness import request

@@ -12,8 +12,8 @@ import pytest
 
 from redraft.base.limits import CLIENT_SEND_REPLIES
 from redraft.base.long_reply import LongReply
+from redraft.node.transport.reactor import Reactor
 from redraft.server.sessions.session import Session
-from redraft.transport.reactor import Reactor
 from tests.server.harness import Site, request
 
 

@@ -18,9 +18,9 @@ from redraft.base.address import AnnouncedAddress, TlsPorts
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError
 from redraft.base.limits import CLIENT_READ_BYTES, TLS_HANDSHAKE_TIMEOUT_MS
+from redraft.node.transport import tls_socket
+from redraft.node.transport.tls_socket import TlsSocket
 from redraft.server.ports.client_ports import Port
-from redraft.transport import tls_socket
-from redraft.transport.tls_socket import TlsSocket
 from tests.certificates import Authority
 from tests.polling import is_readable
 from tests.server.harness import PATIENCE_S, Client, Site, request

@@ -11,11 +11,11 @@ from pathlib import Path
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.reply import NULL_ARRAY
-from redraft.engine import registry
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Engine
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine import registry
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Engine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.cluster_map import initial_map
 from tests.commands.executors import NOTHING
 from tests.commands.oracle import items_of

@@ -6,11 +6,11 @@ import math
 
 import pytest
 
-from redraft.consistency.history import Outcome
-from redraft.consistency.queues import Pop, Push
 from redraft.simulation.checkers.queue_history import check_queues
 from redraft.simulation.world.server import items_of, split_replies
 from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.consistency.queues import Pop, Push
 
 SECOND = 1_000_000
 

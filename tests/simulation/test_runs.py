@@ -16,6 +16,7 @@ from redraft.commands.strings import long_string, string_value
 from redraft.node.keys.eviction import Eviction
 from redraft.node.requests import large_writes, read_path, request_router
 from redraft.replica import apply
+from redraft.replica.state import execute
 from redraft.server.pubsub.tracking import TrackingTable
 from redraft.simulation.campaign import Failure, Totals, run_seed, run_seeds
 from redraft.simulation.runs import random_run
@@ -25,7 +26,6 @@ from redraft.simulation.workloads import clients
 from redraft.simulation.workloads.clients import Pipeline
 from redraft.simulation.workloads.long_operations import OPERATIONS
 from redraft.simulation.world.violations import Checker
-from redraft.state import execute
 from tests.campaign import first_seed, runs, seeds
 from tests.commands.executors import set_native_limits
 

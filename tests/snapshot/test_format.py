@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from redraft.engine.interface import Chunk
-from redraft.snapshot.format import (
+from redraft.storage.engine.interface import Chunk
+from redraft.storage.snapshot.format import (
     BLOCK_BYTES,
     PIECE_BYTES,
     Decoder,

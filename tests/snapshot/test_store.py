@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from redraft.base.errors import CorruptionError, StorageFailedError
-from redraft.engine.interface import Chunk
-from redraft.snapshot.format import Encoder, Header, Item
-from redraft.snapshot.store import SnapshotStore
-from redraft.snapshot.worker import Worker
-from redraft.wal.file_system import EXHAUSTED, OsFileSystem
+from redraft.storage.engine.interface import Chunk
+from redraft.storage.snapshot.format import Encoder, Header, Item
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
+from redraft.storage.wal.file_system import EXHAUSTED, OsFileSystem
 from tests.wal.faulty_file_system import FaultyFileSystem
 
 DIRECTORY = Path("/snapshots")

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from redraft.base.limits import GROUP_ID_MAX, GROUPS_MAX_0_2
+from redraft.node.transport.node_messages import NO_GROUP
 from redraft.topology.change_checks import objection
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup, MergeGroups, SplitGroup
 from redraft.topology.map_builder import build_map
@@ -27,7 +28,6 @@ from redraft.topology.state import (
     decode_command,
     encode_command,
 )
-from redraft.transport.node_messages import NO_GROUP
 from tests.campaign import seeds
 from tests.topology.topologies import new_topology
 

@@ -20,11 +20,11 @@ from redraft.base.limits import (
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory, MemberRecord
 from redraft.node.startup.initial_cluster import JoinInfo
+from redraft.node.transport.handshake import NodeDescriptor
 from redraft.server.ports import open_files
 from redraft.topology.group_changes import CreateGroup, DropGroup
 from redraft.topology.records import FORMAT, Birth, GroupRecord, MigrationRecord, NodeRecord, Topology
 from redraft.topology.state import Drain, Join, Recover, Refused, apply
-from redraft.transport.handshake import NodeDescriptor
 
 LONGEST_HOST = "h" * 255
 LATE = 2**40

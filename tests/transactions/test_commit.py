@@ -13,17 +13,17 @@ from redraft.accel.words import split_request
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LARGE
 from redraft.commands.reply import OK, REFUSED, bulk
-from redraft.keyspace.group_votes import Branch, Phase
 from redraft.replica.request import Request
-from redraft.scripting.interpreter import AbortError
-from redraft.state.group_transactions import CHANGED, NO, YES
-from redraft.state.stored_reads import ConflictError
+from redraft.replica.state.group_transactions import CHANGED, NO, YES
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.storage.keyspace.group_votes import Branch, Phase
 from redraft.transactions.commit import Branches, Commit, Replies
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.fiber import Fiber
 from redraft.transactions.lock_waits import PATIENT_MS, RENEW_MS
 from redraft.transactions.recovery import ABANDONED_MS, SEARCH_MS, SLOW_MS
 from redraft.transactions.retries import LockedError, Retries
+from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.steps import FORGET_MS
 from tests.node.cluster_in_memory import RecordedRequest
 from tests.node.test_large_writes import started

@@ -7,9 +7,9 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base.limits import TICK_MS
 from redraft.commands.reply import REFUSED
-from redraft.keyspace.group_votes import Branch
 from redraft.node.requests.latches import LATCHED_MS_MAX
 from redraft.replica import request as requests
+from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit import Commit
 from redraft.transactions.retries import Retries
 from tests.server.harness import request

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from redraft.base.address import Address
-from redraft.transfer.client import Client, Command, Endpoint, TransferError
-from redraft.transfer.source import fields_of
+from redraft.tools.transfer.client import Client, Command, Endpoint, TransferError
+from redraft.tools.transfer.source import fields_of
 from tests import redis_server
 from tests.cluster.ports import HOST, free_ports
 from tests.cluster.wait import wait_until

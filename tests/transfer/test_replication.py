@@ -6,10 +6,10 @@ from contextlib import closing
 
 import pytest
 
-from redraft.transfer import spool
-from redraft.transfer.client import TransferError
-from redraft.transfer.held_deadlines import HOLD_MS
-from redraft.transfer.replicated_commands import translate
+from redraft.tools.transfer import spool
+from redraft.tools.transfer.client import TransferError
+from redraft.tools.transfer.held_deadlines import HOLD_MS
+from redraft.tools.transfer.replicated_commands import translate
 
 
 @pytest.mark.parametrize(

@@ -17,10 +17,10 @@ from redraft.commands.rdb.module_value import module_type, module_value
 from redraft.commands.rdb.payload import LimitError, PayloadReader, add_footer
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.streams import stream_payload
-from redraft.transfer.client import TransferError
-from redraft.transfer.records import KeyRecord
-from redraft.transfer.rehearsal import Capacity, Rehearsal
-from redraft.transfer.values import commands_for, have_same_value
+from redraft.tools.transfer.client import TransferError
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.rehearsal import Capacity, Rehearsal
+from redraft.tools.transfer.values import commands_for, have_same_value
 from tests.commands.executors import executed, new_context
 from tests.commands.json_model import check_pieces
 from tests.commands.test_json import ask, dump

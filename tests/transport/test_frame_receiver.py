@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.base.limits import CHUNK_BYTES, FRAME_BYTES_MAX
-from redraft.transport.frame_receiver import FrameReceiver, Messages
-from redraft.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, FrameError, Message, encode
-from redraft.transport.node_messages import ExpireRequest, ForwardBatch
-from redraft.transport.send_queue import SendQueue
+from redraft.node.transport.frame_receiver import FrameReceiver, Messages
+from redraft.node.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, FrameError, Message, encode
+from redraft.node.transport.node_messages import ExpireRequest, ForwardBatch
+from redraft.node.transport.send_queue import SendQueue
 
 SIZES = st.one_of(st.integers(0, 100), st.integers(0, 100), st.integers(0, 4 * CHUNK_BYTES))
 

@@ -9,25 +9,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.base.changes import KeyChange
-from redraft.raft.entry import Entry
-from redraft.raft.messages import (
-    AppendEntries,
-    AppendReply,
-    InstallSnapshot,
-    InstallSnapshotReply,
-    LeaderClaims,
-    Ping,
-    Pong,
-    RequestVote,
-    Support,
-    TimeoutNow,
-    VoteReply,
-    WithdrawSupport,
+from redraft.node.transport.client_messages import (
+    Answer,
+    CatchUp,
+    ClientCommand,
+    Invalidate,
+    Question,
+    Subscribed,
 )
-from redraft.transport.client_messages import Answer, CatchUp, ClientCommand, Invalidate, Question, Subscribed
-from redraft.transport.crash_messages import Decision, SetAside
-from redraft.transport.frames import REPLIES_MAX, FrameError, Message, decode, encode
-from redraft.transport.keyspace_messages import (
+from redraft.node.transport.crash_messages import Decision, SetAside
+from redraft.node.transport.frames import REPLIES_MAX, FrameError, Message, decode, encode
+from redraft.node.transport.keyspace_messages import (
     EvictRequest,
     Hold,
     KeysChanged,
@@ -39,7 +31,7 @@ from redraft.transport.keyspace_messages import (
     WaitedSlots,
     Waiting,
 )
-from redraft.transport.node_messages import (
+from redraft.node.transport.node_messages import (
     AclVersion,
     BatchReply,
     CancelWait,
@@ -58,7 +50,27 @@ from redraft.transport.node_messages import (
     Wait,
     Wake,
 )
-from redraft.transport.snapshot_messages import SnapshotFloor, SnapshotOffer, SnapshotRefusal, StoreFileList
+from redraft.node.transport.snapshot_messages import (
+    SnapshotFloor,
+    SnapshotOffer,
+    SnapshotRefusal,
+    StoreFileList,
+)
+from redraft.raft.entry import Entry
+from redraft.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    LeaderClaims,
+    Ping,
+    Pong,
+    RequestVote,
+    Support,
+    TimeoutNow,
+    VoteReply,
+    WithdrawSupport,
+)
 
 GOLDEN: list[tuple[int, Message, str]] = [
     (1, RequestVote(5, True, 7, 4, False), "26:4 20 00 1:2 5:8 01 7:8 4:8 00"),

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from redraft.base.errors import PeerRefusedError
 from redraft.base.limits import HANDSHAKE_BYTES_MAX
-from redraft.transport import handshake
-from redraft.transport.frames import PROTOCOL_VERSION
-from redraft.transport.handshake import (
+from redraft.node.transport import handshake
+from redraft.node.transport.frames import PROTOCOL_VERSION
+from redraft.node.transport.handshake import (
     LENGTH,
     WELCOME,
     BootstrapStage,

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from redraft.node.transport.frames import Message
+from redraft.node.transport.link import CYCLE_BYTES_MAX, Link, limit_queues
+from redraft.node.transport.node_messages import ExpireRequest, ForwardBatch
+from redraft.node.transport.reactor import Reactor
 from redraft.raft.messages import Ping
-from redraft.transport.frames import Message
-from redraft.transport.link import CYCLE_BYTES_MAX, Link, limit_queues
-from redraft.transport.node_messages import ExpireRequest, ForwardBatch
-from redraft.transport.reactor import Reactor
 
 
 class Pair:

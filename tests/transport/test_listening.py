@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from redraft.transport import listening
+from redraft.node.transport import listening
 
 V4 = (socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 0))
 ABSENT = (socket.AF_INET, socket.SOCK_STREAM, 6, "", ("192.0.2.1", 0))

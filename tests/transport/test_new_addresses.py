@@ -10,9 +10,9 @@ import pytest
 import trio
 import trio.testing
 
-from redraft.transport import handshake_io, peers, resolver
-from redraft.transport.node_messages import ExpireRequest
-from redraft.transport.resolver import Resolver
+from redraft.node.transport import handshake_io, peers, resolver
+from redraft.node.transport.node_messages import ExpireRequest
+from redraft.node.transport.resolver import Resolver
 from tests.certificates import Authority
 from tests.transport.test_peers import SECRET, Process, until
 from tests.transport.test_peers_tls import secure

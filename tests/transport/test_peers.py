@@ -16,10 +16,9 @@ import trio.testing
 
 from redraft.base.address import Address
 from redraft.base.errors import AddressError, PeerRefusedError, RemovedError
-from redraft.topology.cluster_map import Member
-from redraft.transport import contacts, handshake_io, peers
-from redraft.transport.frames import Message
-from redraft.transport.handshake import (
+from redraft.node.transport import contacts, handshake_io, peers
+from redraft.node.transport.frames import Message
+from redraft.node.transport.handshake import (
     Admitted,
     BootstrapStage,
     NodeDescriptor,
@@ -27,10 +26,11 @@ from redraft.transport.handshake import (
     Refusal,
     RefusalKind,
 )
-from redraft.transport.link import Link
-from redraft.transport.node_messages import ExpireRequest, ForwardBatch
-from redraft.transport.peers import Peers
-from redraft.transport.reactor import Reactor
+from redraft.node.transport.link import Link
+from redraft.node.transport.node_messages import ExpireRequest, ForwardBatch
+from redraft.node.transport.peers import Peers
+from redraft.node.transport.reactor import Reactor
+from redraft.topology.cluster_map import Member
 
 SECRET = b"0123456789abcdef"
 

@@ -14,14 +14,14 @@ import trio
 from redraft.accel.keepalive import encode_message
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError, PeerRefusedError
+from redraft.node.transport import link, peers
+from redraft.node.transport.certificates import TlsContexts
+from redraft.node.transport.handshake import Admitted, NodeDescriptor, SessionKeys
+from redraft.node.transport.keepalive import KeepaliveConnections
+from redraft.node.transport.node_messages import NO_GROUP, Published
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.security import Security
 from redraft.raft.messages import Busy
-from redraft.transport import link, peers
-from redraft.transport.certificates import TlsContexts
-from redraft.transport.handshake import Admitted, NodeDescriptor, SessionKeys
-from redraft.transport.keepalive import KeepaliveConnections
-from redraft.transport.node_messages import NO_GROUP, Published
-from redraft.transport.reactor import Reactor
-from redraft.transport.security import Security
 from tests.certificates import Authority
 from tests.transport.test_peers import Process, process, until
 

@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from redraft.transport.reactor import Reactor
+from redraft.node.transport.reactor import Reactor
 
 
 @pytest.fixture
@@ -219,7 +219,7 @@ async def test_reactor_reads_again_before_a_tick_after_a_long_callback(
         now_s += 1.0  # so that the reactor lets this task run
         ticked.set()
 
-    monkeypatch.setattr("redraft.transport.reactor.monotonic", lambda: now_s)
+    monkeypatch.setattr("redraft.node.transport.reactor.monotonic", lambda: now_s)
     reactor.register(left.fileno(), on_left, EPOLLIN)
     reactor.register(right.fileno(), on_right, EPOLLIN)
     right.send(b"x")
@@ -253,7 +253,7 @@ async def test_reactor_ticks_without_events(reactor: Reactor) -> None:
 
 async def test_reactor_runs_prioritized_tasks_soon(reactor: Reactor, monkeypatch: pytest.MonkeyPatch) -> None:
     """Inside `prioritize_tasks` the reactor does not block long in epoll."""
-    monkeypatch.setattr("redraft.transport.reactor.YIELD_MS", 60_000.0)
+    monkeypatch.setattr("redraft.node.transport.reactor.YIELD_MS", 60_000.0)
     reactor.start_ticker(60.0, lambda: None)
     async with trio.open_nursery() as nursery:
         with reactor.prioritize_tasks(), trio.fail_after(5):

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from redraft.base.limits import CHUNK_BYTES
 from redraft.base.long_reply import LongReply, whole
-from redraft.transport.frame_receiver import FrameReceiver
-from redraft.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, Buffer, encode
-from redraft.transport.node_messages import BatchReply, ForwardBatch, ReadReply
-from redraft.transport.send_queue import SEND_BYTES_MAX, SendQueue, split_into_chunks
+from redraft.node.transport.frame_receiver import FrameReceiver
+from redraft.node.transport.frames import CHUNK, CHUNK_TOTAL, FIRST, HEADER, LAST, Buffer, encode
+from redraft.node.transport.node_messages import BatchReply, ForwardBatch, ReadReply
+from redraft.node.transport.send_queue import SEND_BYTES_MAX, SendQueue, split_into_chunks
 
 
 def drained(queue: SendQueue) -> bytes:

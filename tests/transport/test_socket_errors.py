@@ -9,12 +9,12 @@ from typing import Any, NoReturn
 
 import pytest
 
+from redraft.node.transport import link
+from redraft.node.transport.keepalive import KeepaliveConnections
+from redraft.node.transport.link import Link
+from redraft.node.transport.node_messages import ForwardBatch
+from redraft.node.transport.reactor import Reactor
 from redraft.raft.messages import Ping
-from redraft.transport import link
-from redraft.transport.keepalive import KeepaliveConnections
-from redraft.transport.link import Link
-from redraft.transport.node_messages import ForwardBatch
-from redraft.transport.reactor import Reactor
 
 ERRORS = [errno.EINVAL, errno.ENOBUFS, errno.ENOMEM, errno.ENOSPC, errno.EIO, errno.EMFILE]
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.transport import tls_socket
-from redraft.transport.tls_socket import TlsSocket
+from redraft.node.transport import tls_socket
+from redraft.node.transport.tls_socket import TlsSocket
 from tests.campaign import seeds
 from tests.certificates import Authority
 from tests.polling import is_readable

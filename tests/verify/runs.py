@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from redraft.base.address import Address
-from redraft.consistency.history import Outcome
-from redraft.transfer.client import Endpoint
-from redraft.verify.run import Options, Run
-from redraft.verify.verdict import Result
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.transfer.client import Endpoint
+from redraft.tools.verify.run import Options, Run
+from redraft.tools.verify.verdict import Result
 from tests.cluster.ports import HOST
 from tests.cluster.wait import wait_until
 

@@ -8,10 +8,10 @@ import hiredis
 import pytest
 
 from redraft.base.address import Address
-from redraft.consistency.history import Outcome
-from redraft.transfer.client import Endpoint
-from redraft.verify.calls import Call
-from redraft.verify.connection import Connection
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.transfer.client import Endpoint
+from redraft.tools.verify.calls import Call
+from redraft.tools.verify.connection import Connection
 from tests.cluster.ports import HOST
 from tests.verify.relay import serving
 

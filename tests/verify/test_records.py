@@ -11,14 +11,14 @@ import pytest
 
 from redraft.base.address import Address
 from redraft.base.local_login import LOCAL_USER
-from redraft.consistency.history import Outcome
-from redraft.transfer.client import Endpoint
-from redraft.verify import rounds, timeline
-from redraft.verify.calls import Call, finding
-from redraft.verify.page import render
-from redraft.verify.servers import Server, Servers, UnsuitableError
-from redraft.verify.timeline import Outage, Timeline
-from redraft.verify.verdict import Result, Tally, Verdict
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.transfer.client import Endpoint
+from redraft.tools.verify import rounds, timeline
+from redraft.tools.verify.calls import Call, finding
+from redraft.tools.verify.page import render
+from redraft.tools.verify.servers import Server, Servers, UnsuitableError
+from redraft.tools.verify.timeline import Outage, Timeline
+from redraft.tools.verify.verdict import Result, Tally, Verdict
 
 MARKUP = '"><script>alert(1)</script>'
 

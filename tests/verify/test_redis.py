@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from redraft.cli import main
-from redraft.transfer.client import Client
-from redraft.verify import registers, rounds
-from redraft.verify.page import render
-from redraft.verify.verdict import Verdict
+from redraft.tools.transfer.client import Client
+from redraft.tools.verify import registers, rounds
+from redraft.tools.verify.page import render
+from redraft.tools.verify.verdict import Verdict
 from tests import redis_server
 from tests.certificates import Authority
 from tests.cluster.ports import HOST, free_ports

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.consistency.history import Outcome
-from redraft.verify.verdict import Verdict
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.verify.verdict import Verdict
 from tests.cluster.harness import Cluster
 from tests.cluster.network import Network
 from tests.cluster.wait import wait_until

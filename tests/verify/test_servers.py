@@ -13,12 +13,12 @@ import pytest
 
 from redraft.base.address import Address
 from redraft.base.local_login import LOCAL_LOGIN
-from redraft.cli.verify import _endpoints, verify
-from redraft.transfer.client import Endpoint, TransferError
-from redraft.verify.connection import Connection
-from redraft.verify.rounds import Round
-from redraft.verify.run import DELETED_ROUNDS_MAX, Options, Run
-from redraft.verify.servers import Server, Servers
+from redraft.cli.data.verify import _endpoints, verify
+from redraft.tools.transfer.client import Endpoint, TransferError
+from redraft.tools.verify.connection import Connection
+from redraft.tools.verify.rounds import Round
+from redraft.tools.verify.run import DELETED_ROUNDS_MAX, Options, Run
+from redraft.tools.verify.servers import Server, Servers
 from tests.cluster.ports import HOST
 from tests.verify.relay import serving
 

@@ -7,12 +7,12 @@ from random import Random
 
 import pytest
 
-from redraft.consistency.history import Outcome
-from redraft.verify.calls import Call, Workload
-from redraft.verify.queues import Queues
-from redraft.verify.registers import Registers
-from redraft.verify.rounds import WORKLOADS
-from redraft.verify.transfers import Transfers
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.verify.calls import Call, Workload
+from redraft.tools.verify.queues import Queues
+from redraft.tools.verify.registers import Registers
+from redraft.tools.verify.rounds import WORKLOADS
+from redraft.tools.verify.transfers import Transfers
 
 
 def execute(data: dict, words: tuple[str, ...]) -> object:

@@ -60,7 +60,7 @@ class _File:
 
 
 class FaultyFileSystem:
-    """Implements `redraft.wal.file_system.FileSystem` for one directory."""
+    """Implements `redraft.storage.wal.file_system.FileSystem` for one directory."""
 
     def __init__(self, seed: int = 0) -> None:
         self.random = random.Random(seed)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from redraft.raft.entry import Entry, EntryKind, HardState
-from redraft.wal import GroupLog
+from redraft.storage.wal import GroupLog
 from tests.wal.small_log import contents, entry
 
 

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 from redraft.raft.entry import Entry
-from redraft.wal import GroupLog, WalOptions, WriteAheadLog
+from redraft.storage.wal import GroupLog, WalOptions, WriteAheadLog
 from tests.wal.faulty_file_system import FaultyFileSystem
 
 DIRECTORY = Path("/log")

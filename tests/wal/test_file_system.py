@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.wal.file_system import FS_IOC_SETFLAGS, FS_NOCOW_FL, OsFileSystem
-from redraft.wal.segment_index import Segment, SegmentIndex
+from redraft.storage.wal.file_system import FS_IOC_SETFLAGS, FS_NOCOW_FL, OsFileSystem
+from redraft.storage.wal.segment_index import Segment, SegmentIndex
 
 OTHER_FLAG = 0x80
 

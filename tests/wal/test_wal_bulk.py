@@ -7,8 +7,8 @@ import errno
 import pytest
 
 from redraft.base.errors import StorageFailedError
-from redraft.wal import WriteAheadLog
-from redraft.wal.segment_allocator import UNFILLED_FREE_SEGMENTS_MIN
+from redraft.storage.wal import WriteAheadLog
+from redraft.storage.wal.segment_allocator import UNFILLED_FREE_SEGMENTS_MIN
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.small_log import SMALL, append, contents, opened
 
@@ -56,7 +56,7 @@ def test_only_a_final_error_while_filling_stops_the_log(number: int, monkeypatch
 
     log = opened(FaultyFileSystem())
     write(log, LARGE, 50)
-    monkeypatch.setattr("redraft.wal.segment_allocator.fill_segment", fail)
+    monkeypatch.setattr("redraft.storage.wal.segment_allocator.fill_segment", fail)
     if number == errno.EIO:
         with pytest.raises(StorageFailedError, match="creating a log segment"):
             write(log, 100, 2 * SYNCS_MAX)

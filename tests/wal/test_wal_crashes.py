@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from redraft.base.errors import CorruptionError
-from redraft.wal import WriteAheadLog
+from redraft.storage.wal import WriteAheadLog
 from tests.campaign import runs, seeds, stride
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.group_log_model import GroupLogModel, State, change, state_of

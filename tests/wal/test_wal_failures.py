@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from redraft.base.errors import DirectoryError, StorageFailedError
 from redraft.raft.entry import HardState
-from redraft.wal import OsFileSystem, WriteAheadLog
-from redraft.wal.file_system import EXHAUSTED
+from redraft.storage.wal import OsFileSystem, WriteAheadLog
+from redraft.storage.wal.file_system import EXHAUSTED
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, opened
 

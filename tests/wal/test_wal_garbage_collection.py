@@ -10,9 +10,9 @@ import pytest
 
 from redraft.base.errors import CorruptionError
 from redraft.raft.entry import Entry, HardState
-from redraft.wal import WriteAheadLog
-from redraft.wal.garbage_collector import PACE_MAX, PREFETCH_STEPS_MAX
-from redraft.wal.segment_format import DATA_START, SegmentHeader, segment_name
+from redraft.storage.wal import WriteAheadLog
+from redraft.storage.wal.garbage_collector import PACE_MAX, PREFETCH_STEPS_MAX
+from redraft.storage.wal.segment_format import DATA_START, SegmentHeader, segment_name
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, entry, let_go, opened
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from redraft.raft.entry import HardState
-from redraft.wal import WalOptions, WriteAheadLog
-from redraft.wal.options import MIB
+from redraft.storage.wal import WalOptions, WriteAheadLog
+from redraft.storage.wal.options import MIB
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, entry, let_go, opened
 

@@ -7,8 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from redraft.wal import WalOptions, WriteAheadLog
-from redraft.wal.segment_format import segment_name
+from redraft.storage.wal import WalOptions, WriteAheadLog
+from redraft.storage.wal.segment_format import segment_name
 from tests.wal.small_log import contents, entry
 
 OPTIONS = WalOptions(segment_bytes=1 << 20, first_segment_bytes=256 << 10, reserve_bytes=64 << 10)
@@ -16,7 +16,7 @@ OPTIONS = WalOptions(segment_bytes=1 << 20, first_segment_bytes=256 << 10, reser
 CHILD = """
 import select, sys
 from pathlib import Path
-from redraft.wal import WriteAheadLog
+from redraft.storage.wal import WriteAheadLog
 from tests.wal.small_log import append
 from tests.wal.test_wal_kill import OPTIONS
 log = WriteAheadLog.open(Path(sys.argv[1]), OPTIONS)

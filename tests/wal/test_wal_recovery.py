@@ -14,9 +14,9 @@ import pytest
 from redraft.accel.record import BATCH_HEADER, BATCH_HEADER_BYTES, batch_seal, crc32c
 from redraft.base.errors import CorruptionError, DirectoryError, StorageFailedError
 from redraft.raft.entry import Entry, HardState
-from redraft.wal import WriteAheadLog
-from redraft.wal.pending_batch import encode_batch
-from redraft.wal.segment_format import DATA_START, SegmentHeader, segment_name
+from redraft.storage.wal import WriteAheadLog
+from redraft.storage.wal.pending_batch import encode_batch
+from redraft.storage.wal.segment_format import DATA_START, SegmentHeader, segment_name
 from tests.campaign import runs, seeds, stride
 from tests.wal.faulty_file_system import SECTOR, FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, entry, opened

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from redraft.raft.entry import EntryKind, HardState
-from redraft.wal.replay import GroupReplay, InvalidRecordError
+from redraft.storage.wal.replay import GroupReplay, InvalidRecordError
 
 PARTS, CONFIGURATION = int(EntryKind.BATCHES), int(EntryKind.CONFIGURATION)
 

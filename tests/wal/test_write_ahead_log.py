@@ -14,7 +14,7 @@ from redraft.accel.record import BATCH_RECORDS_MAX
 from redraft.base.errors import ConfigError, CorruptionError
 from redraft.raft.entry import Entry, HardState
 from redraft.raft.log_view import CompactedError
-from redraft.wal import WalOptions, WriteAheadLog
+from redraft.storage.wal import WalOptions, WriteAheadLog
 from tests.campaign import seeds
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, entry, opened

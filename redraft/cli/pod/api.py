@@ -22,7 +22,7 @@ from redraft.base.address import Address
 from redraft.base.config_loader import read_text
 from redraft.base.errors import ConfigError, RedraftError
 from redraft.base.limits import MIB, NODES_MAX
-from redraft.cli.tls_options import client_context
+from redraft.cli.client.tls_options import client_context
 
 TIMEOUT_S: Final = 5.0
 OBJECT_BYTES_MAX: Final = 4 * MIB

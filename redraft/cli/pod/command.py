@@ -15,12 +15,12 @@ from redraft.base.address import Address, parse_address
 from redraft.base.config_loader import load_config
 from redraft.base.errors import ConfigError
 from redraft.base.locality import parse_locality
-from redraft.cli.local_path import LocalPath
-from redraft.cli.logs import reopen_log_file, start_logging
+from redraft.cli.client.local_path import LocalPath
 from redraft.cli.pod.api import Api
 from redraft.cli.pod.life import Options, Pod
 from redraft.cli.pod.names import HOST_TIER, Addresses, parse_pod_name
 from redraft.cli.pod.server import Server
+from redraft.cli.serve.logs import reopen_log_file, start_logging
 
 SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 _SECONDS: Final[dict[str, Any]] = {"show_default": True, "metavar": "SECONDS"}

@@ -41,12 +41,12 @@ from typing import Final, TypeVar
 import trio
 
 from redraft.base.locality import is_within
-from redraft.cli.node_client import NoAnswerError
+from redraft.cli.client.node_client import NoAnswerError
+from redraft.cli.client.status_report import NodeRow
+from redraft.cli.client.topology_change import ChangeRefusedError
 from redraft.cli.pod.api import Api, ApiError, DeniedError, Scale
 from redraft.cli.pod.names import Addresses, locality_of
 from redraft.cli.pod.server import Server
-from redraft.cli.status_report import NodeRow
-from redraft.cli.topology_change import ChangeRefusedError
 
 DENIED_S: Final = 5.0
 """An API server that has just started may refuse requests for a moment."""

@@ -19,11 +19,11 @@ from redraft.base.address import ALL_ADDRESSES, Address
 from redraft.base.checks import Check, Verdict
 from redraft.base.config import Config
 from redraft.base.errors import ConfigError
-from redraft.cli.credentials import local_credentials
-from redraft.cli.node_client import NoAnswerError, NotRunningError, send_command
-from redraft.cli.node_process import ChildProcess, node_command
-from redraft.cli.status_report import NodeRow, read_report
-from redraft.cli.topology_change import ChangeRefusedError
+from redraft.cli.client.credentials import local_credentials
+from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
+from redraft.cli.client.status_report import NodeRow, read_report
+from redraft.cli.client.topology_change import ChangeRefusedError
+from redraft.cli.serve.node_process import ChildProcess, node_command
 from redraft.node.startup.data_directory import is_formed, saved_topology
 
 TIMEOUT_S: Final = 10.0

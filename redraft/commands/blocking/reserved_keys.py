@@ -18,7 +18,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.reply import OK
-from redraft.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import Budget
 
 if TYPE_CHECKING:
     from redraft.commands.command import Command
@@ -38,7 +38,7 @@ def encode_priority(count: int) -> bytes:
 
 
 def priority(_ctx: Context, _words: list[bytes]) -> bytes:
-    """Reply to that request; `redraft.state.slot_guard` gives it its effect."""
+    """Reply to that request; `redraft.replica.state.slot_guard` gives it its effect."""
     return OK
 
 

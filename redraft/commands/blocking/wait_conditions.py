@@ -31,7 +31,7 @@ from redraft.commands.streams.consumer_group import find_group
 from redraft.commands.streams.read_request import parse_read
 from redraft.commands.streams.stream import Stream
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.engine.value_record import LIST, STREAM, ZSET
+from redraft.storage.engine.value_record import LIST, STREAM, ZSET
 
 _DESTINATION: Final = b"to "
 """A BLMOVE to another group waits as a BLPOP that is never executed: its timeout is this, then that key."""

@@ -15,7 +15,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import wrong_arity
 from redraft.commands.rdb.payload import FormatError
 from redraft.commands.reply import NIL, OK, ONE, ZERO, array, bulk, bulk_array, integer, mapping, simple
-from redraft.engine.value_record import type_of
+from redraft.storage.engine.value_record import type_of
 
 _NOT_FOUND: Final = b"ERR not found"
 _BAD_DATA: Final = b"ERR received bad data"

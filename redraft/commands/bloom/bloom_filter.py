@@ -16,7 +16,7 @@ from redraft.base.resp import CommandError
 from redraft.commands.bloom.layout import Layer, Layout
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
-from redraft.engine.value_record import HEADER_BYTES, body_of, type_of
+from redraft.storage.engine.value_record import HEADER_BYTES, body_of, type_of
 
 BLOOM: Final = ord("f")
 

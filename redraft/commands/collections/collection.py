@@ -31,9 +31,9 @@ from redraft.commands.collections.packed import EMPTY_BODIES
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers
 from redraft.commands.errors import WRONG_TYPE
-from redraft.engine.interface import MemberMap
-from redraft.engine.overlay import OverlayEngine
-from redraft.engine.value_record import (
+from redraft.storage.engine.interface import MemberMap
+from redraft.storage.engine.overlay import OverlayEngine
+from redraft.storage.engine.value_record import (
     EXPIRING,
     HEADER_BYTES,
     MEMBER_BYTES,
@@ -45,8 +45,8 @@ from redraft.engine.value_record import (
     unpack_header,
     with_body_of,
 )
-from redraft.keyspace.budget import LOADED_MEMBER_BYTES, Budget
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES, Budget
+from redraft.storage.keyspace.keyspace import Keyspace
 
 NAME_HASH_BYTES: Final = 4
 """Length of the hash with which a hashed name begins."""

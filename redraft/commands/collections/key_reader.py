@@ -16,11 +16,11 @@ from redraft.base.limits import LONG_READ_KEYS, SLICE_BYTES, SLICE_KEYS
 from redraft.commands.collections.long_read import LongRead, Slices, long_read
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.context import Context
-from redraft.engine.interface import is_durable
-from redraft.engine.store_reader import NotCachedError
-from redraft.engine.value_record import EXPIRING, next_expiry_of
-from redraft.keyspace.keyspace import ExpiredKeyError, Keyspace
-from redraft.keyspace.observers import Journal
+from redraft.storage.engine.interface import is_durable
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.engine.value_record import EXPIRING, next_expiry_of
+from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
+from redraft.storage.keyspace.observers import Journal
 
 Row = tuple[int, bytes, bytes | None]
 """A slot, a key, and its record."""
@@ -52,7 +52,7 @@ def read_many_keys(
 
 
 class KeyReader:
-    """A context manager, which sees the writes.  Implements `redraft.keyspace.observers.MemberObserver`."""
+    """A context manager, which sees the writes.  Implements `storage.keyspace.observers.MemberObserver`."""
 
     __slots__ = (
         "_at", "_emptied", "_expired", "_keyspace", "_missing", "_now_ms", "_old", "_owned", "_slots",

@@ -19,7 +19,7 @@ from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.reply import POSTPONED
-from redraft.engine.interface import Bounds, is_durable
+from redraft.storage.engine.interface import Bounds, is_durable
 
 Slices = Generator[None, None, bytes]
 """Makes a slice in each step, and returns the reply."""

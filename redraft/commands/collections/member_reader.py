@@ -18,9 +18,9 @@ from redraft.accel.scan import key_slot
 from redraft.base.limits import SLICE_BYTES, SLICE_MEMBERS
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
-from redraft.engine.interface import Bounds
-from redraft.engine.value_record import collection_id
-from redraft.keyspace.observers import Journal
+from redraft.storage.engine.interface import Bounds
+from redraft.storage.engine.value_record import collection_id
+from redraft.storage.keyspace.observers import Journal
 
 Rows = tuple[list[bytes], list[bytes]]
 """Names in order, and their values."""
@@ -65,7 +65,7 @@ class MemberReader:
         self._keyspace.readers.remove(self)
 
     def on_write(self, journal: Journal) -> None:
-        """See `redraft.keyspace.observers.MemberObserver`."""
+        """See `redraft.storage.keyspace.observers.MemberObserver`."""
         for target, name, old in journal:
             if type(target) is int or target.id != self._members.id or target.slot != self.slot:
                 continue
@@ -80,7 +80,7 @@ class MemberReader:
 
     @property
     def slots(self) -> tuple[int]:
-        """See `redraft.keyspace.observers.MemberObserver`."""
+        """See `redraft.storage.keyspace.observers.MemberObserver`."""
         return (self.slot,)
 
     @property

@@ -19,7 +19,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.newer_options import NewerOptions, options_from
 from redraft.commands.reply import array, bulk
-from redraft.keyspace.budget import BYTES_PER_STEP
+from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 SCAN_COUNT_MAX: Final = 10_000
 """The largest COUNT that is followed.  COUNT is a hint: later calls return the rest."""

@@ -1,4 +1,4 @@
-"""Reads and builds the bodies of packed collections, whose format is in `redraft.engine.value_record`.
+"""Reads and builds the bodies of packed collections, whose format is in `storage.engine.value_record`.
 
 A command on one member searches the body (`redraft.accel.packed_search`) and copies it with one entry
 changed.  It decodes no other entry, so its cost hardly depends on their number.
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset
-from redraft.engine.value_record import (
+from redraft.storage.engine.value_record import (
     HASH,
     LIST,
     PACKED_HASH,

@@ -17,7 +17,7 @@ from redraft.commands.arguments import INT64_MAX, INT64_MIN
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import NOT_BETWEEN, OUT_OF_RANGE
-from redraft.keyspace.budget import LOADED_MEMBER_BYTES
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 DRAW_STEPS: Final = 64
 """What choosing one member takes from the budget."""

@@ -14,7 +14,7 @@ from redraft.commands.sets.table import SETS
 from redraft.commands.sorted_sets.table import SORTED_SETS
 from redraft.commands.streams.table import STREAMS
 from redraft.commands.strings.table import STRINGS
-from redraft.engine.value_record import BODY_AT, EXPIRING
+from redraft.storage.engine.value_record import BODY_AT, EXPIRING
 
 DATA_TYPES: Final[list[DataType]] = []
 BY_RDB_TYPE: Final[dict[int, DataType]] = {}

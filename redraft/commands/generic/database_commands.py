@@ -26,7 +26,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import DB_OUT_OF_RANGE, SYNTAX
 from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import is_upload
-from redraft.keyspace.keyspace import KEY_BYTES, Keyspace
+from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
 
 VISITS_PER_WRITE: Final = 19
 """Writing a key takes about as long as visiting so many members."""

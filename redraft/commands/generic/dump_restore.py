@@ -29,13 +29,13 @@ from redraft.commands.rdb.payload import (
     version_in,
 )
 from redraft.commands.reply import NIL, OK, bulk
-from redraft.engine.value_record import (
+from redraft.storage.engine.value_record import (
     STRINGS,
     collection_size,
     type_of,
     with_key_deadline,
 )
-from redraft.keyspace.budget import LOADED_MEMBER_BYTES
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 WRONG_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
 PART: Final = MARK + b" part"

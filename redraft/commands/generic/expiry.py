@@ -11,7 +11,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import invalid_expire_time
 from redraft.commands.reply import ONE, ZERO, integer
 from redraft.commands.strings.string_value import set_deadline
-from redraft.engine.value_record import deadline_of
+from redraft.storage.engine.value_record import deadline_of
 
 _MISSING: Final = integer(-2)
 _FOREVER: Final = integer(-1)

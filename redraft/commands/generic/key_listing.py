@@ -18,9 +18,9 @@ from redraft.commands.collections.long_read import Slices, reply_of
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.generic.database_commands import keys_in
 from redraft.commands.reply import array_head
-from redraft.engine.interface import POSITION_END, is_durable
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.observers import Journal
+from redraft.storage.engine.interface import POSITION_END, is_durable
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.observers import Journal
 from redraft.topology.slots import SLOTS
 
 KEYS_PER_SLOT: Final = 16
@@ -50,7 +50,7 @@ def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: byte
 
 
 class _Listing:
-    """Implements `redraft.keyspace.observers.MemberObserver`."""
+    """Implements `redraft.storage.keyspace.observers.MemberObserver`."""
 
     __slots__ = ("_at", "_emptied", "_existed", "_keyspace", "_listed", "_owned", "_position", "slots")
 

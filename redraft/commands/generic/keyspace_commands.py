@@ -39,8 +39,8 @@ from redraft.commands.generic.database_commands import (
 )
 from redraft.commands.generic.key_listing import list_keys
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
-from redraft.engine.interface import POSITION_END, is_durable
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine.interface import POSITION_END, is_durable
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_slots
 
 CURSOR_POSITION_BITS: Final = 48
@@ -115,7 +115,7 @@ def _is_wanted(ctx: Context, slot: int, key: bytes, type_wanted: bytes | None) -
 def slots(ctx: Context, args: list[bytes]) -> bytes:
     """REDRAFT SLOTS slots command [argument ...]: execute a command for these slots only.
 
-    `redraft.state.slot_guard` has checked that they are all served.
+    `redraft.replica.state.slot_guard` has checked that they are all served.
     """
     handler = _HANDLERS.get(args[3].lower())
     if handler is None:

@@ -13,8 +13,8 @@ from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import NIL, OK, bulk, help_text, integer
-from redraft.engine.value_record import EXPIRING, memory_bytes
-from redraft.keyspace.keyspace import DEADLINE_BYTES, KEY_BYTES
+from redraft.storage.engine.value_record import EXPIRING, memory_bytes
+from redraft.storage.keyspace.keyspace import DEADLINE_BYTES, KEY_BYTES
 
 _NO_DIAGNOSIS: Final = bulk(
     b"Nothing is looked for here: INFO memory has what the node takes, maxmemory what the keys may take."

@@ -15,7 +15,7 @@ from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.reply import NIL, ONE, bulk, help_text, integer
-from redraft.engine.value_record import (
+from redraft.storage.engine.value_record import (
     STRINGS,
     body_of,
     payload,

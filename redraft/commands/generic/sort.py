@@ -28,7 +28,7 @@ from redraft.commands.sets.members import find_set
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import parse_score
 from redraft.commands.strings.string_value import string_of
-from redraft.engine.value_record import (
+from redraft.storage.engine.value_record import (
     HASH,
     LIST,
     SET,
@@ -38,7 +38,7 @@ from redraft.engine.value_record import (
     payload,
     type_of,
 )
-from redraft.keyspace.budget import BYTES_PER_STEP, LOADED_MEMBER_BYTES
+from redraft.storage.keyspace.budget import BYTES_PER_STEP, LOADED_MEMBER_BYTES
 
 _ITSELF: Final = b"#"
 _SPACE: Final = b" \t\n\v\f\r"

@@ -3,7 +3,7 @@
     packed   "V" count {len field len value} "S" count {len field} {stamp} at times
     large    "v" flags id size bytes count lowest times
 
-`times` is in `redraft.engine.value_record`.  A packed hash lists the fields with a deadline after its
+`times` is in `redraft.storage.engine.value_record`.  A packed hash lists the fields with a deadline after its
 entries, from the offset `at` (4 bytes) on.  A stamp has 8 bytes: a deadline - `shift` + 2**62.  A large hash
 has the members of a plain one, so the first deadline moves no field.  After them it has two more for each of
 its `count` (8 bytes) deadlines:
@@ -38,8 +38,8 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
 from redraft.commands.hashes import fields as plain
 from redraft.commands.hashes.fields import Fields
-from redraft.engine.interface import Bounds
-from redraft.engine.value_record import (
+from redraft.storage.engine.interface import Bounds
+from redraft.storage.engine.value_record import (
     BODY_AT,
     EXPIRING_HASH,
     EXPIRING_HASHES,
@@ -57,7 +57,7 @@ from redraft.engine.value_record import (
     times_of,
     with_deadline,
 )
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.keyspace import Keyspace
 
 INDEX: Final = b"\xff" * 12
 """Only a field that was made for the purpose has a hashed name from here on."""
@@ -77,7 +77,7 @@ _HIGHEST: Final = b"\xff" * (_STAMP_BYTES + NAME_HASH_BYTES)
 
 
 class ExpiringFields(Fields):
-    """Opens plain hashes too.  Implements `redraft.keyspace.observers.ExpiringHash`."""
+    """Opens plain hashes too.  Implements `redraft.storage.keyspace.observers.ExpiringHash`."""
 
     __slots__ = (
         "_base_ms", "_count", "_horizon_ms", "_key_ms", "_listed", "_lowest", "_next_ms", "_stored",

@@ -16,7 +16,7 @@ from redraft.commands.errors import invalid_expire_time, wrong_arity
 from redraft.commands.hashes.expiring_fields import ExpiringFields
 from redraft.commands.hashes.fields import Fields, find_hash
 from redraft.commands.reply import NIL, ONE, ZERO, array, bulk, integer
-from redraft.engine.value_record import HASH
+from redraft.storage.engine.value_record import HASH
 
 FIELD_DEADLINE_MS_MAX: Final = (1 << 46) - 1
 """The latest Unix time at which a command can let a field expire, as in Redis: in the year 4199."""

@@ -23,8 +23,8 @@ from redraft.commands.collections.packed import LENGTHS, may_pack, pack_strings,
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
-from redraft.engine.interface import Bounds
-from redraft.engine.value_record import (
+from redraft.storage.engine.interface import Bounds
+from redraft.storage.engine.value_record import (
     BODY_AT,
     EXPIRING_HASH,
     EXPIRING_HASHES,
@@ -35,7 +35,7 @@ from redraft.engine.value_record import (
     collection_of,
     has_expiring_fields,
 )
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.keyspace import Keyspace
 
 LARGE: Final = 1
 

@@ -37,8 +37,8 @@ from redraft.commands.reply import (
     integer,
     mapping_head,
 )
-from redraft.engine.value_record import HASH
-from redraft.keyspace.keyspace import ExpiredKeyError
+from redraft.storage.engine.value_record import HASH
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
 
 HIDDEN_COUNTED_MAX: Final = 1000
 """Deadlines that HLEN reads at once.  Where it can't be a long read, it may count expired fields."""

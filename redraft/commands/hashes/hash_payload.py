@@ -34,7 +34,7 @@ from redraft.commands.hashes.field_expiry_commands import FIELD_DEADLINE_MS_MAX
 from redraft.commands.hashes.fields import Fields, find_hash
 from redraft.commands.rdb.compact_encodings import distinct, pairs, read_listpack, read_ziplist
 from redraft.commands.rdb.payload import OF_VALKEY, FormatError, PayloadReader
-from redraft.engine.value_record import HASH
+from redraft.storage.engine.value_record import HASH
 
 _PLAIN, _ZIPLIST, _LISTPACK = 4, 13, 16
 _EARLY_TIMED, _EARLY_TIMED_LISTPACK, _TIMED_LISTPACK = 22, 23, 25

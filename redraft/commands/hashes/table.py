@@ -16,7 +16,7 @@ from redraft.commands.hashes import (
     hash_payload,
 )
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.engine.value_record import EXPIRING_HASH, HASH, PACKED_EXPIRING_HASH, PACKED_HASH
+from redraft.storage.engine.value_record import EXPIRING_HASH, HASH, PACKED_EXPIRING_HASH, PACKED_HASH
 
 _hash = partial(make_command, group="hash", cost=costs.PLAIN)
 _ONE = (1, 1, 1)

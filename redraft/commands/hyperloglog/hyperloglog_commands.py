@@ -11,7 +11,7 @@ from redraft.commands.hyperloglog.sketch import Sketch, count, is_sketch
 from redraft.commands.reply import OK, ONE, ZERO, integer
 from redraft.commands.strings.string_commands import find_string
 from redraft.commands.strings.string_value import is_raw
-from redraft.engine.value_record import edited_body, with_body_of
+from redraft.storage.engine.value_record import edited_body, with_body_of
 
 OPENED_SKETCH_BYTES: Final = 32 * 1024
 """A sketch takes about this much memory while it is merged."""

@@ -24,7 +24,7 @@ from redraft.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX
 from redraft.commands.json.paths.values import Value
 from redraft.commands.rdb.module_value import ModuleReader
 from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
-from redraft.keyspace.budget import LOADED_MEMBER_BYTES
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 BEYOND_BYTES: Final = f"A JSON document is limited to {JSON_BYTES_MAX} bytes"
 BEYOND_VALUES: Final = f"A JSON document is limited to {JSON_VALUES_MAX} values"

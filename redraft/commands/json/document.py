@@ -30,7 +30,7 @@ from redraft.commands.json.large_values import (
 )
 from redraft.commands.json.paths.values import ARRAYS, Location, Value, Work, parsed_bytes
 from redraft.commands.json.pieces import BYTES_PER_STEP, REFERENCE, Pieces, values_in, values_in_pieces
-from redraft.engine.value_record import (
+from redraft.storage.engine.value_record import (
     EXPIRING,
     MEMBER_BYTES,
     body_of,

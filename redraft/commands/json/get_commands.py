@@ -26,7 +26,7 @@ from redraft.commands.json.paths.values import Work
 from redraft.commands.json.pieces import BYTES_PER_STEP, REFERENCE, Pieces, values_in
 from redraft.commands.json.value_replies import FORMAT, as_resp3, expansion_of
 from redraft.commands.reply import NIL, array, bulk
-from redraft.engine.store_reader import NotCachedError
+from redraft.storage.engine.store_reader import NotCachedError
 
 _LAYOUT: Final = (b"indent", b"newline", b"space")
 _LONG_READ_STEPS: Final = 2 * LONG_READ_MEMBERS + LONG_READ_BYTES // BYTES_PER_STEP

@@ -1,7 +1,7 @@
 r"""The stored form of documents, and the members of a large one as one command reads and writes them.
 
     body      = "J" 0x0001 text                      a small document
-              | "j" header numbers values item       a large one: see `redraft.engine.value_record`
+              | "j" header numbers values item       a large one: see `redraft.storage.engine.value_record`
     item      = text | reference                     a value; text is compact JSON of at most PIECE_BYTES
     reference = NUL kind number NUL                  kind: "o" an object, "a" an array, "s" a string
 
@@ -26,7 +26,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.base.limits import JSON_PIECES_MAX
-from redraft.keyspace.budget import LOADED_MEMBER_BYTES
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 if TYPE_CHECKING:
     from redraft.commands.json.paths.values import Work
@@ -45,7 +45,7 @@ Changes = dict[bytes, bytes | None]
 
 
 class Members(Protocol):
-    """What is needed of `redraft.engine.interface.MemberMap`."""
+    """What is needed of `redraft.storage.engine.interface.MemberMap`."""
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
         """Return the values of several names."""

@@ -28,8 +28,8 @@ from redraft.commands.collections.packed import (
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
-from redraft.engine.value_record import LIST, body_of, collection_of
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.engine.value_record import LIST, body_of, collection_of
+from redraft.storage.keyspace.keyspace import Keyspace
 
 PACKED_ELEMENTS_MAX: Final = 128
 PACKED_BYTES_MAX: Final = 255

@@ -24,7 +24,7 @@ from redraft.commands.rdb.compact_encodings import (
     read_ziplist,
 )
 from redraft.commands.rdb.payload import FormatError, PayloadReader
-from redraft.engine.value_record import LIST
+from redraft.storage.engine.value_record import LIST
 
 _PLAIN, _ZIPLIST, _ZIPLISTS, _NODES = 1, 10, 14, 18
 TYPES: Final = (_PLAIN, _ZIPLIST, _ZIPLISTS, _NODES)

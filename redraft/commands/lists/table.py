@@ -11,7 +11,7 @@ from redraft.commands.command import Blocking, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys
 from redraft.commands.lists import elements, list_commands, list_payload
-from redraft.engine.value_record import LIST, PACKED_LIST
+from redraft.storage.engine.value_record import LIST, PACKED_LIST
 
 _list = partial(make_command, group="list", cost=costs.PLAIN)
 _ONE = (1, 1, 1)

@@ -34,7 +34,7 @@ from typing import Final
 from redraft.accel.payload import encode_back_size, encode_elements
 from redraft.base.limits import MIB
 from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
-from redraft.keyspace.budget import LOADED_MEMBER_BYTES
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 ELEMENTS_MAX: Final = 16 * MIB
 """Of a listpack or ziplist, and of a list that RESTORE gets in such parts (`semantics.RELEASE_0_3`).

@@ -25,7 +25,7 @@ from redraft.accel.crc64 import crc64
 from redraft.accel.lzf import DISTANCE_MAX, GROWTH_MAX, compress_sparse, decompress, decompress_part
 from redraft.accel.payload import encode_length
 from redraft.base.limits import KIB, VALUE_BYTES_MAX
-from redraft.keyspace.budget import LOADED_MEMBER_BYTES, Budget
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES, Budget
 
 VERSION: Final = 10
 """The version that is written, unless the type needs a newer one: Redis 7.0's."""

@@ -25,7 +25,7 @@ from redraft.commands.collections.packed import LENGTHS, may_pack, pack_strings,
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
-from redraft.engine.value_record import PACKED_INTEGERS, PACKED_SET, SET, collection_of
+from redraft.storage.engine.value_record import PACKED_INTEGERS, PACKED_SET, SET, collection_of
 
 INTSET: Final = 0
 LISTPACK: Final = 1

@@ -14,7 +14,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import NIL, ONE, ZERO, array, bulk, bulk_array, bulk_members, integer, set_head
 from redraft.commands.sets.members import Members, find_set, open_set
-from redraft.engine.value_record import SET
+from redraft.storage.engine.value_record import SET
 
 # ---- writing ----
 

@@ -9,7 +9,7 @@ from redraft.commands.command import make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys, range_specs, single_key
 from redraft.commands.sets import members, set_commands, set_operations, set_payload
-from redraft.engine.value_record import PACKED_INTEGERS, PACKED_SET, SET
+from redraft.storage.engine.value_record import PACKED_INTEGERS, PACKED_SET, SET
 
 _set = partial(make_command, group="set", cost=costs.PLAIN)
 _ONE = (1, 1, 1)

@@ -44,7 +44,7 @@ from redraft.commands.sorted_sets.sorted_set import (
     scores_of,
 )
 from redraft.commands.sorted_sets.sorted_set_commands import elements_head, rows_reply
-from redraft.engine.interface import Bounds
+from redraft.storage.engine.interface import Bounds
 
 BAD_SCORE_RANGE: Final = b"ERR min or max is not a float"
 BAD_LEX_RANGE: Final = b"ERR min or max not valid string range item"

@@ -41,7 +41,7 @@ from redraft.commands.sorted_sets.scores import (
     unpack,
     unpack_many,
 )
-from redraft.engine.value_record import PACKED_ZSET, ZSET, collection_of
+from redraft.storage.engine.value_record import PACKED_ZSET, ZSET, collection_of
 
 MEMBER_PREFIX: Final = b"m"
 SCORE_PREFIX: Final = b"s"

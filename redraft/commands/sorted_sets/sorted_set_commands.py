@@ -45,7 +45,7 @@ from redraft.commands.sorted_sets.sorted_set import (
     names_before,
     scores_of,
 )
-from redraft.engine.value_record import ZSET
+from redraft.storage.engine.value_record import ZSET
 
 _INTEGER_MAX: Final = 1 << 62
 _NOT_A_NUMBER: Final = b"ERR resulting score is not a number (NaN)"

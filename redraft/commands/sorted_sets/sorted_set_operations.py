@@ -27,7 +27,7 @@ from redraft.commands.sorted_sets.scores import pack_many
 from redraft.commands.sorted_sets.scores import score_argument as parsed_score
 from redraft.commands.sorted_sets.sorted_set import MEMBER_AT, MEMBER_PREFIX, SortedSet
 from redraft.commands.sorted_sets.sorted_set_commands import elements_reply, rows_reply
-from redraft.engine.value_record import SET, type_of
+from redraft.storage.engine.value_record import SET, type_of
 
 Scores = tuple[Sequence[bytes], Sequence[float]]
 """Distinct members, by their names for lookup, and their scores; in the same order on every replica."""

@@ -21,7 +21,7 @@ from redraft.commands.sorted_sets import (
     sorted_set_operations,
     sorted_set_payload,
 )
-from redraft.engine.value_record import PACKED_ZSET, ZSET
+from redraft.storage.engine.value_record import PACKED_ZSET, ZSET
 
 _sorted = partial(make_command, group="sorted-set", cost=costs.PLAIN)
 _ONE = (1, 1, 1)

@@ -30,7 +30,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import NO_SUCH_KEY
 from redraft.commands.streams.stream_id import MAX_ID, MIN_ID, unpack
 from redraft.commands.streams.stream_nodes import Nodes
-from redraft.engine.value_record import STREAM, body_of, collection_of
+from redraft.storage.engine.value_record import STREAM, body_of, collection_of
 
 ENTRY: Final = b"e"
 _ENTRIES_END: Final = b"f"

@@ -48,7 +48,7 @@ from redraft.commands.streams.consumer_group import (
 from redraft.commands.streams.idempotence import Producers, Remembered
 from redraft.commands.streams.stream import UNKNOWN, Stream
 from redraft.commands.streams.stream_id import ID_BYTES, MIN_ID, UINT64_MAX, pack, signed, unpack
-from redraft.engine.value_record import MEMBER_BYTES, STREAM
+from redraft.storage.engine.value_record import MEMBER_BYTES, STREAM
 
 _TYPE_5_0, _TYPE_7_0, _TYPE_7_2, _TYPE_8_6, _TYPE_8_8 = 15, 19, 21, 26, 27
 NEWER_TYPES: Final = (_TYPE_8_6, _TYPE_8_8)

@@ -21,7 +21,7 @@ from redraft.commands.streams import (
     stream_payload,
     xinfo_commands,
 )
-from redraft.engine.value_record import STREAM
+from redraft.storage.engine.value_record import STREAM
 
 _stream = partial(make_command, group="stream", cost=costs.PLAIN, since="5.0.0")
 _newer = partial(_stream, semantics=RELEASE_0_3)

@@ -17,7 +17,7 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import ONE, ZERO, integer
 from redraft.commands.strings import bits
 from redraft.commands.strings.string_value import FlatString, StringValue, find_value, overwrite, store_raw
-from redraft.keyspace.budget import BYTES_PER_STEP
+from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 BAD_OFFSET: Final = b"ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = b"ERR bit is not an integer or out of range"

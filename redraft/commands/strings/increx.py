@@ -18,7 +18,7 @@ from redraft.commands.long_double import LongDouble
 from redraft.commands.reply import array, bulk, integer
 from redraft.commands.strings import set_options
 from redraft.commands.strings.string_commands import decimal_body, find_string
-from redraft.engine.value_record import deadline_of, integer_body, with_deadline
+from redraft.storage.engine.value_record import deadline_of, integer_body, with_deadline
 
 Number = TypeVar("Number", int, LongDouble)
 

@@ -20,9 +20,9 @@ from redraft.base.resp import CommandError
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE
-from redraft.engine.interface import Bounds
-from redraft.engine.value_record import body_of, deadline_of, with_deadline
-from redraft.keyspace.budget import BYTES_PER_STEP
+from redraft.storage.engine.interface import Bounds
+from redraft.storage.engine.value_record import body_of, deadline_of, with_deadline
+from redraft.storage.keyspace.budget import BYTES_PER_STEP
 
 PIECE_BYTES: Final = 64 * 1024
 """An edit of one byte copies this much: some 10 µs."""

@@ -21,7 +21,7 @@ from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.commands.reply import NIL, array_head
 from redraft.commands.strings.long_string import LongString, piece_bounds, piece_offset
 from redraft.commands.strings.string_value import string_of
-from redraft.engine.value_record import STRING
+from redraft.storage.engine.value_record import STRING
 
 
 class StringRange(NamedTuple):

@@ -30,7 +30,7 @@ from redraft.commands.strings.string_value import (
     string_of,
 )
 from redraft.commands.strings.uploads import UploadedValue, body_of_value
-from redraft.engine.value_record import (
+from redraft.storage.engine.value_record import (
     STRING,
     computed_body,
     deadline_of,

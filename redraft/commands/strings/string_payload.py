@@ -9,7 +9,7 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.rdb.payload import PayloadReader
 from redraft.commands.strings.string_value import find_value
-from redraft.engine.value_record import string_body
+from redraft.storage.engine.value_record import string_body
 
 TYPES: Final = (0,)
 

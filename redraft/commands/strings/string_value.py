@@ -13,7 +13,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE
 from redraft.commands.reply import bulk
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX, LongString
-from redraft.engine.value_record import (
+from redraft.storage.engine.value_record import (
     BODY_AT,
     COMPUTED,
     EDITED,
@@ -28,7 +28,7 @@ from redraft.engine.value_record import (
     with_body_of,
     with_key_deadline,
 )
-from redraft.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.keyspace import Keyspace
 
 _EMBEDDED_BYTES_MAX: Final = 44
 COPIED_BYTES_MAX: Final = 4 * MIB

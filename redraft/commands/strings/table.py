@@ -22,7 +22,7 @@ from redraft.commands.strings import (
     string_value,
 )
 from redraft.commands.strings.comparisons import COMPARISONS
-from redraft.engine import value_record
+from redraft.storage.engine import value_record
 
 _string = partial(make_command, group="string", cost=costs.PLAIN)
 _ONE = (1, 1, 1)

@@ -25,7 +25,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import UPLOAD_LOST
 from redraft.commands.reply import OK
 from redraft.commands.strings.long_string import LongString
-from redraft.engine.value_record import LONG_STRING, body_of, collection_id, deadline_of, string_body
+from redraft.storage.engine.value_record import LONG_STRING, body_of, collection_id, deadline_of, string_body
 
 _PREFIX: Final = b"\0redraft upload "
 UPLOAD_MS: Final = 600_000

@@ -28,10 +28,10 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.node.blocking.reservations import RESTATE_MS, Reservations
+from redraft.node.transport.keyspace_messages import Reserved, Waiting
+from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.replica.request import Request
 from redraft.replica.wait_queue import Ticket, Waiter, WaitQueue
-from redraft.transport.keyspace_messages import Reserved, Waiting
-from redraft.transport.node_messages import CancelWait, Wait, Wake
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

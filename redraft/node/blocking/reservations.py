@@ -35,9 +35,9 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
-from redraft.state.request_slots import named_keys
-from redraft.transport.keyspace_messages import Hold, WaitedSlots
-from redraft.transport.node_messages import NO_GROUP
+from redraft.node.transport.keyspace_messages import Hold, WaitedSlots
+from redraft.node.transport.node_messages import NO_GROUP
+from redraft.replica.state.request_slots import named_keys
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

@@ -18,12 +18,12 @@ from typing import Final
 
 import msgspec
 
-from redraft.acl.rules import apply_rules, describe, new_user, with_password
 from redraft.base.config import Config
 from redraft.base.config_loader import read_password, read_text
 from redraft.base.errors import ConfigError
 from redraft.base.limits import ACL_BYTES_MAX
 from redraft.base.resp import CommandError
+from redraft.commands.acl.rules import apply_rules, describe, new_user, with_password
 from redraft.topology.users import DEFAULT_USER, OPEN_DEFAULT, UserRecord
 
 Users = dict[bytes, UserRecord]

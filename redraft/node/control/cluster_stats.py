@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import astuple, replace
 
-from redraft.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
-from redraft.balancer.load_reports import GroupReport, NodeReport, Traffic
+from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.topology.slots import SlotRanges
 
 if TYPE_CHECKING:

@@ -22,19 +22,19 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
-from redraft.acl.permissions import User
-from redraft.acl.rules import describe
 from redraft.base.limits import ACL_CHANGE_WAIT_MS, ACL_LEASE_MS, LOGIN_WAIT_MS
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import semantics
+from redraft.commands.acl.permissions import User
+from redraft.commands.acl.rules import describe
 from redraft.commands.errors import not_upgraded
 from redraft.node.control.acl_file import TOO_LARGE, Users, is_too_large
+from redraft.node.transport.node_messages import NO_GROUP, AclVersion
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import ACL_VERSION_KEY, TopologyRequest, reason_of
 from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.topology.users import CONFLICT, DEFAULT_USER, AclRecord, ChangeUsers
-from redraft.transport.node_messages import NO_GROUP, AclVersion
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

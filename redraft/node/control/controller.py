@@ -1,10 +1,10 @@
 """The controller decides where replicas, leaders and slots should be, on the topology group's leader.
 
-Every `controller_interval_ms` it gathers the facts and makes a plan (`redraft.balancer.policy`).  It puts the
-decisions to the topology group as commands, like an operator's, and plans nothing new until all are answered.
-The rest happens without it: whoever leads a group brings it to its placement (`reconciler`), migrates its
-slots (`migration_scheduler`), and lets the first of its voters lead (`leader_balance`).  So a controller that
-dies half-way leaves nothing half done, and the next one finds what is left to do.
+Every `controller_interval_ms` it gathers the facts and makes a plan (`redraft.node.balancer.policy`).  It
+puts the decisions to the topology group as commands, like an operator's, and plans nothing new until all are
+answered.  The rest happens without it: whoever leads a group brings it to its placement (`reconciler`),
+migrates its slots (`migration_scheduler`), and lets the first of its voters lead (`leader_balance`).  So a
+controller that dies half-way leaves nothing half done, and the next one finds what is left to do.
 
 Every decision is logged with its reason, and the last ones are kept, to be shown.
 """
@@ -19,21 +19,21 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from redraft.balancer.cluster_state import ClusterFacts, ClusterState
-from redraft.balancer.gathering import describe
-from redraft.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
-from redraft.balancer.plan import Decision, DecisionKind
-from redraft.balancer.policy import make_plan
-from redraft.balancer.remaining import Remaining, remaining
-from redraft.balancer.split import TOO_LARGE, split_size
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
+from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
+from redraft.node.balancer.gathering import describe
+from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
+from redraft.node.balancer.plan import Decision, DecisionKind
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.remaining import Remaining, remaining
+from redraft.node.balancer.split import TOO_LARGE, split_size
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.load_reporter import LoadReporter
+from redraft.node.transport.node_messages import NO_GROUP, LoadReport
 from redraft.replica.topology_applier import TopologyRequest, reason_of
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Remove, apply
-from redraft.transport.node_messages import NO_GROUP, LoadReport
 
 if TYPE_CHECKING:
     from redraft.base.config import Config

@@ -29,9 +29,9 @@ from redraft.base.limits import MIB
 from redraft.base.plurals import listed
 from redraft.base.resp import CommandError, error
 from redraft.commands.semantics import RELEASE_0_4
+from redraft.node.transport.crash_messages import Decision, SetAside
 from redraft.raft.entry import EntryKind
 from redraft.replica.request_batch import decode_header
-from redraft.transport.crash_messages import Decision, SetAside
 
 if TYPE_CHECKING:
     from redraft.node.control.topology_follower import TopologyFollower

@@ -24,14 +24,14 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct, field
 
 from redraft.base.errors import DirectoryError
-from redraft.engine.interface import is_durable
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import EntryKind
 from redraft.raft.log_view import matches_term
 from redraft.replica.division import divide, divide_copy, split_point
 from redraft.replica.request_batch import decode_split
 from redraft.replica.snapshot_conversion import checkpoint_has_weights
-from redraft.state.splits import is_over
+from redraft.replica.state.splits import is_over
+from redraft.storage.engine.interface import is_durable
 from redraft.topology.changes import edit_of
 from redraft.topology.records import GROUP_ID
 

@@ -1,8 +1,8 @@
 """Leadership transfers: groups go to the voter that should lead them, and away from a node that should not.
 
-`redraft.balancer.leader_choice` decides what is best; this gathers the facts and starts the transfers, a few
-at a time, to voters that have room, have applied what is committed, and answered just now.  A node that stops
-hands over all it leads.
+`redraft.node.balancer.leader_choice` decides what is best; this gathers the facts and starts the transfers, a
+few at a time, to voters that have room, have applied what is committed, and answered just now.  A node that
+stops hands over all it leads.
 
 A transfer stops the group until it is done or given up.  So a voter is not offered a group again for a while,
 whether it did not take it or soon lost it, and each time for twice as long.
@@ -14,7 +14,7 @@ import logging
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from redraft.balancer.leader_choice import choose_successor, choose_transfer
+from redraft.node.balancer.leader_choice import choose_successor, choose_transfer
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.raft.core import Role
 from redraft.raft.messages import DISK_FULL, LAGGING, STOPPING, TimeoutNow

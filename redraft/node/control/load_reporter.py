@@ -4,7 +4,7 @@ Rates are counted on every replica, whoever leads, so that a new leader knows th
 over some time in which older counts fade: a single second says little about a load.  Only the clients'
 traffic and `recent_cpu` are those of one second, as the controller has to notice soon when they change.
 
-Must not know what is decided from them (`redraft.balancer`).
+Must not know what is decided from them (`redraft.node.balancer`).
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from redraft.balancer.load_reports import GroupReport, NodeReport, Traffic
-from redraft.balancer.slot_choice import median_slot
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
-from redraft.keyspace.keyspace import KEY_BYTES
+from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
+from redraft.node.balancer.slot_choice import median_slot
+from redraft.storage.keyspace.keyspace import KEY_BYTES
 from redraft.topology.slots import SlotRanges
 from redraft.topology.state import TOPOLOGY_GROUP
 

@@ -11,8 +11,8 @@
     RELEASE  the source deletes the slots, or UNFREEZE: it serves them again; the topology records both
 
 The driver stores nothing: every step may be repeated, and the next leader begins with STATUS.  What decides
-is in the groups' logs (`redraft.state.migration.migration_commands`), and so is how far the copy is
-(`redraft.state.migration.slot_copy`).
+is in the groups' logs (`redraft.replica.state.migration.migration_commands`), and so is how far the copy is
+(`redraft.replica.state.migration.slot_copy`).
 
 Several imports are under way, and each answer lets the next one go, as far as the node's pacer allows.
 Writes that get ahead of the copy are sent beyond that.  Nothing is held back while slots are frozen.
@@ -36,30 +36,30 @@ from redraft.base.resp import encode_request, error
 from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.reply import OK
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.engine.interface import is_durable
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.node.runtime.measurements import LongOperation
 from redraft.replica.request import Request
-from redraft.state.migration.imported_keys import (
+from redraft.replica.state.migration.imported_keys import (
     Operation,
     encode_operations,
     item_count,
     key_by_key,
     shift_deadlines,
 )
-from redraft.state.migration.migration_commands import ACCEPTED, LOCKED, MigrationStatus, SourceState
-from redraft.state.migration.slot_copier import AHEAD_BYTES
-from redraft.state.migration.slot_copy import Progress, SlotCopy, decode_progress
-from redraft.state.migration.write_history import observe
+from redraft.replica.state.migration.migration_commands import ACCEPTED, LOCKED, MigrationStatus, SourceState
+from redraft.replica.state.migration.slot_copier import AHEAD_BYTES
+from redraft.replica.state.migration.slot_copy import Progress, SlotCopy, decode_progress
+from redraft.replica.state.migration.write_history import observe
+from redraft.storage.engine.interface import is_durable
 from redraft.topology.slot_migrations import EndMigration, MigrationAccepted
 from redraft.topology.slots import format_ranges, slots_in
 
 if TYPE_CHECKING:
-    from redraft.engine.store_reader import NotCachedError
     from redraft.node.control.topology_client import TopologyClient
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.pacer import Budget
     from redraft.replica.replica import Replica
+    from redraft.storage.engine.store_reader import NotCachedError
     from redraft.topology.records import MigrationRecord
 
 IMPORT_BYTES: Final = 512 * 1024

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from redraft.node.control.migration_driver import MigrationRequest, SlotMigration
 from redraft.node.runtime.awake import ALWAYS, NEVER
-from redraft.state.migration.write_history import observe
+from redraft.replica.state.migration.write_history import observe
 
 if TYPE_CHECKING:
     from redraft.node.control.topology_client import TopologyClient

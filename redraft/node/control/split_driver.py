@@ -6,8 +6,8 @@
     publish   the topology gives the slots to the new group, or turns the split into a migration
     END       once the new group has answered a read, a majority of its voters has the keys
 
-No progress is stored.  Each step follows from the parent's applied state (`redraft.state.splits`) and may be
-repeated, so the next leader goes on from there.
+No progress is stored.  Each step follows from the parent's applied state (`redraft.replica.state.splits`) and
+may be repeated, so the next leader goes on from there.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct, field
 
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.engine.interface import is_durable
 from redraft.node.control.divisions import divides_in_place
+from redraft.node.transport.keyspace_messages import SplitAnswer, SplitQuestion
 from redraft.replica.request import Request
-from redraft.state.splits import Action, SplitStep, is_over, outgoing_of
-from redraft.state.stored_reads import INDEX_REQUEST
+from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
+from redraft.replica.state.stored_reads import INDEX_REQUEST
+from redraft.storage.engine.interface import is_durable
 from redraft.topology.group_changes import SplitDecided
 from redraft.topology.slot_migrations import EndMigration
 from redraft.topology.slots import format_ranges, slots_in
-from redraft.transport.keyspace_messages import SplitAnswer, SplitQuestion
 
 if TYPE_CHECKING:
     from redraft.node.control.divisions import Divisions

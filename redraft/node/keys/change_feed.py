@@ -22,12 +22,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 from redraft.base.changes import Author, KeyChange
 from redraft.base.limits import CHANGES_BYTES_MAX
 from redraft.commands import semantics
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.peers.broadcast_budget import BroadcastBudget
-from redraft.state.change_recorder import ChangeRecorder, change_bytes
+from redraft.node.transport.keyspace_messages import KeysChanged, Listen
+from redraft.node.transport.node_messages import NO_GROUP
+from redraft.replica.state.change_recorder import ChangeRecorder, change_bytes
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.transport.keyspace_messages import KeysChanged, Listen
-from redraft.transport.node_messages import NO_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.peers.heartbeat import Heartbeat

@@ -2,8 +2,8 @@
 
 A node that is over its limit asks the leaders of its groups to shrink these, all by the same share.  The
 request names a size, so it does no harm that several replicas ask, or ask again.  The leader proposes one
-entry with keys after the other (`redraft.state.eviction`).  Meanwhile clients may add only part of what
-these free, so no load outruns eviction.
+entry with keys after the other (`redraft.replica.state.eviction`).  Meanwhile clients may add only part of
+what these free, so no load outruns eviction.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from redraft.node.requests.key_usage import KeyUsage
-from redraft.state.eviction import Sampler
-from redraft.transport.keyspace_messages import EvictRequest
+from redraft.node.transport.keyspace_messages import EvictRequest
+from redraft.replica.state.eviction import Sampler
 
 if TYPE_CHECKING:
     from redraft.node.peers.heartbeat import Heartbeat

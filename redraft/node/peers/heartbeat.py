@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.peers.ping_schedule import PingSchedule
+from redraft.node.transport.node_messages import NO_GROUP, Missed
 from redraft.raft.core import NEVER_MS, Role
 from redraft.raft.messages import LAGGING, OVER_MEMORY, Busy, LeaderClaims
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.transport.node_messages import NO_GROUP, Missed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from redraft.transport.node_messages import Published
+from redraft.node.transport.node_messages import Published
 
 KEPT_MS: Final = 2000.0
 KEPT_BYTES_MAX: Final = 2 << 20

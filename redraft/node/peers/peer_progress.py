@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
 from redraft.commands import semantics
-from redraft.transport.keyspace_messages import ProgressReply, ProgressRequest
-from redraft.transport.node_messages import NO_GROUP
+from redraft.node.transport.keyspace_messages import ProgressReply, ProgressRequest
+from redraft.node.transport.node_messages import NO_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

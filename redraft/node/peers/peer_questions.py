@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX
 from redraft.commands import semantics
 from redraft.node.peers.publisher import is_congested
-from redraft.transport.client_messages import Answer, Question, Result, Subject
-from redraft.transport.node_messages import NO_GROUP
+from redraft.node.transport.client_messages import Answer, Question, Result, Subject
+from redraft.node.transport.node_messages import NO_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.peers.heartbeat import Heartbeat

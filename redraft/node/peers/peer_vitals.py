@@ -1,4 +1,4 @@
-"""Asks the peers how they do, and answers them.  What vitals contain is up to `redraft.monitoring`."""
+"""Asks the peers how they do, and answers them.  What vitals contain is up to `redraft.server.monitoring`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from redraft.commands import semantics
-from redraft.transport.node_messages import NO_GROUP, VitalsReply, VitalsRequest
+from redraft.node.transport.node_messages import NO_GROUP, VitalsReply, VitalsRequest
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

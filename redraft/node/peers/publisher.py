@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.peers.kept_messages import KEPT_MS, KeptMessages
-from redraft.transport.client_messages import CatchUp, Question
-from redraft.transport.node_messages import NO_GROUP, Published
+from redraft.node.transport.client_messages import CatchUp, Question
+from redraft.node.transport.node_messages import NO_GROUP, Published
 
 if TYPE_CHECKING:
     from redraft.base.config import Config

@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import MIB
-from redraft.engine.store_reader import NotCachedError
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.crash_guard import UNGUARDED
 from redraft.replica.request_batch import decode_batches, decode_evicted, decode_header, expired_keys_max
+from redraft.replica.state.preload import preload, preload_expiry
 from redraft.replica.witness import ENTRY, GROUP_BITS
-from redraft.state.preload import preload, preload_expiry
+from redraft.storage.engine.store_reader import NotCachedError
 
 if TYPE_CHECKING:
-    from redraft.engine.interface import DurableEngine
-    from redraft.keyspace.keyspace import Keyspace
     from redraft.replica.apply import BatchResult
     from redraft.replica.replica import Replica
+    from redraft.storage.engine.interface import DurableEngine
+    from redraft.storage.keyspace.keyspace import Keyspace
 
 AHEAD_ENTRIES_MAX: Final = 16
 AHEAD_BYTES_MAX: Final = 1 * MIB

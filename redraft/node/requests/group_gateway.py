@@ -15,13 +15,13 @@ from msgspec import Struct
 
 from redraft.base.limits import APPLY_SLICE_BYTES, EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.engine.interface import is_durable
 from redraft.node.requests.entry_prefetch import EntryPrefetch
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.write_path import WritePath
 from redraft.node.requests.write_prefetch import HELD_BYTES_MIN, WritePrefetch
 from redraft.raft.core import LEADER
 from redraft.replica.request import Request, refuse_all
+from redraft.storage.engine.interface import is_durable
 
 if TYPE_CHECKING:
     from redraft.node.peers.heartbeat import Heartbeat

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.accel import usage
 from redraft.commands import semantics
+from redraft.node.transport.keyspace_messages import KeysUsed
+from redraft.node.transport.node_messages import NO_GROUP
 from redraft.topology.slots import SLOTS
-from redraft.transport.keyspace_messages import KeysUsed
-from redraft.transport.node_messages import NO_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

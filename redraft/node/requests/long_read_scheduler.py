@@ -20,9 +20,9 @@ from redraft.base.limits import SLICES_MS, SLICES_PER_TURN
 from redraft.base.resp import error
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.errors import INTERNAL_ERROR
-from redraft.engine.interface import is_durable
-from redraft.keyspace.keyspace import ExpiredKeyError
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
+from redraft.storage.engine.interface import is_durable
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
 
 if TYPE_CHECKING:
     from redraft.commands.collections.long_read import LongRead
@@ -112,7 +112,7 @@ class LongReads:
             batch.tries += 1
             self._restart(current)
         except (MemoryError, CorruptionError, OSError):
-            raise  # as from any command (`redraft.state.execute`)
+            raise  # as from any command (`redraft.replica.state.execute`)
         except Exception:  # a bug must not end the node
             log.exception("internal error in a long read:")
             self._end(current)

@@ -2,8 +2,9 @@
 
 A request that misses gets a `Prefetch`, waits, and is tried again; that may name further things, as a
 collection's members follow from its record.  What was fetched is kept until the request has run
-(`redraft.engine.store_reader`).  Prefetching only saves waits: a request that has missed too often, or lacks
-more than can be kept, reads the rest itself, mostly from the page cache that the threads have filled.
+(`redraft.storage.engine.store_reader`).  Prefetching only saves waits: a request that has missed too often,
+or lacks more than can be kept, reads the rest itself, mostly from the page cache that the threads have
+filled.
 
 Always true: a request has at most JOBS_MAX reads under way, so that threads are left for the others.
 """
@@ -18,12 +19,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import MIB
-from redraft.engine.memtable import ENTRY_OVERHEAD_BYTES
-from redraft.engine.store_reader import SLOW_MS, Interval, NotCachedError, StoreReader
+from redraft.storage.engine.memtable import ENTRY_OVERHEAD_BYTES
+from redraft.storage.engine.store_reader import SLOW_MS, Interval, NotCachedError, StoreReader
 
 if TYPE_CHECKING:
-    from redraft.engine.disk_store import PageRequest
-    from redraft.snapshot.worker import Done, Job
+    from redraft.storage.engine.disk_store import PageRequest
+    from redraft.storage.snapshot.worker import Done, Job
 
 JOBS_MAX: Final = 16
 FETCHED_BYTES_MAX: Final = 32 * MIB
@@ -67,7 +68,7 @@ class Prefetch:
 
 
 class Prefetcher:
-    """One node's.  Implements `redraft.engine.store_reader.Fetcher`."""
+    """One node's.  Implements `redraft.storage.engine.store_reader.Fetcher`."""
 
     __slots__ = ("_disk_reads", "_for_later", "_held", "_threads", "bytes", "bytes_max", "fetched", "now_ms")
 

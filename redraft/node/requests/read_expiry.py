@@ -16,10 +16,10 @@ from redraft.accel.scan import key_slot
 from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
+from redraft.node.transport.node_messages import ExpireRequest
 from redraft.replica.request import Request
-from redraft.state.group_reads import keys_of_lookup
-from redraft.state.request_slots import keys_of_requests
-from redraft.transport.node_messages import ExpireRequest
+from redraft.replica.state.group_reads import keys_of_lookup
+from redraft.replica.state.request_slots import keys_of_requests
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

@@ -31,13 +31,18 @@ from redraft.base.limits import (
 from redraft.commands import semantics
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.reply import POSTPONED
-from redraft.engine.store_reader import NotCachedError
-from redraft.keyspace.keyspace import ExpiredKeyError
 from redraft.node.requests.batch_delay import BatchDelay
 from redraft.node.requests.read_expiry import ReadExpiry
 from redraft.node.requests.read_prefetch import ReadPrefetch
 from redraft.node.requests.thrifty import Thrifty
 from redraft.node.requests.write_path import REPLY_TOO_LARGE, sendable
+from redraft.node.transport.node_messages import (
+    ForwardRead,
+    ForwardStatus,
+    ReadIndexReply,
+    ReadIndexRequest,
+    ReadReply,
+)
 from redraft.raft.core import LEADER
 from redraft.replica.read_index import FollowerRead, ReadBatch, ReadIndexQueue
 from redraft.replica.request import (
@@ -48,13 +53,8 @@ from redraft.replica.request import (
     join_long_replies,
     split_all,
 )
-from redraft.transport.node_messages import (
-    ForwardRead,
-    ForwardStatus,
-    ReadIndexReply,
-    ReadIndexRequest,
-    ReadReply,
-)
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
 
 if TYPE_CHECKING:
     from redraft.node.requests.group_gateway import GatewayServices, GroupGateway, Route

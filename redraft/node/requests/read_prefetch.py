@@ -13,15 +13,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.base.limits import REPLIES_BYTES_MAX
-from redraft.engine.store_reader import NotCachedError
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
-from redraft.state.preload import preload
+from redraft.replica.state.preload import preload
+from redraft.storage.engine.store_reader import NotCachedError
 
 if TYPE_CHECKING:
-    from redraft.engine.interface import DurableEngine
     from redraft.replica.apply import Applier
     from redraft.replica.read_index import ReadBatch
     from redraft.replica.request import Request
+    from redraft.storage.engine.interface import DurableEngine
 
 SHORT_BYTES_MAX: Final = 128
 """Shorter requests have too few keys to gain by loading them together."""

@@ -16,11 +16,11 @@ from redraft.commands.errors import REPLIES_TOO_LARGE
 from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.node.requests.batch_delay import CLIENTS_MIN, BatchDelay, ReturningNodes
 from redraft.node.requests.thrifty import Thrifty
+from redraft.node.transport.node_messages import BatchReply, ForwardBatch, ForwardStatus
 from redraft.replica.proposals import MISCONF, InflightBatch, Proposals
 from redraft.replica.replica import SMALL_ENTRY_BYTES
 from redraft.replica.request import count_connections
 from redraft.replica.request_batch import batch_identity
-from redraft.transport.node_messages import BatchReply, ForwardBatch, ForwardStatus
 
 if TYPE_CHECKING:
     from redraft.node.requests.group_gateway import GatewayServices, GroupGateway, Route

@@ -11,14 +11,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-from redraft.engine.store_reader import NotCachedError
 from redraft.node.requests.prefetcher import JOBS_MAX, Prefetch, Prefetcher
-from redraft.state.preload import ALL_KEYS, preload
+from redraft.replica.state.preload import ALL_KEYS, preload
+from redraft.storage.engine.store_reader import NotCachedError
 
 if TYPE_CHECKING:
-    from redraft.engine.interface import DurableEngine
-    from redraft.keyspace.keyspace import Keyspace
     from redraft.replica.request import Request
+    from redraft.storage.engine.interface import DurableEngine
+    from redraft.storage.keyspace.keyspace import Keyspace
 
 HELD_BYTES_MIN: Final = 256
 """A shorter request has too few keys to be held."""

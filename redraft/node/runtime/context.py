@@ -13,9 +13,9 @@ from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.measurements import Measurements
 from redraft.node.runtime.pacer import Pacer
 from redraft.node.runtime.request_clock import RequestClock
+from redraft.node.transport.node_messages import Published
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, not_executed
-from redraft.transport.node_messages import Published
 
 
 class Clients(Protocol):

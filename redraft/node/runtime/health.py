@@ -11,10 +11,10 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
-from redraft.keyspace.budget import UNLIMITED
 from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, STOPPING
 from redraft.replica.request_batch import uses_reserve
-from redraft.state.eviction import has_evictable_keys
+from redraft.replica.state.eviction import has_evictable_keys
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class Health:
         self._shortfalls = 0
         """Whether the keys take more than `maxmemory`, and none can be evicted."""
         self.request_memory = UNLIMITED
-        """The memory in the budget of a request (`redraft.keyspace.budget`), as of the last measurement."""
+        """The memory in the budget of a request (`storage.keyspace.budget`), as of the last measurement."""
         self.is_lagging = True
         """Whether a replica has not applied what was committed at the measurement before the last one."""
         self._committed: dict[int, int] | None = None

@@ -1,4 +1,4 @@
-"""What a node counts for `redraft.monitoring`; only the pacer decides by it, by the commit times."""
+"""What a node counts for `redraft.server.monitoring`; only the pacer decides by it, by the commit times."""
 
 from __future__ import annotations
 

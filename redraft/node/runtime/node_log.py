@@ -1,4 +1,4 @@
-"""The log that all groups of a node share, as the node uses it: `redraft.wal`, or one in memory in tests."""
+"""The log that all groups of a node share, as the node uses it: `storage.wal`, or one in memory in tests."""
 
 from __future__ import annotations
 

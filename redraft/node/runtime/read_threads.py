@@ -14,7 +14,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from redraft.snapshot.worker import Done, Job
+    from redraft.storage.snapshot.worker import Done, Job
 
 THREADS_MAX: Final = 32
 

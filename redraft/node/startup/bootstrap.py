@@ -31,9 +31,9 @@ from redraft.node.startup.initial_cluster import (
 )
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.stages import Stages, Wanted
+from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
 from redraft.topology.cluster_map import Member
 from redraft.topology.records import Topology
-from redraft.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
 
 REBUILD: Final = (
     "which may lack votes and writes that the node has acknowledged: "

@@ -11,9 +11,9 @@
     DIR/duplicate   exists if the node was still linked at another address; only an operator removes it
     DIR/witness     which log entry is being applied (`witness_file`)
     DIR/reserve     space for a new version of these files on a full disk; unused otherwise
-    DIR/log/        the write-ahead log (`redraft.wal`)
-    DIR/snapshots/  the newest snapshot of each group (`redraft.snapshot`)
-    DIR/engine/     the keys of engines on disk (`redraft.engine`)
+    DIR/log/        the write-ahead log (`redraft.storage.wal`)
+    DIR/snapshots/  the newest snapshot of each group (`redraft.storage.snapshot`)
+    DIR/engine/     the keys of engines on disk (`redraft.storage.engine`)
     DIR/damaged/    files of a damaged node, kept for inspection and never read
     DIR/former-ID/  files of the node that was here before, until the cluster confirms that it was removed
     DIR/processes/  the other processes of a machine (`machine_directory`)

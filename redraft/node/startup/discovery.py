@@ -18,8 +18,8 @@ from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import ask_to_join, describe
-from redraft.transport.handshake import BootstrapStage, RefusalKind, RemoteRefusalError
-from redraft.transport.peers import INTRODUCE_AGAIN_S, Peers
+from redraft.node.transport.handshake import BootstrapStage, RefusalKind, RemoteRefusalError
+from redraft.node.transport.peers import INTRODUCE_AGAIN_S, Peers
 
 WAITING_LOG_MS: Final = 2000
 """Time after which missing nodes are logged."""

@@ -21,9 +21,7 @@ from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS, POR
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.initial_cluster import InitialCluster, JoinInfo
 from redraft.node.startup.replacement import being_removed, make_room
-from redraft.replica.topology_applier import TopologyRequest, reason_of, topology_of
-from redraft.topology.state import Command, Join, Refused, Remove
-from redraft.transport.handshake import (
+from redraft.node.transport.handshake import (
     Admitted,
     LocalRefusalError,
     NodeDescriptor,
@@ -31,7 +29,9 @@ from redraft.transport.handshake import (
     RefusalKind,
     RemoteRefusalError,
 )
-from redraft.transport.peers import Peers
+from redraft.node.transport.peers import Peers
+from redraft.replica.topology_applier import TopologyRequest, reason_of, topology_of
+from redraft.topology.state import Command, Join, Refused, Remove
 
 if TYPE_CHECKING:
     from redraft.replica.request import Request

@@ -15,10 +15,10 @@ from collections.abc import Iterable
 from operator import attrgetter
 
 from redraft.commands import semantics
+from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
 from redraft.topology.cluster_map import ClusterMap, Member
 from redraft.topology.map_builder import MappedTopology, build_map
 from redraft.topology.records import NodeRecord, Topology
-from redraft.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
 
 RESTART = "(If the cluster was never used: empty the data directories of all nodes and start them again.)"
 _ADDRESS = attrgetter("host", "client_port")

@@ -16,11 +16,11 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
+from redraft.node.transport.handshake import NodeDescriptor
 from redraft.topology.change_checks import objection
 from redraft.topology.machines import processes_of
 from redraft.topology.records import Topology
 from redraft.topology.state import Refused, Remove
-from redraft.transport.handshake import NodeDescriptor
 
 
 def make_room(

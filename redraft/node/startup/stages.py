@@ -47,7 +47,7 @@ from redraft.base.limits import NODES_MAX_0_2
 from redraft.commands import semantics
 from redraft.node.startup.data_directory import DataDirectory, Identity, MemberRecord, new_identity
 from redraft.node.startup.initial_cluster import address_of, cluster_id_of
-from redraft.transport.handshake import (
+from redraft.node.transport.handshake import (
     SETTINGS_CHARACTERS_MAX,
     BootstrapStage,
     NodeDescriptor,

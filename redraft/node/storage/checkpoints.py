@@ -14,16 +14,16 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import TICK_MS
-from redraft.engine.interface import DurableEngine, is_durable
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.storage.memtables import Memtables
 from redraft.replica.snapshot_conversion import encode_checkpoint
+from redraft.storage.engine.interface import DurableEngine, is_durable
 
 if TYPE_CHECKING:
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
-    from redraft.snapshot.worker import Done, Job, Worker
+    from redraft.storage.snapshot.worker import Done, Job, Worker
 
 RETRY_MS: Final = 2000.0
 """How long after a failure (a full disk) a checkpoint is tried again."""

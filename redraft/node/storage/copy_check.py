@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import MIB
-from redraft.engine.disk_store import StoreCorruptionError
+from redraft.storage.engine.disk_store import StoreCorruptionError
 
 if TYPE_CHECKING:
     from redraft.node.storage.transfer_directories import TransferDirectories
-    from redraft.snapshot.worker import Lane
+    from redraft.storage.snapshot.worker import Lane
 
 CACHED_BYTES: Final = 64 * MIB
 """After so many bytes the files leave the page cache; with more than 64 files, after 1 MiB for each."""

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from redraft.engine.btree import BTreeStore
-from redraft.engine.disk_engine import DiskEngine
 from redraft.node.runtime.measurements import LongOperation
+from redraft.storage.engine.btree import BTreeStore
+from redraft.storage.engine.disk_engine import DiskEngine
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
     from redraft.node.storage.checkpoints import Checkpoints
     from redraft.replica.replica import Replica
-    from redraft.snapshot.worker import Worker
+    from redraft.storage.snapshot.worker import Worker
 
 log = logging.getLogger("redraft.node")
 

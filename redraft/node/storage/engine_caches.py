@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import KIB, MIB
-from redraft.engine.interface import Cached, DurableEngine, is_durable
+from redraft.storage.engine.interface import Cached, DurableEngine, is_durable
 
 if TYPE_CHECKING:
     from redraft.node.runtime.awake import Awake

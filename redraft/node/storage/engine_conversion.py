@@ -16,13 +16,13 @@ from typing import Final
 
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.progress import ProgressLog
-from redraft.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
-from redraft.engine.disk_store import damage_note
-from redraft.engine.registry import STORES, opener
 from redraft.node.storage.replica_storage import generations, remove_directory, remove_leftovers
 from redraft.node.storage.transfer_directories import INCOMING, OUTGOING
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
-from redraft.snapshot.store import SnapshotStore
+from redraft.storage.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
+from redraft.storage.engine.disk_store import damage_note
+from redraft.storage.engine.registry import STORES, opener
+from redraft.storage.snapshot.store import SnapshotStore
 
 STEP_KEYS: Final = 5000
 STEP_BYTES: Final = 4 << 20

@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import trio
 
-from redraft.archive.frames import Frame, Kind, Watermark, encode_entries
 from redraft.base.limits import KIB, MIB
 from redraft.commands import semantics
 from redraft.replica.request import Request
-from redraft.state.stored_reads import INDEX_REQUEST, decode_answer
+from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
+from redraft.storage.archive.frames import Frame, Kind, Watermark, encode_entries
 
 if TYPE_CHECKING:
-    from redraft.archive.writer import ArchiveWriter
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
+    from redraft.storage.archive.writer import ArchiveWriter
 
 INTERVAL_S: Final = 0.5
 RETRY_S: Final = 2.0

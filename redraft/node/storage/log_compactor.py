@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from redraft.engine.interface import is_durable
+from redraft.storage.engine.interface import is_durable
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
     from redraft.node.storage.backup_holds import BackupHolds
     from redraft.node.storage.follower_holds import FollowerHolds
     from redraft.replica.replica import Replica
-    from redraft.snapshot.store import SnapshotStore
+    from redraft.storage.snapshot.store import SnapshotStore
 
 PINNED_FACTOR: Final = 2
 """Followers, backups and the archive may let the logs grow to so many times `log_bytes_max`."""

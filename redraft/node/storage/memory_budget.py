@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.base.limits import GIB, KIB, MIB
 from redraft.base.system_memory import SystemMemory
-from redraft.engine.interface import Cached
 from redraft.node.storage.engine_caches import EngineCaches
 from redraft.node.storage.heap_feedback import Heap, HeapFeedback
+from redraft.storage.engine.interface import Cached
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
-from redraft.engine.interface import is_durable
+from redraft.storage.engine.interface import is_durable
 
 if TYPE_CHECKING:
     from redraft.node.requests.pending_work import PendingWork

@@ -33,9 +33,6 @@ import msgspec
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.limits import MIB
 from redraft.commands.semantics import OLDEST, RELEASE_0_4
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.slot_ownership import SlotOwnership
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.storage.engine_conversion import open_engine_at
@@ -53,17 +50,20 @@ from redraft.replica.snapshot_conversion import (
     open_checkpoint,
     stored_ownership,
 )
+from redraft.replica.state.splits import Action
 from redraft.replica.topology_applier import TopologyApplier, topology_request
 from redraft.replica.witness import Witness
-from redraft.snapshot.format import Header
-from redraft.snapshot.store import SnapshotStore
-from redraft.state.splits import Action
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
+from redraft.storage.snapshot.format import Header
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.wal.group_log import GroupLog
+from redraft.storage.wal.write_ahead_log import WriteAheadLog
 from redraft.topology.group_changes import AdoptSplit, SplitDecided
 from redraft.topology.records import GroupRecord, Topology
 from redraft.topology.slots import ranges_of, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Recover
-from redraft.wal.group_log import GroupLog
-from redraft.wal.write_ahead_log import WriteAheadLog
 
 TIMED = (EntryKind.BATCHES, EntryKind.EXPIRE, EntryKind.EVICT, EntryKind.CLOCK_OFFSET, EntryKind.SPLIT)
 """Entries that advance the group's clock."""

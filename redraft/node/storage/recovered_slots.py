@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from redraft.base.resp import encode_request
-from redraft.keyspace.slot_ownership import SlotOwnership
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.topology.group_changes import AdoptSplit, AssignSlots
 from redraft.topology.records import Topology
 from redraft.topology.slots import format_ranges, ranges_of, slots_in

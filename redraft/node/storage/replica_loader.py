@@ -36,8 +36,6 @@ from redraft.topology.state import TOPOLOGY_GROUP
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from redraft.engine.disk_engine import DiskEngine
-    from redraft.keyspace.slot_ownership import SplitPoint
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.node_log import NodeLog
     from redraft.node.startup.startup_state import StartupState
@@ -45,9 +43,11 @@ if TYPE_CHECKING:
     from redraft.raft.liveness import Liveness
     from redraft.raft.log_view import LogView
     from redraft.replica.apply import Applier
-    from redraft.snapshot.format import Header
-    from redraft.snapshot.store import SnapshotStore
-    from redraft.snapshot.worker import Job
+    from redraft.storage.engine.disk_engine import DiskEngine
+    from redraft.storage.keyspace.slot_ownership import SplitPoint
+    from redraft.storage.snapshot.format import Header
+    from redraft.storage.snapshot.store import SnapshotStore
+    from redraft.storage.snapshot.worker import Job
     from redraft.topology.cluster_map import Group
 
 log = logging.getLogger("redraft.node")

@@ -17,18 +17,18 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from redraft.base.errors import CorruptionError, DirectoryError, StorageFailedError
-from redraft.engine.cached_disk_engine import open_disk_engine
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.disk_store import DiskStore, damage_note
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.storage.transfer_directories import INCOMING, OUTGOING, RETRY_MS, TransferDirectories
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoint
-from redraft.snapshot.file_tree import FileTree, OsFileTree
-from redraft.snapshot.format import Header
-from redraft.snapshot.worker import Job, Lane, Worker
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.disk_store import DiskStore, damage_note
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.file_tree import FileTree, OsFileTree
+from redraft.storage.snapshot.format import Header
+from redraft.storage.snapshot.worker import Job, Lane, Worker
 from redraft.topology.cluster_map import Group
 
 log = logging.getLogger("redraft.node")

@@ -18,11 +18,11 @@ from redraft.node.runtime.measurements import LongOperation
 from redraft.node.storage.snapshot_sinks import FilesSink, SnapshotSink, StreamSink, check_file_list
 from redraft.node.storage.snapshot_sources import file_format_of, sent_store_of
 from redraft.node.storage.transfer_directories import KEEP_MS
+from redraft.node.transport.snapshot_messages import TRANSFER_ID_MIN, SnapshotOffer, SnapshotRefusal
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
-from redraft.snapshot.format import Header, SnapshotCorruptionError
+from redraft.storage.snapshot.format import Header, SnapshotCorruptionError
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.transport.snapshot_messages import TRANSFER_ID_MIN, SnapshotOffer, SnapshotRefusal
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from redraft.node.storage.replica_loader import ReplicaLoader
     from redraft.replica.apply import Applier
     from redraft.replica.replica import Replica
-    from redraft.snapshot.store import SnapshotStore
+    from redraft.storage.snapshot.store import SnapshotStore
 
 UNWRITTEN_BYTES_MAX: Final = 8 * MIB
 """With more bytes of all snapshots waiting for the disk the senders get no answer, and so send nothing."""

@@ -20,7 +20,6 @@ import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
-from redraft.engine.interface import is_durable
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.storage.backup_holds import BackupHolds
 from redraft.node.storage.checkpoints import Checkpoints
@@ -34,6 +33,7 @@ from redraft.node.storage.snapshot_receiver import SnapshotReceiver
 from redraft.node.storage.snapshot_sender import SnapshotSender
 from redraft.node.storage.snapshot_sources import NO_ROOM, SnapshotSources
 from redraft.replica.snapshot_conversion import SnapshotBuilder
+from redraft.storage.engine.interface import is_durable
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from redraft.node.storage.hosted_replicas import HostedReplicas
     from redraft.node.storage.replica_loader import ReplicaLoader
     from redraft.replica.replica import Replica
-    from redraft.snapshot.store import SnapshotStore, SnapshotWriter
+    from redraft.storage.snapshot.store import SnapshotStore, SnapshotWriter
 
 STEP_KEYS: Final = 3000
 """Keys written in one tick at most."""

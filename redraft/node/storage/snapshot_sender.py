@@ -21,16 +21,16 @@ from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
 from redraft.node.storage.snapshot_sources import FilesSource
-from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
-from redraft.raft.progress import Progress, ProgressState
-from redraft.snapshot.format import seal_file_chunk
-from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.transport.snapshot_messages import (
+from redraft.node.transport.snapshot_messages import (
     TRANSFER_ID_MIN,
     SnapshotFloor,
     SnapshotOffer,
     SnapshotRefusal,
 )
+from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
+from redraft.raft.progress import Progress, ProgressState
+from redraft.storage.snapshot.format import seal_file_chunk
+from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links

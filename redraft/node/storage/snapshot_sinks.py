@@ -18,24 +18,24 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import MIB
-from redraft.engine.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
-from redraft.engine.interface import DurableEngine, is_durable
 from redraft.node.storage.copy_check import CopyCheck
 from redraft.replica.snapshot_conversion import SnapshotLoader, encode_checkpoint
-from redraft.snapshot.format import Decoder, Header, SnapshotCorruptionError, unseal_file_chunk
-from redraft.snapshot.store import SUFFIX_NEW
-from redraft.snapshot.worker import Job, Lane
+from redraft.storage.engine.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
+from redraft.storage.engine.interface import DurableEngine, is_durable
+from redraft.storage.snapshot.format import Decoder, Header, SnapshotCorruptionError, unseal_file_chunk
+from redraft.storage.snapshot.store import SUFFIX_NEW
+from redraft.storage.snapshot.worker import Job, Lane
 
 if TYPE_CHECKING:
-    from redraft.engine.disk_store import SentStore
     from redraft.node.runtime.pacer import Budget
     from redraft.node.storage.replica_loader import ReplicaLoader
     from redraft.node.storage.replica_storage import Staged
     from redraft.node.storage.transfer_directories import TransferDirectories
+    from redraft.node.transport.snapshot_messages import SnapshotOffer, StoreFileList
     from redraft.replica.apply import Applier
-    from redraft.snapshot.store import SnapshotStore
+    from redraft.storage.engine.disk_store import SentStore
+    from redraft.storage.snapshot.store import SnapshotStore
     from redraft.topology.cluster_map import Group
-    from redraft.transport.snapshot_messages import SnapshotOffer, StoreFileList
 
 WRITE_BYTES: Final = 1 * MIB
 """Bytes of a store's file in one job of the worker."""

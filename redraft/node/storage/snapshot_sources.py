@@ -19,20 +19,20 @@ from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.base.limits import KIB, MIB, TICK_MS
-from redraft.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
-from redraft.engine.disk_store import StoreCorruptionError
-from redraft.engine.interface import is_durable
 from redraft.node.storage.copy_check import CopyCheck
+from redraft.node.transport.snapshot_messages import StoreFileList
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
-from redraft.snapshot.worker import Lane
-from redraft.transport.snapshot_messages import StoreFileList
+from redraft.storage.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
+from redraft.storage.engine.disk_store import StoreCorruptionError
+from redraft.storage.engine.interface import is_durable
+from redraft.storage.snapshot.worker import Lane
 
 if TYPE_CHECKING:
-    from redraft.engine.disk_store import DiskStore, SentStore
     from redraft.node.runtime.context import NodeContext
     from redraft.node.storage.transfer_directories import TransferDirectories
     from redraft.replica.replica import Replica
-    from redraft.snapshot.format import Encoder, Header
+    from redraft.storage.engine.disk_store import DiskStore, SentStore
+    from redraft.storage.snapshot.format import Encoder, Header
 
 STEP_KEYS: Final = 250
 STEP_BYTES: Final = 128 * KIB

@@ -14,11 +14,11 @@ import math
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from redraft.engine.disk_store import PARTIAL_SUFFIX
+from redraft.storage.engine.disk_store import PARTIAL_SUFFIX
 
 if TYPE_CHECKING:
-    from redraft.snapshot.file_tree import FileTree
-    from redraft.snapshot.worker import Lane, Worker
+    from redraft.storage.snapshot.file_tree import FileTree
+    from redraft.storage.snapshot.worker import Lane, Worker
 
 OUTGOING, INCOMING = "outgoing", "incoming"
 KEEP_MS: Final = 300_000.0

@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct, field
 
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.engine.disk_engine import DiskEngine
-from redraft.engine.value_record import EXPIRING, memory_bytes
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.value_record import EXPIRING, memory_bytes
 from redraft.topology.slots import SLOTS
 
 if TYPE_CHECKING:
-    from redraft.keyspace.slot_weights import SlotWeights, Weight
     from redraft.node.runtime.context import NodeContext
     from redraft.node.storage.checkpoints import Checkpoints
     from redraft.replica.replica import Replica
+    from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
 
 STEP_KEYS: Final = 10_000
 """Keys that one job reads, unless a single slot has more: checkpoints wait for it."""

@@ -13,10 +13,6 @@ import re
 from functools import lru_cache
 from typing import Final, Protocol
 
-from redraft.acl.denial_log import DenialLog, Event
-from redraft.acl.permissions import User
-from redraft.acl.rules import hash_password
-from redraft.acl.throttle import LoginThrottle
 from redraft.base.limits import (
     ACL_LOG_WORD_BYTES_MAX,
     LOGIN_RETRY_MS,
@@ -26,6 +22,10 @@ from redraft.base.limits import (
 )
 from redraft.base.local_login import LOCAL_USER
 from redraft.base.resp import CommandError
+from redraft.commands.acl.denial_log import DenialLog, Event
+from redraft.commands.acl.permissions import User
+from redraft.commands.acl.rules import hash_password
+from redraft.commands.acl.throttle import LoginThrottle
 from redraft.commands.errors import NOT_CURRENT
 from redraft.node.node_api import NodeApi
 from redraft.server.clients.connection import Connection

@@ -37,10 +37,10 @@ from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.blocking.blocked_keys import JUST_NOW
 from redraft.replica.request import TRYAGAIN, PriorityRequest, Request
+from redraft.replica.state.stored_reads import NOW, Records, decode_answer, encode_fetch
 from redraft.server.clients.pipeline import FanOut
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_ports import RouteQuery
-from redraft.state.stored_reads import NOW, Records, decode_answer, encode_fetch
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Outcome, Refused, WatchedKeyChanged

@@ -34,11 +34,11 @@ from redraft.base.limits import (
 )
 from redraft.base.resp import error
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 from redraft.server.clients.request_reader import RequestReader
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_sockets import EVENTS, format_address
 from redraft.server.protocol.output_buffer import OutputBuffer, join_small
-from redraft.transport.tls_socket import AnySocket, TlsSocket
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -18,8 +18,8 @@ from redraft.server.diagnostics.client_counters import ClientCounters
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
+    from redraft.node.transport.reactor import Reactor
     from redraft.server.clients.connection import Connection
-    from redraft.transport.reactor import Reactor
 
 log = logging.getLogger("redraft.server")
 

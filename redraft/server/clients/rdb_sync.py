@@ -25,8 +25,8 @@ from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.protocol.resp_encoder import Value
 
 if TYPE_CHECKING:
+    from redraft.node.transport.node_messages import Published
     from redraft.server.clients.connection import Connection
-    from redraft.transport.node_messages import Published
 
 IN_MEMORY_BYTES_MAX: Final = 256 * MIB
 """With more data in the node, the child unpacks the keys on disk."""

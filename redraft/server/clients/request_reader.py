@@ -23,10 +23,10 @@ from redraft.base.limits import (
     UNAUTHENTICATED_INPUT_BYTES_MAX,
 )
 from redraft.commands.errors import BIG_INLINE, UNBALANCED_QUOTES, protocol_error
-from redraft.keyspace.budget import too_much_memory
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
 from redraft.server.protocol import inline_commands
 from redraft.server.protocol.partial_command import PartialCommand
+from redraft.storage.keyspace.budget import too_much_memory
 
 if TYPE_CHECKING:
     from redraft.server.clients.connection import Connection

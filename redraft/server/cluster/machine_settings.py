@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
-from redraft.transport.client_messages import ChangedSettings
+from redraft.node.transport.client_messages import ChangedSettings
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi

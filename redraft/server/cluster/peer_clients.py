@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from redraft.node.peers.peer_questions import PeerQuestions, Results
+from redraft.node.transport.client_messages import Invalidate, Subject
+from redraft.node.transport.reactor import Reactor
 from redraft.server.clients.connection import Connection
 from redraft.server.pubsub.tracking import Invalidation
-from redraft.transport.client_messages import Invalidate, Subject
-from redraft.transport.reactor import Reactor
 
 ID_STEP: Final = 100_000
 """Between the ids of one node's clients; the remainder is the node's id."""

@@ -26,6 +26,7 @@ from redraft.commands.table.all_commands import COMMANDS
 from redraft.commands.table.claims import versions
 from redraft.node.node_api import NodeApi
 from redraft.node.peers.heartbeat import Contact
+from redraft.node.transport.keyspace_messages import ProgressReply
 from redraft.server.ports.client_ports import ClientPort
 from redraft.server.ports.known_leaders import KnownLeaders, endpoints
 from redraft.server.protocol.resp_encoder import Encoded, Status, Text, Value
@@ -33,7 +34,6 @@ from redraft.server.pubsub.channels import Channels
 from redraft.topology.cluster_map import Member
 from redraft.topology.machines import by_machine
 from redraft.topology.state import TOPOLOGY_GROUP, TOPOLOGY_VOTERS_MAX
-from redraft.transport.keyspace_messages import ProgressReply
 
 OWN_COMMANDS: Final = frozenset((b"info", b"role", b"sentinel"))
 """A Sentinel has its own replies to these.  With `sentinel_auth` off they need no login."""

@@ -13,13 +13,13 @@ import msgspec
 
 from redraft.base.checks import Check, Verdict, verdict_of_machine
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX, Results
+from redraft.node.transport.client_messages import Readiness, Result, Subject
 from redraft.topology.machines import processes_of
-from redraft.transport.client_messages import Readiness, Result, Subject
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
+    from redraft.node.transport.reactor import Reactor
     from redraft.topology.records import NodeRecord
-    from redraft.transport.reactor import Reactor
 
 CHECK_MS_MAX: Final = 1500.0
 """How long the other processes get for a check."""
@@ -33,7 +33,7 @@ class Siblings:
         self._members: tuple[NodeRecord, ...] = ()
         self._processes: list[NodeRecord] = []
         self.check_own: Callable[[Check, Callable[[Verdict], None]], None] = lambda _, then: then(Verdict())
-        """Gives the verdict on this process; set by `redraft.monitoring`."""
+        """Gives the verdict on this process; set by `redraft.server.monitoring`."""
         node.questions.answer_later[Readiness] = self._sibling_asks
 
     @property

@@ -1,4 +1,4 @@
-"""What a node's clients send, as the controller wants to know it (`redraft.balancer.gathering`).
+"""What a node's clients send, as the controller wants to know it (`redraft.node.balancer.gathering`).
 
 It costs nothing per command.  The numbers are differences of the totals that INFO shows.  Which part of them
 came through the ports for cluster clients is estimated from a sample of the answered batches.
@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, Protocol
 
-from redraft.balancer.load_reports import Traffic
 from redraft.commands.command import Command, CommandKind, Merge
 from redraft.commands.table.all_commands import ROWS
+from redraft.node.balancer.load_reports import Traffic
 
 SAMPLES_PER_STRIDE: Final = 16
 """After so many samples, one more batch is skipped between two.  So a few batches are counted exactly, and

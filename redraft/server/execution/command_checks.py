@@ -13,12 +13,11 @@ from typing import Final, NoReturn
 from msgspec import Struct
 
 from redraft.accel.words import split_request
-from redraft.acl.permissions import Denial, Reason, User, command_of
 from redraft.base.resp import CommandError, error
+from redraft.commands.acl.permissions import Denial, Reason, User, command_of
 from redraft.commands.errors import exec_aborted
 from redraft.commands.table.all_commands import COMMAND_IDS, ids_of
 from redraft.commands.table.scripting import SCRIPT_CALLS
-from redraft.scripting.programs import NO_WRITES
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.waiting import BlockedOn, Postponed, Wait
 from redraft.server.cluster import sentinel
@@ -27,6 +26,7 @@ from redraft.server.protocol.resp_encoder import encode
 from redraft.server.sessions import authentication, multi
 from redraft.server.sessions.session import Session
 from redraft.topology.users import DEFAULT_USER
+from redraft.transactions.scripting.programs import NO_WRITES
 
 LOGINS: Final = ids_of(lambda command: command.logs_in)
 """Commands that are checked on any connection."""

@@ -36,6 +36,7 @@ from redraft.commands.table.all_commands import (
     scan_table,
 )
 from redraft.commands.table.unsupported import missing_command
+from redraft.replica.state.request_slots import reads_other_slots
 from redraft.server.clients.connection import OPEN
 from redraft.server.clients.pipeline import MixedPipeline, Submit
 from redraft.server.clients.waiting import BlockedOn, Postponed
@@ -48,7 +49,6 @@ from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_wo
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
 from redraft.server.sessions.session import Session
-from redraft.state.request_slots import reads_other_slots
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, split_by_key
 

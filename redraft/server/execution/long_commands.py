@@ -7,8 +7,8 @@ from typing import Final
 from redraft.accel.scan import scan_buffer_args
 from redraft.base.resp import CommandError
 from redraft.commands.command import Command
-from redraft.keyspace.budget import too_much_memory
 from redraft.node.requests.large_writes import ARGUMENT_BYTES_MIN
+from redraft.storage.keyspace.budget import too_much_memory
 
 COPIES: Final = 5
 """A request is in a node's memory about this many times on its way through the log and its handler."""

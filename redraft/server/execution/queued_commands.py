@@ -37,7 +37,8 @@ from redraft.commands.reply import NULL_ARRAY, array
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of, reads_usage
 from redraft.commands.table.unsupported import missing_command
-from redraft.keyspace.budget import too_much_memory
+from redraft.replica.state.execute import find_command
+from redraft.replica.state.request_slots import slots_of_requests
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.pipeline import MixedPipeline
 from redraft.server.clients.waiting import BlockedOn
@@ -53,8 +54,7 @@ from redraft.server.sessions import multi
 from redraft.server.sessions.handler import Handler, run, run_at_once
 from redraft.server.sessions.multi import QueuedCommand, Transaction, WatchedKeys
 from redraft.server.sessions.session import Session
-from redraft.state.execute import find_command
-from redraft.state.request_slots import slots_of_requests
+from redraft.storage.keyspace.budget import too_much_memory
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.fiber import Fiber

@@ -38,9 +38,9 @@ from redraft.commands.semantics import RELEASE_0_2
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys, watched_of
 from redraft.replica.request import TRYAGAIN, PriorityRequest, Request
+from redraft.replica.state.group_transactions import KEPT_FREE_MS
+from redraft.replica.state.request_slots import keys_of_request, slots_of_request
 from redraft.server.clients.pipeline import Destination, MergedReply, store_replies
-from redraft.state.group_transactions import KEPT_FREE_MS
-from redraft.state.request_slots import keys_of_request, slots_of_request
 from redraft.topology.slots import SLOTS
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.division import ClientCommand

@@ -11,6 +11,7 @@ from redraft.commands.errors import REPLIES_TOO_LARGE
 from redraft.commands.reply import integer
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.scripting import SCRIPT_CALLS
+from redraft.node.transport.node_messages import Published
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.node_commands import HANDLERS, pubsub
@@ -23,7 +24,6 @@ from redraft.server.sessions.session import Session
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Outcome, Then
 from redraft.transactions.transaction import WatchedKey
-from redraft.transport.node_messages import Published
 
 CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 

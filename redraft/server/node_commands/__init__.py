@@ -5,6 +5,7 @@ from __future__ import annotations
 from redraft.accel.words import split_request
 from redraft.base.resp import CommandError
 from redraft.commands.table.all_commands import COMMAND_IDS, find_row
+from redraft.node.transport.client_messages import Result
 from redraft.server.node_commands import (
     acl,
     admin,
@@ -31,7 +32,6 @@ from redraft.server.node_commands import (
 from redraft.server.node_commands.server_version import module_list
 from redraft.server.sessions.handler import Handler, MachineCommand, container
 from redraft.server.sessions.services import Services
-from redraft.transport.client_messages import Result
 
 SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     b"acl": acl.SUBCOMMANDS,

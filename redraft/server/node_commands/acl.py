@@ -11,13 +11,13 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final
 
-from redraft.acl import rules
-from redraft.acl.categories import CATEGORIES
-from redraft.acl.permissions import Reason
 from redraft.base.config_loader import user_lines_in
 from redraft.base.errors import ConfigError
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
+from redraft.commands.acl import rules
+from redraft.commands.acl.categories import CATEGORIES
+from redraft.commands.acl.permissions import Reason
 from redraft.node.control.acl_file import Users, configured_users, save_users
 from redraft.node.control.cluster_users import Edit
 from redraft.server.clients.waiting import BlockedOn

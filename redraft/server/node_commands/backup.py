@@ -1,4 +1,4 @@
-"""The commands by which `redraft backup` reads a cluster (`redraft.backup.download`)."""
+"""The commands by which `redraft backup` reads a cluster (`redraft.tools.backup.download`)."""
 
 from __future__ import annotations
 
@@ -6,17 +6,16 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from redraft.archive.frames import encode_entries
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import not_upgraded
-from redraft.keyspace.group_votes import Branch
 from redraft.node.storage.backup_holds import BackupHolds
-from redraft.scripting.interpreter import AbortError
+from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError, decode_answer
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import Handler, Reply, run_in_fiber
 from redraft.server.sessions.session import Session
-from redraft.state.stored_reads import INDEX_REQUEST, ConflictError, decode_answer
+from redraft.storage.archive.frames import encode_entries
+from redraft.storage.keyspace.group_votes import Branch
 from redraft.topology.cluster_map import Group
 from redraft.topology.records import encode_topology
 from redraft.topology.slots import slots_in
@@ -25,6 +24,7 @@ from redraft.transactions.commit import Commit
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.fiber import Fiber
 from redraft.transactions.retries import Retries
+from redraft.transactions.scripting.interpreter import AbortError
 
 NAME_BYTES_MAX: Final = 64
 

@@ -9,12 +9,12 @@ from redraft.base.limits import TRACKED_PREFIXES_BYTES_MAX
 from redraft.base.resp import CommandError, error
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import SYNTAX, not_upgraded
+from redraft.node.transport.client_messages import Invalidate
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Members, Value
 from redraft.server.sessions.handler import Handler, Reply, reply_when, send_when
 from redraft.server.sessions.session import Session
 from redraft.server.sessions.tracking import Tracking, forget
-from redraft.transport.client_messages import Invalidate
 
 START_MS_MAX: Final = 1000.0
 """How long TRACKING ON waits for the leaders of all groups; one that answers later invalidates everything."""

@@ -12,7 +12,6 @@ import re
 from functools import partial
 
 from redraft.accel.glob import compile_pattern
-from redraft.acl.rules import with_password
 from redraft.base.config import Config
 from redraft.base.config_rewrite import rewrite_config
 from redraft.base.errors import ConfigError
@@ -21,7 +20,10 @@ from redraft.base.resp import CommandError
 from redraft.base.setting_types import SIZE
 from redraft.base.settings import SETTING_BY_NAME, SETTINGS
 from redraft.commands import semantics
+from redraft.commands.acl.rules import with_password
 from redraft.commands.errors import not_upgraded, wrong_arity
+from redraft.node.transport.client_messages import ChangedSettings
+from redraft.node.transport.security import RELOADABLE
 from redraft.replica.topology_applier import topology_request
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.acl import change_users
@@ -34,8 +36,6 @@ from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings
 from redraft.topology.users import DEFAULT_USER
-from redraft.transport.client_messages import ChangedSettings
-from redraft.transport.security import RELOADABLE
 
 SPREAD_MS_MAX = 2000.0
 """How long CONFIG SET waits until all nodes that answer have a stored setting."""

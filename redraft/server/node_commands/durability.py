@@ -12,6 +12,8 @@ from redraft.base.resp import CommandError, error
 from redraft.commands import arguments, semantics
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import NOT_BETWEEN, SYNTAX
+from redraft.node.transport.client_messages import ClientCommand
+from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Status, Value
 from redraft.server.sessions.handler import (
@@ -24,10 +26,8 @@ from redraft.server.sessions.handler import (
 )
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
-from redraft.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
 from redraft.transactions.split_commands import merge_errors
-from redraft.transport.client_messages import ClientCommand
 
 
 def _wait_for_replicas(

@@ -26,20 +26,20 @@ from redraft.commands.generic.dump_restore import WRONG_FOOTER
 from redraft.commands.generic.migrate_options import migrate_options
 from redraft.commands.reply import NIL
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.engine.value_record import payload
 from redraft.node.node_api import NodeApi
-from redraft.scripting.interpreter import AbortError
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.resp_encoder import OK, Encoded, Status, Value
 from redraft.server.protocol.selected_database import RESERVED_NAME
 from redraft.server.sessions.handler import Reply, run_in_fiber
 from redraft.server.sessions.session import Session
-from redraft.state.stored_reads import ConflictError
+from redraft.storage.engine.value_record import payload
 from redraft.transactions.attempt import Attempt
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.fiber import Fiber
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.retries import Retries
+from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.workspace import Workspace
 
 TTL_MS_MAX: Final = INT64_MAX - (1 << 43)

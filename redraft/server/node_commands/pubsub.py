@@ -15,13 +15,13 @@ from functools import partial
 from redraft.accel.glob import matching_texts
 from redraft.base.resp import CommandError
 from redraft.commands.errors import subcommand_syntax
+from redraft.node.transport.node_messages import Published
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import Value
 from redraft.server.pubsub.channels import ChannelKind
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, Reply
 from redraft.server.sessions.session import Session
-from redraft.transport.node_messages import Published
 
 
 def _subscribe(verb: bytes, kind: ChannelKind) -> Handler:

@@ -12,13 +12,13 @@ from redraft.accel.glob import compile_pattern
 from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import OVER_MEMORY, subcommand_syntax
-from redraft.scripting.programs import dump_libraries, dumped_libraries, sha1hex
 from redraft.server.protocol.resp_encoder import OK, Members, Status, Value
 from redraft.server.sessions.handler import Handler, MachineCommand, Reply, run_in_fiber
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.scripts import LibraryRecord
 from redraft.transactions.fiber import Fiber
+from redraft.transactions.scripting.programs import dump_libraries, dumped_libraries, sha1hex
 
 _Steps = Callable[[Fiber, "Session", list[bytes]], Value]
 _NO_SHA: Final = b"0" * 40

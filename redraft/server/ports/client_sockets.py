@@ -8,7 +8,7 @@ from typing import Final, cast
 
 from redraft.base.address import join_host_port
 from redraft.base.limits import KEEPALIVE_SECONDS_MAX
-from redraft.transport.tls_socket import AnySocket
+from redraft.node.transport.tls_socket import AnySocket
 
 EVENTS: Final = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
 

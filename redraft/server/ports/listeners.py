@@ -15,18 +15,18 @@ from redraft.base.errors import AddressError
 from redraft.base.limits import ACCEPTS_PER_TURN, FILES_WARNING_MS
 from redraft.base.resp import error
 from redraft.commands.errors import MAX_CLIENTS
+from redraft.node.transport.listening import bind_all, close_listener
 from redraft.server.ports import open_files
 from redraft.server.ports.client_sockets import format_address
 from redraft.server.ports.tls_handshakes import TlsHandshakes
-from redraft.transport.listening import bind_all, close_listener
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
+    from redraft.node.transport.reactor import Reactor
+    from redraft.node.transport.security import Security
+    from redraft.node.transport.tls_socket import AnySocket
     from redraft.server.diagnostics.client_counters import ClientCounters
     from redraft.server.ports.client_ports import Port
-    from redraft.transport.reactor import Reactor
-    from redraft.transport.security import Security
-    from redraft.transport.tls_socket import AnySocket
 
 log = logging.getLogger("redraft.server")
 

@@ -19,14 +19,14 @@ from redraft.base.limits import (
     TLS_HANDSHAKES_PER_TURN,
     TLS_WARNING_MS,
 )
+from redraft.node.transport.certificates import explain
+from redraft.node.transport.tls_socket import TlsSocket
 from redraft.server.ports.client_sockets import EVENTS
-from redraft.transport.certificates import explain
-from redraft.transport.tls_socket import TlsSocket
 
 if TYPE_CHECKING:
+    from redraft.node.transport.security import Security
     from redraft.server.ports.client_ports import Port
     from redraft.server.ports.listeners import Listeners
-    from redraft.transport.security import Security
 
 log = logging.getLogger("redraft.server")
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 
 from redraft.base.limits import CLIENT_SEND_BYTES, CLIENT_SEND_REPLIES, LARGE_REPLY_BYTES
 from redraft.base.long_reply import LongReply
-from redraft.transport.tls_socket import AnySocket
+from redraft.node.transport.tls_socket import AnySocket
 
 
 class OutputBuffer:

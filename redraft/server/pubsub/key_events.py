@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.changes import KeyChange, KeyEvent
 from redraft.base.databases import MARK, database_of, name_of
 from redraft.commands.generic.data_types import CLASS_OF
-from redraft.transport.node_messages import Published
+from redraft.node.transport.node_messages import Published
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi

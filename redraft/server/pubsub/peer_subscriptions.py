@@ -22,17 +22,17 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.accel.glob import Patterns, matching_texts
 from redraft.node.peers.peer_questions import Results
+from redraft.node.transport.client_messages import CatchUp, Subscribed
+from redraft.node.transport.node_messages import Published
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.pubsub.channels import ChannelKind
-from redraft.transport.client_messages import CatchUp, Subscribed
-from redraft.transport.node_messages import Published
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_questions import PeerQuestions
     from redraft.node.peers.publisher import Publisher
+    from redraft.node.transport.reactor import Reactor
     from redraft.server.clients.connection import Connection
     from redraft.server.pubsub.channels import Channels, Counts
-    from redraft.transport.reactor import Reactor
 
 TOLD_BYTES_MAX: Final = 256 << 10
 """Of a message, besides its last name."""

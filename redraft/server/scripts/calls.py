@@ -11,14 +11,14 @@ from redraft.base.resp import error
 from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import NOT_INTEGER, wrong_arity
 from redraft.commands.table.scripting import SCRIPT_CALLS
-from redraft.scripting.programs import NO_WRITES
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Outcome
+from redraft.transactions.scripting.programs import NO_WRITES
 
 if TYPE_CHECKING:
     from redraft.accel.pipeline_plan import Permit
-    from redraft.scripting.programs import Program
     from redraft.server.protocol.selected_database import Databases
+    from redraft.transactions.scripting.programs import Program
     from redraft.transactions.transaction import WatchedKey
 
 FIRST_KEY: Final = 3

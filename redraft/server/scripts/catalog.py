@@ -19,12 +19,12 @@ from redraft.base.limits import LIBRARIES_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.reply import NIL, OK, ONE
 from redraft.commands.table.scripting import SCRIPT_CALLS
-from redraft.engine.value_record import collection_size, memory_bytes, payload
 from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LIBRARIES_VERSION, LOADED, record_of
 from redraft.replica.topology_applier import topology_request
-from redraft.scripting.programs import Program, parse_script, sha1hex
+from redraft.storage.engine.value_record import collection_size, memory_bytes, payload
 from redraft.topology.scripts import ChangeLibraries, FlushScripts, LibraryRecord, ScriptCommand, StoreScript
 from redraft.topology.state import TOPOLOGY_GROUP
+from redraft.transactions.scripting.programs import Program, parse_script, sha1hex
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi

@@ -15,22 +15,22 @@ from redraft.commands.reply import OK, ONE, ZERO, bulk_array
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS, find_row
 from redraft.commands.table.unsupported import with_reason
-from redraft.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
 from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
 from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call
 from redraft.server.scripts.running import RunningScript
 from redraft.transactions.optimistic import Host
 from redraft.transactions.outcomes import Executed, Failed, Outcome
+from redraft.transactions.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
 from redraft.transactions.workspace import Unchecked, unchecked
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from redraft.scripting.interpreter import Interpreter
     from redraft.server.scripts.calls import Caller, Job
     from redraft.server.scripts.runner import ScriptRunner
     from redraft.transactions.division import ClientCommand
     from redraft.transactions.fiber import Fiber
+    from redraft.transactions.scripting.interpreter import Interpreter
     from redraft.transactions.workspace import Workspace
 
 _PUBLISHING: Final = frozenset(row.name for row in COMMANDS if row.channels and row.may_replicate)
@@ -66,7 +66,7 @@ def _plain(version: int, may_write: bool) -> _Rules:
 
 
 class ScriptHost(Host):
-    """Implements `redraft.scripting.interpreter.Host`; keeps an interpreter until `close`."""
+    """Implements `redraft.transactions.scripting.interpreter.Host`; keeps an interpreter until `close`."""
 
     # Of the call that is running:
     _caller: Caller
@@ -90,7 +90,7 @@ class ScriptHost(Host):
 
     @property
     def call(self) -> Callable[[int, list[bytes]], bytes]:
-        """See `redraft.scripting.interpreter.Host`."""
+        """See `redraft.transactions.scripting.interpreter.Host`."""
         return self._workspace.shortcut(self._call)
 
     def run(self, job: Job, now_ms: float) -> Outcome:
@@ -232,11 +232,11 @@ class ScriptHost(Host):
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
 
     def seed(self) -> int:
-        """See `redraft.scripting.interpreter.Host`."""
+        """See `redraft.transactions.scripting.interpreter.Host`."""
         return self._workspace.random.below(1 << 32)
 
     def is_allowed(self, words: list[bytes]) -> bytes:
-        """See `redraft.scripting.interpreter.Host`."""
+        """See `redraft.transactions.scripting.interpreter.Host`."""
         command = find_row(words)
         if command is None:
             return error("ERR Invalid command passed to redis.acl_check_cmd()")

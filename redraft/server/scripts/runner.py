@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Final
 from redraft.accel.scan import key_slot
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
-from redraft.engine.overlay import WRITE_BYTES
 from redraft.server.scripts.calls import Answer, Call, Job
 from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.host import ScriptHost
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.server.scripts.running import LongScripts
+from redraft.storage.engine.overlay import WRITE_BYTES
 from redraft.transactions.optimistic import Batch
 
 if TYPE_CHECKING:

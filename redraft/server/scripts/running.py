@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from redraft.base.limits import SCRIPT_SLICE_MS
 from redraft.base.resp import CommandError, error
-from redraft.scripting.interpreter import AbortError
+from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi

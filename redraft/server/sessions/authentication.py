@@ -18,7 +18,7 @@ from redraft.server.sessions import subscriptions
 from redraft.server.sessions.client_list import describe
 
 if TYPE_CHECKING:
-    from redraft.acl.permissions import User
+    from redraft.commands.acl.permissions import User
     from redraft.server.sessions.services import Services
     from redraft.server.sessions.session import Session
 

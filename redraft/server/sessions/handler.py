@@ -21,10 +21,10 @@ from redraft.commands.errors import NOT_IN_TRANSACTION, unknown_subcommand, wron
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.table.unsupported import with_reason
+from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
 from redraft.transactions.fiber import Fiber
-from redraft.transport.client_messages import ClientCommand
 
 if TYPE_CHECKING:
     from redraft.server.ports.client_ports import Port

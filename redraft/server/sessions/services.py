@@ -36,13 +36,13 @@ from redraft.transactions.coordinator import Coordinator
 
 if TYPE_CHECKING:
     from redraft.base.config import Config
+    from redraft.node.transport.node_messages import Published
+    from redraft.node.transport.reactor import Reactor
+    from redraft.node.transport.security import Security
+    from redraft.node.transport.tls_socket import AnySocket
     from redraft.server.clients.client_memory import Holder
     from redraft.server.sessions.handler import Handler
     from redraft.server.sessions.session import Session
-    from redraft.transport.node_messages import Published
-    from redraft.transport.reactor import Reactor
-    from redraft.transport.security import Security
-    from redraft.transport.tls_socket import AnySocket
 
 
 class Services:
@@ -104,7 +104,7 @@ class Services:
         self.ignored_settings: dict[str, str] = {}  # of Redis, as CONFIG SET got them
         self.siblings = Siblings(node, reactor)
         self.machine_settings = MachineSettings(node, self.siblings, self._setting_as_text)
-        self.overview: Handler = lambda _connection, _args: None  # set by `redraft.monitoring`
+        self.overview: Handler = lambda _connection, _args: None  # set by `redraft.server.monitoring`
 
     @property
     def config(self) -> Config:

@@ -16,10 +16,10 @@ from redraft.topology.users import DEFAULT_USER
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from redraft.acl.permissions import User
+    from redraft.commands.acl.permissions import User
+    from redraft.node.transport.tls_socket import AnySocket
     from redraft.server.ports.client_ports import Port
     from redraft.server.sessions.services import Services
-    from redraft.transport.tls_socket import AnySocket
 
 # CLIENT REPLY
 REPLIES_ON: Final = 0

@@ -19,10 +19,10 @@ from redraft.accel.scan import key_slot
 from redraft.base.resp import CommandError, error
 from redraft.commands.errors import CROSSSLOT, not_while_subscribed
 from redraft.commands.table.all_commands import COMMANDS, ids_of
+from redraft.replica.state.execute import find_command
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.resp_encoder import Push, encode
 from redraft.server.pubsub.channels import ChannelKind, Channels
-from redraft.state.execute import find_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence

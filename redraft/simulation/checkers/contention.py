@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from redraft.keyspace.group_votes import LOCKING, TransactionId
 from redraft.simulation.world.machine import Process
+from redraft.storage.keyspace.group_votes import LOCKING, TransactionId
 
 
 class Contention:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import NamedTuple
 
-from redraft.keyspace.group_votes import Claim, TransactionId
-from redraft.keyspace.keyspace import Keyspace
 from redraft.replica.apply import Applier
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.violations import Checker
+from redraft.storage.keyspace.group_votes import Claim, TransactionId
+from redraft.storage.keyspace.keyspace import Keyspace
 
 
 class _Seen(NamedTuple):

@@ -14,15 +14,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.value_record import EXPIRING, collection_id, memory_bytes
-from redraft.keyspace.group_votes import LOCKING, Phase
-from redraft.keyspace.keyspace import Keyspace
 from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.violations import Checker
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.value_record import EXPIRING, collection_id, memory_bytes
+from redraft.storage.keyspace.group_votes import LOCKING, Phase
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.records import Topology
 from redraft.topology.slots import SLOTS, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP

@@ -1,4 +1,4 @@
-"""Checks the history of queues by the rules of `redraft.consistency.queues`, and that waiting clients wake.
+"""Checks the history of queues by the rules of `tools.consistency.queues`, and that waiting clients wake.
 
 While nothing is wrong, no client is blocked beside an element for longer than SERVED_MS.
 
@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from redraft.consistency.queues import Pop, Push, Stay, find_violation, stays_by_key
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.violations import Checker
+from redraft.tools.consistency.queues import Pop, Push, Stay, find_violation, stays_by_key
 
 SERVED_MS = 3000
 """A lost message about a blocked client takes up to 2 s to heal (`redraft.node.blocking.blocked_keys`)."""

@@ -18,7 +18,7 @@ from redraft.simulation.world.clock import EPOCH_MS
 from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import LOG, SNAPSHOTS, Process
-from redraft.wal.file_system import EXHAUSTED
+from redraft.storage.wal.file_system import EXHAUSTED
 
 FULL_BYTES = 8 << 10
 """The largest free space of a full disk."""

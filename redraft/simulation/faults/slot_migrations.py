@@ -16,12 +16,12 @@ from functools import partial
 from redraft.accel.scan import key_slot
 from redraft.node.control import migration_driver
 from redraft.node.control.migration_driver import Phase
+from redraft.replica.state.migration import write_history
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
 from redraft.simulation.faults.machine_faults import MachineFaults
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import replaced
-from redraft.state.migration import write_history
 from redraft.topology.records import GroupRecord, MigrationRecord
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import ranges_of, slots_in

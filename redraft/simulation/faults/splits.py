@@ -13,11 +13,11 @@ from collections.abc import Callable
 from functools import partial
 
 from redraft.accel.scan import key_slot
+from redraft.replica.state.splits import is_over, outgoing_of
 from redraft.simulation.faults.administration import GROUPS_MAX, VOTERS_MIN, Administration
 from redraft.simulation.faults.context import FaultContext
 from redraft.simulation.faults.machine_faults import MachineFaults
 from redraft.simulation.world.machine import Process
-from redraft.state.splits import is_over, outgoing_of
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.records import Birth, GroupRecord, Topology
 from redraft.topology.slot_migrations import CancelMigration

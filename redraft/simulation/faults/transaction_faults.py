@@ -14,13 +14,13 @@ from functools import partial
 
 from redraft.accel.words import split_request
 from redraft.commands.reply import REFUSED
-from redraft.keyspace.group_votes import Phase, TransactionId
 from redraft.replica.proposals import TIMEOUT
 from redraft.replica.request import Request
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
+from redraft.storage.keyspace.group_votes import Phase, TransactionId
 
 CRASH_EFFECTS_MAX = 10
 """A process crashes before one of this many next effects."""

@@ -8,11 +8,11 @@ from redraft.accel import pykeepalive
 from redraft.node.flush_cycle import FlushCycle
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.runtime.request_clock import RequestClock
+from redraft.node.transport import link
 from redraft.raft.liveness import Liveness
 from redraft.raft.messages import Busy
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.transport import link
 
 # ---- the keepalive thread ----
 

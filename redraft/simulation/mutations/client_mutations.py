@@ -6,13 +6,13 @@ from collections.abc import Iterator, Sequence
 
 from redraft.accel.scan import key_slot
 from redraft.base.long_reply import LongReply, Piece
-from redraft.keyspace.group_votes import Branch
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.control import cluster_users
+from redraft.replica.state import group_transactions
 from redraft.server.execution.script_calls import _Caller
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.state import group_transactions
+from redraft.storage.keyspace.group_votes import Branch
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.transactions import workspace
 from redraft.transactions.read_set import ReadSet
 

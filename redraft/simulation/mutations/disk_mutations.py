@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from redraft.engine.store_reader import StoreReader
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.storage import snapshot_sinks
 from redraft.node.storage.follower_holds import FollowerHolds
@@ -20,12 +19,13 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.disk import SimulatedFileSystem
 from redraft.simulation.world.file_store import FileStore
 from redraft.simulation.world.patching import replaced
-from redraft.snapshot import store
-from redraft.snapshot.format import Footer, ModifiedIndexes, SessionState
-from redraft.snapshot.store import SnapshotWriter
+from redraft.storage.engine.store_reader import StoreReader
+from redraft.storage.snapshot import store
+from redraft.storage.snapshot.format import Footer, ModifiedIndexes, SessionState
+from redraft.storage.snapshot.store import SnapshotWriter
+from redraft.storage.wal.recovery import Recovery
 from redraft.topology.changes import Change
 from redraft.topology.records import GROUP_ID, Topology
-from redraft.wal.recovery import Recovery
 
 # ---- the log ----
 

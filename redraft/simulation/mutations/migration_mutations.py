@@ -9,20 +9,20 @@ import msgspec
 from msgspec.structs import replace
 
 from redraft.accel.by_slot import SlotSet
-from redraft.balancer import gathering
 from redraft.commands.context import Context
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.slot_ownership import SlotOwnership
+from redraft.node.balancer import gathering
 from redraft.node.control.migration_driver import Phase, SlotMigration
 from redraft.node.control.reconciler import Reconciler
+from redraft.replica.state import execute
+from redraft.replica.state.migration import migration_commands
+from redraft.replica.state.migration.slot_copy import SlotCopy
+from redraft.replica.state.migration.write_history import WriteHistory
+from redraft.replica.state.migration.write_tracker import WriteTracker
+from redraft.replica.state.slot_guard import execute_guarded
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.state import execute
-from redraft.state.migration import migration_commands
-from redraft.state.migration.slot_copy import SlotCopy
-from redraft.state.migration.write_history import WriteHistory
-from redraft.state.migration.write_tracker import WriteTracker
-from redraft.state.slot_guard import execute_guarded
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.topology import state as topology_state
 from redraft.topology.records import GroupRecord, Topology
 from redraft.topology.slots import slots_in

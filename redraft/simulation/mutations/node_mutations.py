@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator
 
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.blocking.blocked_keys import BlockedKeys
 from redraft.node.control import reconciler
 from redraft.node.control.semantics_upgrade import SemanticsUpgrade
@@ -26,6 +25,7 @@ from redraft.replica.wait_queue import Waiter, WaitQueue
 from redraft.server.clients.blocked_clients import BlockedClient
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.records import Topology
 from redraft.transactions.division import Plan
 

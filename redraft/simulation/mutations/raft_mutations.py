@@ -17,7 +17,7 @@ from redraft.raft.state import Role, State
 from redraft.replica.replica import Replica
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.wal.replay import GroupReplay
+from redraft.storage.wal.replay import GroupReplay
 
 # ---- elections ----
 

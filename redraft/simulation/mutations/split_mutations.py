@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from redraft.keyspace.group_votes import GroupVotes
-from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.slot_ownership import SplitPoint
 from redraft.node.control.divisions import Divisions
 from redraft.node.control.split_driver import SplitDriver
 from redraft.node.storage.replica_loader import ReplicaLoader
 from redraft.replica import apply, division
 from redraft.replica.apply import Applier
+from redraft.replica.state.splits import SplitStep, apply_step, outgoing_of
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.state.splits import SplitStep, apply_step, outgoing_of
+from redraft.storage.keyspace.group_votes import GroupVotes
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import SplitPoint
 
 
 @mutation("BEGIN freezes the slots that are split off")

@@ -11,21 +11,21 @@ from redraft.commands import transaction
 from redraft.commands.context import Context
 from redraft.commands.reply import OK, bulk
 from redraft.commands.transaction import Execute
-from redraft.keyspace import group_votes
-from redraft.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.node_api import NodeApi
 from redraft.replica import snapshot_conversion
 from redraft.replica.apply import Applier
+from redraft.replica.state import execute as executor
+from redraft.replica.state import group_reads, group_transactions, shared_locks, slot_guard
+from redraft.replica.state.group_transactions import NO, YES
 from redraft.replica.wait_queue import Waiter, WaitQueue
 from redraft.server.execution.dispatch import CommandDispatcher
 from redraft.server.node_commands import backup
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.snapshot.format import Item, ModifiedIndexes, TransactionsState
-from redraft.state import execute as executor
-from redraft.state import group_reads, group_transactions, shared_locks, slot_guard
-from redraft.state.group_transactions import NO, YES
+from redraft.storage.keyspace import group_votes
+from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.format import Item, ModifiedIndexes, TransactionsState
 from redraft.topology.cluster_map import Group
 from redraft.transactions import attempt, reads
 from redraft.transactions.commit import Branches, Commit

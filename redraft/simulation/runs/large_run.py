@@ -16,8 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from redraft.balancer.policy import make_plan
-from redraft.consistency.linearizability import violations
+from redraft.node.balancer.policy import make_plan
 from redraft.node.control import controller
 from redraft.simulation.checkers import progress
 from redraft.simulation.faults.administration import Administration
@@ -30,6 +29,7 @@ from redraft.simulation.world.network import NetworkConditions
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.shared_topologies import shared_topologies
 from redraft.simulation.world.violations import Checker
+from redraft.tools.consistency.linearizability import violations
 from redraft.topology.changes import edit_of
 from redraft.topology.records import GROUP_ID, Topology
 from redraft.topology.state import Remove

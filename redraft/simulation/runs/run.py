@@ -16,8 +16,6 @@ from typing import Any
 
 from redraft.accel.pykeepalive import BUSY_MAX_S
 from redraft.commands import semantics
-from redraft.consistency.linearizability import violations
-from redraft.keyspace import recent_writes
 from redraft.node.keys import change_feed
 from redraft.node.requests import thrifty
 from redraft.node.storage import snapshot_receiver, transfer_directories
@@ -42,6 +40,8 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.log_capture import capture_logs
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
+from redraft.storage.keyspace import recent_writes
+from redraft.tools.consistency.linearizability import violations
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
 """Shorter times than in production, so that more happens in a run."""

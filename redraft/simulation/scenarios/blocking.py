@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from redraft.commands.reply import OK, ZERO
+from redraft.node.transport.node_messages import BatchReply, ForwardBatch
 from redraft.server.clients.blocked_clients import FIRST_TRY_MS
 from redraft.simulation.checkers.queue_history import SERVED_MS
 from redraft.simulation.runs.run import Shape
@@ -15,7 +16,6 @@ from redraft.simulation.workloads.transactions import LISTS_PER_GROUP
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.server import Session
 from redraft.simulation.world.violations import Checker
-from redraft.transport.node_messages import BatchReply, ForwardBatch
 
 ONE_GROUP = Shape(front_ends=True)
 FIVE_NODES = Shape(nodes=5, groups=3, front_ends=True, all_slots=True, settings=TWO_GROUPS.settings)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from redraft.node.transport.link import USER_TIMEOUT_MS
 from redraft.raft.messages import RequestVote
 from redraft.simulation.checkers.availability import REPLACED_MS, SETTLED_MS
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
-from redraft.transport.link import USER_TIMEOUT_MS
 
 BUSY = Shape(only_busy=True)
 ELECTION_MS = 1500

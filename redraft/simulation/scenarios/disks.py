@@ -5,13 +5,13 @@ from __future__ import annotations
 import errno
 from functools import partial
 
-from redraft.engine.interface import is_durable
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 from redraft.simulation.workloads.long_operations import LongOperations
 from redraft.simulation.world.cold_reads import empty_caches
 from redraft.simulation.world.disk import FailingCalls
 from redraft.simulation.world.violations import Checker
+from redraft.storage.engine.interface import is_durable
 from redraft.topology.state import Place
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries, AppendReply, Ping, Pong, RequestVote, TimeoutNow
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.caches import SMALL_CACHE
-from redraft.transport.node_messages import ForwardBatch
 
 LEASES = Shape(settings={"read_mode": "lease"})
 UNNOTICED_US = (200_000, 200_000)

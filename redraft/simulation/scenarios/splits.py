@@ -5,6 +5,7 @@ from __future__ import annotations
 from redraft.accel.scan import key_slot
 from redraft.raft.entry import EntryKind
 from redraft.raft.messages import AppendEntries
+from redraft.replica.state.splits import is_over
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
@@ -12,7 +13,6 @@ from redraft.simulation.scenarios.transactions import lists_of, step
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.violations import Checker
-from redraft.state.splits import is_over
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slots import ranges_of, slots_in
 

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from redraft.commands.reply import OK, ZERO
 from redraft.node.requests.latches import LATCHED_MS_MAX
+from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
@@ -17,7 +18,6 @@ from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.transactions import LISTS_PER_GROUP, Kind
 from redraft.simulation.world.violations import Checker
 from redraft.topology.group_changes import CreateGroup
-from redraft.transport.node_messages import ForwardBatch
 
 TWO_GROUPS = Shape(groups=2, front_ends=True, settings={"request_timeout_ms": 1500})
 RECOVERED_MS = 800

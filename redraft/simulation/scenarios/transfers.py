@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import msgspec
 
+from redraft.node.transport.snapshot_messages import SnapshotOffer
 from redraft.raft.messages import InstallSnapshot
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.world.disk import BOUNDLESS
 from redraft.simulation.world.network import Link, Message
-from redraft.transport.snapshot_messages import SnapshotOffer
 
 SHAPE = Shape(disk_engines=1.0, long_operations=True)
 SENDER, RECEIVER = 1, 3

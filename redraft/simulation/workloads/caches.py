@@ -22,7 +22,6 @@ from redraft.base.changes import KeyChange
 from redraft.base.databases import name_of, prefix_of
 from redraft.base.resp import encode_request
 from redraft.commands.transaction import encode_exec
-from redraft.keyspace.keyspace import ExpiredKeyError
 from redraft.server.pubsub.tracking import Invalidation, TrackingClient, TrackingTable
 from redraft.simulation.workloads.single_commands import names_in_each_group, read_at_leader, send
 from redraft.simulation.world.cluster import Cluster
@@ -30,6 +29,7 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import words_in
 from redraft.simulation.world.violations import Checker
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.state import TOPOLOGY_GROUP
 
 DATABASES = (0, 1, 15)

@@ -18,7 +18,6 @@ from typing import TypeVar
 
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
-from redraft.consistency.history import Kind, Operation, Outcome
 from redraft.replica.request import Request
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.cluster import Cluster
@@ -26,6 +25,7 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.timed_applier import long_command
 from redraft.simulation.world.violations import Checker
+from redraft.tools.consistency.history import Kind, Operation, Outcome
 from redraft.topology.cluster_map import Group
 
 REFUSALS = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-EXECABORT")

@@ -16,7 +16,6 @@ from collections.abc import Callable
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.consistency.history import Outcome
 from redraft.simulation.checkers.field_lifetimes import FieldLifetimes, Span
 from redraft.simulation.workloads.clients import Pipeline, outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
@@ -24,6 +23,7 @@ from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.violations import Checker
+from redraft.tools.consistency.history import Outcome
 
 LIVES_MS = (1, 20, 100, 400, 2000)
 CLOCK_LIFE_MS = 10**12

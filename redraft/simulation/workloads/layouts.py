@@ -14,11 +14,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from redraft.balancer.load_reports import Traffic
-from redraft.balancer.thresholds import Thresholds
 from redraft.base.config import Config
 from redraft.base.settings import CONTROLLER_KINDS
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.balancer.load_reports import Traffic
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control import controller
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS

@@ -15,8 +15,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.consistency.history import Outcome
-from redraft.consistency.queues import Pop, Push
 from redraft.simulation.checkers.queue_history import SERVED_MS, check_queues
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
@@ -25,6 +23,8 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import Session
 from redraft.simulation.world.violations import Checker
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.consistency.queues import Pop, Push
 
 LIST, SORTED_SET, STREAM = b"list", b"zset", b"stream"
 QUEUES_PER_GROUP = 2

@@ -10,7 +10,7 @@ import random
 from collections.abc import Sequence
 
 from redraft.accel.words import split_request
-from redraft.scripting.programs import sha1hex
+from redraft.transactions.scripting.programs import sha1hex
 
 SCRIPT = rb"""
 local function encode(value)

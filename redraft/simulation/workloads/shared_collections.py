@@ -1,4 +1,4 @@
-"""Hashes, sorted sets and sets that transactions lock together (`redraft.state.shared_locks`).
+"""Hashes, sorted sets and sets that transactions lock together (`redraft.replica.state.shared_locks`).
 
 Each transaction adds one member to all of them, or removes it from all.  There are few members, so some
 transactions commute and others don't.  Whoever reads or writes must find the collections alike.

@@ -22,8 +22,6 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ONE, bulk, integer
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
-from redraft.consistency.history import Outcome
-from redraft.consistency.serializability import Append, Read, Transaction, find_anomaly
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.scripts import Scripts
 from redraft.simulation.workloads.shared_collections import SharedCollections
@@ -33,6 +31,8 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import Session, items_of, words_in
 from redraft.simulation.world.violations import Checker
+from redraft.tools.consistency.history import Outcome
+from redraft.tools.consistency.serializability import Append, Read, Transaction, find_anomaly
 
 LISTS_PER_GROUP = 2
 MORE_KEYS = 3

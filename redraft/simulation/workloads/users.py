@@ -11,7 +11,6 @@ import random
 from collections import Counter
 
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.consistency.history import Outcome
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import names_in_each_group
 from redraft.simulation.world.cluster import Cluster
@@ -19,6 +18,7 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import OnReplies, Session
 from redraft.simulation.world.violations import Checker
+from redraft.tools.consistency.history import Outcome
 
 USER = b"restricted"
 CHANGE_SHARE = 0.2

@@ -19,6 +19,7 @@ from redraft.base.address import Address
 from redraft.base.config import Config
 from redraft.commands import semantics
 from redraft.node.node import Node
+from redraft.node.transport.handshake import Purpose, RefusalKind
 from redraft.simulation.world.clock import SimulatedClock
 from redraft.simulation.world.event_queue import MS, EventQueue
 from redraft.simulation.world.invariants import Invariants
@@ -29,7 +30,6 @@ from redraft.topology.cluster_map import ClusterMap, Member, initial_map
 from redraft.topology.records import Topology
 from redraft.topology.slots import owner_table
 from redraft.topology.state import initial_topology
-from redraft.transport.handshake import Purpose, RefusalKind
 
 SLOTS = 64
 """Slots of each group."""

@@ -11,12 +11,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from redraft.engine.interface import Cached, is_durable
 from redraft.simulation.world.event_queue import MS, EventQueue
+from redraft.storage.engine.interface import Cached, is_durable
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
-    from redraft.snapshot.worker import Done, Job
+    from redraft.storage.snapshot.worker import Done, Job
 
 COLD_SHARE: Final = 0.5
 """Of the processes with an engine on disk."""

@@ -112,7 +112,7 @@ _Change = Callable[[_Names], object]
 
 
 class SimulatedFileSystem:
-    """Implements `redraft.wal.file_system.FileSystem`: all directories of one machine."""
+    """Implements `redraft.storage.wal.file_system.FileSystem`: all directories of one machine."""
 
     def __init__(self, rng: random.Random) -> None:
         self.capacity = BOUNDLESS

@@ -27,7 +27,7 @@ class _Directory(_File):
 
 
 class SimulatedFileTree(SimulatedFileSystem):
-    """Implements `redraft.snapshot.file_tree.FileTree`."""
+    """Implements `redraft.storage.snapshot.file_tree.FileTree`."""
 
     def __init__(self, rng: random.Random) -> None:
         super().__init__(rng)

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import msgspec
 
-from redraft.engine.disk_store import PARTIAL_SUFFIX, StoreCorruptionError, Write
 from redraft.simulation.world.disk_tree import SimulatedFileTree
 from redraft.simulation.world.memory_store import MemoryStore
+from redraft.storage.engine.disk_store import PARTIAL_SUFFIX, StoreCorruptionError, Write
 
 MANIFEST = "MANIFEST"
 TABLES_MAX = 6
@@ -25,7 +25,7 @@ _Tables = dict[str, int]
 
 
 class FileStore(MemoryStore):
-    """Implements `redraft.engine.disk_store.DiskStore`."""
+    """Implements `redraft.storage.engine.disk_store.DiskStore`."""
 
     __slots__ = ("_files", "_number", "_open", "_path", "_tables", "file_format")
 

@@ -23,7 +23,6 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from redraft.accel.by_slot import SlotSet
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, Role
 from redraft.raft.entry import Entry, HardState
@@ -31,6 +30,7 @@ from redraft.raft.log_view import LogView
 from redraft.raft.messages import AppendReply, RequestVote, VoteReply
 from redraft.replica.replica import Replica
 from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.state import TOPOLOGY_GROUP
 
 

@@ -25,15 +25,16 @@ from redraft.base.config import Config
 from redraft.base.errors import CorruptionError, DirectoryError, RedraftError
 from redraft.base.limits import TICK_MS
 from redraft.commands import semantics
-from redraft.engine.disk_store import StoreCorruptionError
-from redraft.engine.hash_engine import HashEngine
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.node import Node
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.storage.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
+from redraft.node.transport import link as transport_link
+from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor
+from redraft.node.transport.node_messages import NO_GROUP, Published
+from redraft.node.transport.reactor import LONG_CYCLE_S
 from redraft.raft.log_view import LogView
 from redraft.raft.messages import Busy
 from redraft.replica.apply import Applier
@@ -56,16 +57,15 @@ from redraft.simulation.world.small_chunk_engine import SmallChunkEngine
 from redraft.simulation.world.timed_applier import TimedApplier
 from redraft.simulation.world.trace import Trace, format_message
 from redraft.simulation.world.violations import Checker
-from redraft.snapshot.store import SUFFIX_DAMAGED, SnapshotStore
-from redraft.snapshot.worker import Done, Job, Lane, Worker
+from redraft.storage.engine.disk_store import StoreCorruptionError
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.store import SUFFIX_DAMAGED, SnapshotStore
+from redraft.storage.snapshot.worker import Done, Job, Lane, Worker
+from redraft.storage.wal import WalOptions, WriteAheadLog
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import NodeRecord, Topology
 from redraft.transactions.coordinator import Coordinator
-from redraft.transport import link as transport_link
-from redraft.transport.handshake import BootstrapStage, NodeDescriptor
-from redraft.transport.node_messages import NO_GROUP, Published
-from redraft.transport.reactor import LONG_CYCLE_S
-from redraft.wal import WalOptions, WriteAheadLog
 
 LOG = Path("/node/log")
 SNAPSHOTS = Path("/node/snapshots")
@@ -371,7 +371,7 @@ class Process:
     def _open_snapshots(self) -> SnapshotStore:
         try:
             return SnapshotStore(SNAPSHOTS, self.machine.files, self.worker)
-        except OSError as error:  # as `redraft.cli.wiring` does
+        except OSError as error:  # as `redraft.cli.serve.wiring` does
             raise DirectoryError(f"The snapshots can't be opened: {error.strerror}.") from error
 
     def _startup_state(self) -> StartupState:
@@ -664,7 +664,7 @@ class Process:
 
     def _tick_node(self) -> None:
         if self.machine.clock.ahead_us > LONG_CYCLE_S * 1000 * MS and not self._tick_delayed:
-            self._tick_delayed = True  # until the next turn, as in `redraft.transport.reactor`
+            self._tick_delayed = True  # until the next turn, as in `redraft.node.transport.reactor`
             self._put(TIMER, self._tick_node)
             return
         self._tick_waits = self._tick_delayed = False

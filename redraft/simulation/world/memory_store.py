@@ -6,11 +6,11 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from redraft.engine.disk_store import KeyRange, Page, PageRequest, Write, take_page
+from redraft.storage.engine.disk_store import KeyRange, Page, PageRequest, Write, take_page
 
 
 class MemoryStore:
-    """Implements `redraft.engine.disk_store.DiskStore`, and `StoreView` for the views that it returns."""
+    """Implements `storage.engine.disk_store.DiskStore`, and `StoreView` for the views that it returns."""
 
     __slots__ = ("_items", "copies")
 

@@ -22,6 +22,11 @@ from functools import partial
 from typing import Any, Protocol
 
 from redraft.accel.pykeepalive import BUSY_MAX_S
+from redraft.node.transport import link as transport_link
+from redraft.node.transport.frames import URGENT
+from redraft.node.transport.keepalive import SEMANTICS_MIN
+from redraft.node.transport.keyspace_messages import Hold, Reserved, WaitedSlots, Waiting
+from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -33,11 +38,6 @@ from redraft.raft.messages import (
 )
 from redraft.simulation.world.event_queue import MS, EventQueue
 from redraft.simulation.world.violations import Checker
-from redraft.transport import link as transport_link
-from redraft.transport.frames import URGENT
-from redraft.transport.keepalive import SEMANTICS_MIN
-from redraft.transport.keyspace_messages import Hold, Reserved, WaitedSlots, Waiting
-from redraft.transport.node_messages import CancelWait, Wait, Wake
 
 UNORDERED_MESSAGES = frozenset(
     (
@@ -133,7 +133,7 @@ class Link:
         self.held_keepalive = -1
         """The last message of that connection that a partition holds back; -1: none."""
         self.peer_is_busy = False
-        """Whether the peer was busy when it was last heard (`redraft.transport.link.Link.peer_is_busy`)."""
+        """Whether the peer was busy when it was last heard (`node.transport.link.Link.peer_is_busy`)."""
         self.closed = False
         self.cut_us = -1
         """After this time nothing arrives any more, once the link is closed."""
@@ -149,7 +149,7 @@ class Link:
         if self.queue:
             self.here.effect()
             messages, self.queue = self.queue, []
-            if len(messages) > 1:  # as in `redraft.transport.send_queue`
+            if len(messages) > 1:  # as in `redraft.node.transport.send_queue`
                 messages.sort(key=lambda each: type(each[1]) not in URGENT)
             self.here.at_own_time(partial(self._network.transmit, self, messages))
 

@@ -16,12 +16,12 @@ from typing import Protocol
 from redraft.base.resp import encode_request
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.node import Node
+from redraft.node.transport.reactor import Reactor
 from redraft.server.frontend import FrontEnd
 from redraft.simulation.world.event_queue import EventQueue
 from redraft.simulation.world.main_thread import MainThread
 from redraft.simulation.world.trace import Trace
 from redraft.simulation.world.violations import Checker
-from redraft.transport.reactor import Reactor
 
 RECEIVE_BYTES = 1 << 16
 REPLY_US = 200

@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVar
 
-from redraft.engine.value_record import string_body
 from redraft.node.control import divisions, reconciler, topology_follower
 from redraft.replica import topology_applier
 from redraft.simulation.world.patching import replaced
+from redraft.storage.engine.value_record import string_body
 from redraft.topology import map_builder
 from redraft.topology.changes import change_of, edit_of, encode_change
 from redraft.topology.records import Topology, encode_topology

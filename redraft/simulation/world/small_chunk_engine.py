@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from redraft.engine.hash_engine import HashEngine
-from redraft.engine.interface import Chunk, ReadView
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Chunk, ReadView
 
 
 class SmallChunkEngine(HashEngine):

@@ -9,10 +9,10 @@ import re
 from collections.abc import Callable
 
 from redraft.base.limits import REPLIES_BYTES_MAX
-from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import RequestBatch
+from redraft.storage.keyspace.keyspace import Keyspace
 
 _DURATION = re.compile(rb"\bwork(\d+)")
 

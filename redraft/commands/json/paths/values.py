@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from redraft.base.limits import JSON_STEPS_MAX, JSON_VALUES_MAX
 from redraft.base.resp import CommandError
-from redraft.keyspace.budget import Budget
+from redraft.storage.keyspace.budget import Budget
 
 Value: TypeAlias = Any
 Key: TypeAlias = str | int

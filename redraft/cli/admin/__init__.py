@@ -1,0 +1,1 @@
+"""The subcommands that inspect, change or repair a cluster."""

@@ -1,0 +1,141 @@
+"""`redraft controller`: what the controller does now, what it postpones and why, and what it did lately."""
+
+from __future__ import annotations
+
+import sys
+import time
+
+import click
+import msgspec
+import trio
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
+
+from redraft.base.address import Address, parse_address
+from redraft.base.plurals import counted
+from redraft.base.units import format_duration, format_size
+from redraft.cli.client.node_client import NoAnswerError, fetch
+from redraft.cli.client.options import at_option, timeout_option
+from redraft.cli.client.status_report import fetch_merged_report, fetch_report
+from redraft.cli.client.status_view import stdout_console
+
+SHOWN_MAX = 20
+"""Past decisions that are shown, the latest ones."""
+
+
+class DecisionRow(msgspec.Struct):
+    """A decision; `outcome` is empty while it is only planned."""
+
+    kind: str = ""
+    action: str = ""
+    reason: str = ""
+    outcome: str = ""
+    wall_ms: float = 0.0
+
+
+class ControllerReport(msgspec.Struct):
+    """The reply to REDRAFT CONTROLLER; only the node that `decides` has a plan.
+
+    All fields have defaults, as other versions may leave some out.
+    """
+
+    node: int = 0
+    leader: int = 0
+    decides: bool = False
+    on: bool = True
+    off: list[str] = []
+    plan: list[DecisionRow] = []
+    held: list[str] = []
+    layout: str = ""
+    remaining: dict[str, int] = {}
+    left_s: float | None = None
+    """Set by the command, from the node's status."""
+    decisions: list[DecisionRow] = []
+    thresholds: dict[str, object] = {}
+
+
+@click.command()
+@at_option
+@click.option("--json", "as_json", is_flag=True, help="Print the report of the node at --at as JSON.")
+@timeout_option(3.0)
+def controller(at: str, as_json: bool, timeout_s: float) -> None:
+    """Show what the controller does.
+
+    Prints what it would do now, what it postpones and why, and its last decisions.
+    """
+    address = parse_address(at)
+    if as_json:
+        sys.stdout.write(trio.run(fetch, address, timeout_s, "REDRAFT", "CONTROLLER").decode() + "\n")
+        return
+    report = trio.run(fetch_controller_report, address, timeout_s)
+    if report.remaining.get("moves"):
+        operations = trio.run(fetch_merged_report, address, timeout_s).operations
+        report.left_s = next((each.left_s for each in operations if each.kind == "rebalance"), None)
+    print_controller_report(report, stdout_console())
+
+
+async def fetch_controller_report(address: Address, timeout_s: float) -> ControllerReport:
+    """Return the report of the node whose controller decides, if it is known; raises NoAnswerError."""
+    report = await _fetch_one(address, timeout_s)
+    if report.decides or not report.leader:
+        return report
+    nodes = (await fetch_report(address, timeout_s)).nodes
+    leader = next((row.client_address for row in nodes if row.id == report.leader), None)
+    return await _fetch_one(leader, timeout_s) if leader is not None else report
+
+
+async def _fetch_one(address: Address, timeout_s: float) -> ControllerReport:
+    reply = await fetch(address, timeout_s, "REDRAFT", "CONTROLLER")
+    try:
+        return msgspec.json.decode(reply, type=ControllerReport)
+    except msgspec.MsgspecError as error:
+        raise NoAnswerError(f"The report of {address.client} can't be read ({error}).") from None
+
+
+def why_not_drained(report: ControllerReport) -> str:
+    """Return why the controller will not drain a node, "" if it will."""
+    if not report.on:
+        return f"The controller is off on node {report.node}: turn it on with CONFIG SET controller yes."
+    if "drain" in report.off:
+        return f"Draining is off on node {report.node}: remove drain from its controller-off setting."
+    return ""
+
+
+def print_controller_report(report: ControllerReport, console: Console) -> None:
+    """Print the state of the controller, its plan and its past decisions."""
+    console.print(_head(report))
+    if report.layout:
+        console.print(Text(report.layout))
+    if moves := report.remaining.get("moves"):
+        left = "" if report.left_s is None else f", {format_duration(report.left_s)} left"
+        console.print(
+            Text(
+                f"still to move: {counted(moves, 'replica')}, {format_size(report.remaining['bytes'])}{left}"
+            )
+        )
+    if report.plan:
+        console.print(Text("\nplanned", style="bold"), _table(report.plan, dated=False), sep="\n")
+    for sentence in report.held:
+        console.print(Text(f"postponed: {sentence}", style="yellow"))
+    if report.decisions:
+        table = _table(report.decisions[-SHOWN_MAX:], dated=True)
+        console.print(Text("\nlast decisions", style="bold"), table, sep="\n")
+
+
+def _head(report: ControllerReport) -> Text:
+    if not report.decides:
+        return Text(f"controller inactive on node {report.node}; the active one is not known", style="yellow")
+    off = f" except {', '.join(report.off)}" if report.off else ""
+    state = ("on" + off, "green") if report.on else ("off", "yellow")
+    idle = "" if report.plan or report.held else "; nothing to do"
+    return Text.assemble("controller ", state, f", runs on node {report.node}{idle}")
+
+
+def _table(rows: list[DecisionRow], *, dated: bool) -> Table:
+    table = Table(box=None, pad_edge=False, show_header=False)
+    for row in rows:
+        when = time.strftime("%H:%M:%S", time.localtime(row.wall_ms / 1000))
+        outcome = Text(row.outcome, style="dim" if row.outcome in ("done", "asked") else "yellow")
+        table.add_row(*([Text(when, style="dim")] if dated else []), row.kind, row.reason, outcome)
+    return table

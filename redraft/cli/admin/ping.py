@@ -1,0 +1,106 @@
+"""`redraft ping`: whether a node or a machine is ready, or safe to stop, for health checks and scripts."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+import msgspec
+import trio
+
+from redraft.base.address import Address, parse_address
+from redraft.base.checks import Check, Verdict
+from redraft.base.errors import RedraftError
+from redraft.cli.client.node_client import AccessDeniedError, NoAnswerError, send_command
+from redraft.cli.client.options import at_option, timeout_option
+from redraft.cli.client.status_report import fetch_report
+from redraft.commands.errors import NOT_CURRENT
+
+RETRY_S: Final = 0.25
+"""The pause between two tries of --wait."""
+
+
+class Answer(Verdict, frozen=True):
+    """The reply to REDRAFT STATUS CHECK."""
+
+    node: int = 0
+    processes: int = 1
+
+
+class NeverError(RedraftError):
+    """A check fails, and waiting would not help."""
+
+    exit_code = 3
+
+
+class UnknownCheckError(NoAnswerError):
+    """The server does not have the check."""
+
+
+@click.command()
+@at_option
+@click.option(
+    "--check",
+    type=click.Choice([each.value for each in Check]),
+    default=Check.CLUSTER.value,
+    show_default=True,
+    help="cluster: the node reaches a leader of every group. node: it has caught up and can serve clients, "
+    "even if some groups are down. safe-to-stop: its groups would keep a majority without it.",
+)
+@click.option(
+    "--wait",
+    "wait_s",
+    type=click.FloatRange(min=0),
+    default=0,
+    metavar="SECONDS",
+    help="Retry until the check passes, for at most this long.",
+)
+@timeout_option(3.0)
+def ping(at: str, check: str, wait_s: float, timeout_s: float) -> None:
+    """Check whether a node is ready to serve, or safe to stop.
+
+    Exits with 0 if the check passes. Otherwise it prints the reason and exits with 1, or immediately with 3
+    if the node can never be safe to stop, as in a one-node cluster. A machine passes when all its
+    processes do.
+    """
+    click.echo(trio.run(_wait_for, parse_address(at), Check(check), wait_s, timeout_s))
+
+
+async def _wait_for(address: Address, check: Check, wait_s: float, timeout_s: float) -> str:
+    deadline = trio.current_time() + wait_s
+    while True:
+        try:
+            return _conclusion(await ask_check(address, check, timeout_s), address, check)
+        except NoAnswerError as error:
+            is_refused = isinstance(error, AccessDeniedError) and NOT_CURRENT.rstrip(".") not in str(error)
+            if is_refused or isinstance(error, UnknownCheckError) or not trio.current_time() < deadline:
+                raise
+        await trio.sleep(RETRY_S)
+
+
+async def ask_check(address: Address, check: Check, timeout_s: float) -> Answer:
+    """Return the verdict of the node or machine at an address; raises NoAnswerError."""
+    if check is Check.CLUSTER:  # releases before 0.3 have only this
+        report = await fetch_report(address, timeout_s)
+        if not (report.nodes and report.nodes[0].machine):
+            return Answer("" if report.ready else "it knows no leader for some groups", node=report.node)
+    reply = await send_command(address, timeout_s, "REDRAFT", "STATUS", "CHECK", check)
+    try:
+        return msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=Answer)
+    except msgspec.MsgspecError:
+        raise UnknownCheckError(
+            f"The server at {address.client} does not support --check {check}, which needs redraft 0.3 or "
+            "later."
+        ) from None
+
+
+def _conclusion(answer: Answer, address: Address, check: Check) -> str:
+    """Return the line for a check that has passed; raises an error for one that has not."""
+    subject = f"{'machine' if answer.processes > 1 else 'node'} at {address.client}"
+    if answer.is_final:
+        raise NeverError(f"The {subject} is never {check.goal}: {answer.reason}.")
+    if answer.reason:
+        raise NoAnswerError(f"The {subject} is running but not {check.goal}: {answer.reason}.")
+    if answer.processes > 1:
+        return f"the {subject} is {check.goal}, with {answer.processes} processes"
+    return f"node {answer.node} at {address.client} is {check.goal}"

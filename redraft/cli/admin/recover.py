@@ -1,0 +1,155 @@
+"""`redraft recover`: makes a surviving node or machine a cluster of its own after a quorum is lost."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import click
+import msgspec
+
+from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.cli.admin.stopped_processes import open_processes
+from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.status_view import format_numbers
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.initial_cluster import initial_cluster_of, known_members_of
+from redraft.node.startup.machine_directory import machine_around
+from redraft.node.storage.engine_conversion import find_checkpoints
+from redraft.node.storage.quorum_recovery import (
+    Survivor,
+    check_topology,
+    examine,
+    lost_slots,
+    missing_groups,
+    recover,
+)
+from redraft.node.transport.handshake import BootstrapStage
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
+from redraft.storage.wal.file_system import OsFileSystem
+from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.topology.records import Topology
+from redraft.topology.slots import format_ranges, ranges_of
+from redraft.topology.state import TOPOLOGY_GROUP
+
+WARNING = """\
+THIS IS THE LAST RESORT. It makes {who} a cluster of its own, with the data on its disk:
+  - Writes that only the lost nodes had are lost, even if clients got a success reply.
+  - Writes that clients got no reply to may have been executed.
+  - Other nodes of the old cluster can't be used with their old data directories; they are refused.
+Do this only if a majority of the nodes can't be restarted, and on the node with the highest entries:
+compare them with `redraft recover --dir DIR --show` on every surviving node."""
+
+
+@click.command(name="recover")
+@click.option("--dir", "path", required=True, type=LocalPath(), help="The node's data directory.")
+@click.option("--show", is_flag=True, help="Show the node's log entries and change nothing.")
+@click.option(
+    "--lose-groups",
+    is_flag=True,
+    help="Replace the groups and slots that the node has no data for with empty ones.",
+)
+@click.option("--yes", is_flag=True, help="Don't ask for confirmation.")
+def recover_command(path: Path, show: bool, lose_groups: bool, yes: bool) -> None:
+    """Turn one node into a new cluster after a permanent loss of quorum.
+
+    Stop the node first. Afterward, start it as before, and add other nodes with --join and empty
+    directories. If DIR belongs to a machine, its processes become the new cluster together.
+    """
+    if not show and (machine := machine_around(path)):
+        raise DirectoryError(
+            f"{path} is one of a machine's processes, which are recovered together: use --dir {machine}."
+        )
+    with open_processes(path, "pass a node's data directory with --dir") as directories, ExitStack() as stack:
+        members = [each for each in directories if _is_member(each)]
+        if not members:
+            raise DirectoryError(f"The node in {path} has never been part of a cluster: nothing to recover.")
+        topology, survivors = _examine_all(members, stack)
+        if not survivors:
+            raise DirectoryError(f"The nodes in {path} were removed from their cluster: nothing to recover.")
+        check_topology(survivors, topology)
+        _show(survivors)
+        if lost := format_ranges(ranges_of(sorted(lost_slots(survivors)))):
+            click.echo(f"  no keys of: slots {lost}")
+        if show:
+            return
+        who = f"node {format_numbers([each.plan.node_id for each in survivors])}"
+        _confirm(who, missing_groups(survivors), lost, lose_groups=lose_groups, yes=yes)
+        cluster_id = recover(survivors)
+        for each in directories:  # one that was left out hears of its removal only from its own cluster
+            if each.identity.cluster_id not in {"", cluster_id}:
+                each.save(msgspec.structs.replace(each.identity, cluster_id=cluster_id))
+    click.echo(f"{who} is now cluster {cluster_id[:12]}: start it as before")
+
+
+def _examine_all(members: list[DataDirectory], stack: ExitStack) -> tuple[Topology, list[Survivor]]:
+    """Return the newest topology and who is in it.  A damaged process is left out, unless it is the last."""
+    with ExitStack() as opened:
+        worker = opened.enter_context(closing(Worker(threaded=False)))
+        known, survivors = [], []
+        directory = members[0]
+        try:
+            for directory in members:
+                known.append(known_members_of(directory).topology)  # noqa: PERF401 - names the damaged one
+            topology = max(known, key=lambda each: each.epoch)
+            for directory in members:
+                first = initial_cluster_of(directory.identity)
+                if len(members) > 1 and topology.was_removed(first.node_id):
+                    continue
+                log = opened.enter_context(closing(WriteAheadLog.open(directory.log_path)))
+                store = SnapshotStore(directory.snapshots_path, OsFileSystem(), worker)
+                plan = examine(directory, first, topology, log, store, _checkpoints(directory))
+                survivors.append(Survivor(directory, plan, log))
+        except CorruptionError as error:
+            if len(members) == 1:
+                raise
+            click.secho(
+                f"The process in {directory.path} is damaged and left out: {error}", fg="red", err=True
+            )
+        else:
+            stack.push(opened.pop_all())
+            return topology, survivors
+    return _examine_all([each for each in members if each is not directory], stack)
+
+
+def _is_member(directory: DataDirectory) -> bool:
+    return directory.identity.stage == BootstrapStage.FORMED.value and WriteAheadLog.exists(
+        directory.log_path
+    )
+
+
+def _checkpoints(directory: DataDirectory) -> dict[int, bytes]:
+    """Return the checkpoints of disk engines, by group."""
+    try:
+        return find_checkpoints(directory.engine_path)
+    except CorruptionError as error:
+        raise CorruptionError(f"{error} Recover another node of the cluster.") from error
+    except OSError as error:
+        raise DirectoryError(f"{directory.engine_path} can't be read: {error.strerror or error}.") from error
+
+
+def _show(survivors: list[Survivor]) -> None:
+    for _directory, plan, log in survivors:
+        click.echo(f"node {plan.node_id} of cluster {plan.cluster_id[:12]}")
+        click.echo(f"  topology group: entries up to {log.group(TOPOLOGY_GROUP).last_index}")
+        for group, index in sorted(plan.present_groups.items()):
+            click.echo(f"  group {group}: entries up to {index}")
+    if missing := missing_groups(survivors):
+        click.echo(f"  no replica of: group {', '.join(map(str, missing))}")
+
+
+def _confirm(who: str, missing: tuple[int, ...], lost: str, *, lose_groups: bool, yes: bool) -> None:
+    if missing and not lose_groups:
+        raise DirectoryError(
+            f"This node has no data of group {', '.join(map(str, missing))}: recover a node that has all "
+            "groups, or use --lose-groups to replace the missing groups with empty ones."
+        )
+    if lost and not lose_groups:
+        raise DirectoryError(
+            f"This node has missed the migration of slots {lost}, and has no complete copy of their keys: "
+            "recover another node, or use --lose-groups to continue with these slots empty."
+        )
+    click.secho(WARNING.format(who=who), fg="red", err=True)
+    if not yes:
+        click.confirm(f"Make {who} the cluster?", abort=True, err=True)

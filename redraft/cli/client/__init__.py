@@ -1,0 +1,1 @@
+"""What the subcommands share as clients of a cluster: options, logins and status reports."""

@@ -1,0 +1,134 @@
+"""The user and password with which a `redraft` command logs in.
+
+A password comes from a prompt, a file or the environment: other users of the machine can read arguments.
+The options are kept in click's context, so that commands need not pass them on.  Without any, a command in a
+container logs in to its own node as the local user, and to the others with the node's `requirepass`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from redraft.base.address import Address
+from redraft.base.config_loader import read_password
+from redraft.base.errors import ConfigError
+from redraft.base.local_login import LOCAL_LOGIN, LOCAL_USER
+from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.own_node import own_node
+
+HOW_TO_LOG_IN: Final = (
+    "Log in with --user and --askpass, --password-file or REDRAFT_PASSWORD. On the node's machine, you can "
+    "use --node-dir, which needs neither a password nor a quorum."
+)
+_OPTIONS: Final = "redraft.login_options"
+_CREDENTIALS: Final = "redraft.credentials"
+
+
+@dataclass(frozen=True)
+class Credentials:
+    """The arguments of AUTH."""
+
+    user: str
+    password: str = field(repr=False)
+    directory: Path | None = field(default=None, compare=False)
+    """The data directory that a local user's password was read from."""
+
+
+def local_credentials(directory: Path) -> Credentials:
+    """Return those of the local user of the node in a data directory; raises ConfigError."""
+    return Credentials(LOCAL_USER.decode(), read_password(directory / LOCAL_LOGIN), directory)
+
+
+def login_options(command: Any) -> Any:
+    """Add the options to a command."""
+
+    def keep(context: click.Context, option: click.Parameter, value: object) -> None:
+        context.meta.setdefault(_OPTIONS, {})[option.name] = value
+
+    path = LocalPath()
+    options: dict[str, dict[str, Any]] = {
+        "--user": {
+            "envvar": "REDRAFT_USER",
+            "metavar": "NAME",
+            "help": "The user to log in as.  [default: default]",
+        },
+        "--askpass": {"is_flag": True, "help": "Ask for the password."},
+        "--password-file": {
+            "envvar": "REDRAFT_PASSWORD_FILE",
+            "type": path,
+            "metavar": "FILE",
+            "help": "Read the password from a file. Default: REDRAFT_PASSWORD.",
+        },
+        "--node-dir": {
+            "type": path,
+            "metavar": "DIR",
+            "help": "Log in as the node's local user. DIR is the data directory of the node at --at, which "
+            "must be on this machine.",
+        },
+    }
+    for flag, details in reversed(options.items()):
+        command = click.option(flag, expose_value=False, callback=keep, **details)(command)
+    return command
+
+
+def given_credentials(address: Address) -> Credentials | None:
+    """Return those of the running command for a node, None if it has none; raises ConfigError.
+
+    The password of a local user goes only to the node that the command asks first, the one of --at,
+    and to the other processes of its machine.
+    """
+    context = click.get_current_context(silent=True)
+    if context is None or _OPTIONS not in context.meta:
+        return None
+    if _CREDENTIALS not in context.meta:
+        context.meta[_CREDENTIALS] = _read(**context.meta[_OPTIONS]), {address}
+    credentials: Credentials | None
+    credentials, local = context.meta[_CREDENTIALS]
+    if credentials is not None and credentials.directory is not None:
+        with suppress(ConfigError):  # the node may have started since, with a new password
+            credentials = local_credentials(credentials.directory)
+    is_local = credentials is not None and credentials.user == LOCAL_USER.decode()
+    return cluster_credentials() if is_local and address not in local else credentials
+
+
+def cluster_credentials() -> Credentials | None:
+    """Return those for the other nodes, where the local user of the container's node can't log in."""
+    if (node := own_node()) is None:
+        return None
+    password = node.requirepass or (node.requirepass_file and read_password(node.requirepass_file))
+    return Credentials("default", password) if password else None
+
+
+def share_local_login(address: Address, processes: Iterable[Address]) -> None:
+    """If the node at an address has got a local user's password, let its machine's processes get it too."""
+    context = click.get_current_context(silent=True)
+    if context is not None and _CREDENTIALS in context.meta:
+        _credentials, local = context.meta[_CREDENTIALS]
+        if address in local:
+            local.update(processes)
+
+
+def _read(
+    user: str | None, askpass: bool, password_file: Path | None, node_dir: Path | None
+) -> Credentials | None:
+    if node_dir is not None:
+        return local_credentials(node_dir)
+    if askpass:
+        password = click.prompt("Password", hide_input=True, err=True)
+    elif password_file is not None:
+        password = read_password(password_file)
+    else:
+        password = os.environ.get("REDRAFT_PASSWORD", "")
+    if user or password:
+        return Credentials(user or "default", password)
+    if (node := own_node()) is not None:
+        with suppress(ConfigError):  # the node could not write its password
+            return local_credentials(node.dir)
+    return cluster_credentials()

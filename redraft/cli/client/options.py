@@ -1,0 +1,103 @@
+"""Options shared by several subcommands, and the flags of `redraft server` for its settings."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from redraft.base.setting_types import Setting
+from redraft.base.settings import SETTINGS
+from redraft.cli.client.credentials import login_options
+from redraft.cli.client.own_node import choose_node
+from redraft.cli.client.tls_options import has_tls_options, tls_options
+
+
+def _choose_address(context: click.Context, _option: click.Parameter, at: str) -> str:
+    is_given = context.get_parameter_source("at") is not click.core.ParameterSource.DEFAULT
+    return choose_node(context, at if is_given else None, tls=has_tls_options()) or at
+
+
+_address_option = click.option(
+    "--at",
+    envvar="REDRAFT_AT",
+    default="127.0.0.1:6379",
+    show_default=True,
+    callback=_choose_address,
+    metavar="HOST:PORT",
+    help="The client address of any node of the cluster. In a container, the default is the container's "
+    "node.",
+)
+
+
+def at_option(command: Any) -> Any:
+    """Add the options that say how to reach a node, and how to log in."""
+    return _address_option(login_options(tls_options(command)))
+
+
+def timeout_option(default_s: float) -> Callable[[Any], Any]:
+    """Return the option `--timeout` with a default."""
+    return click.option(
+        "--timeout",
+        "timeout_s",
+        default=default_s,
+        show_default=True,
+        metavar="SECONDS",
+        help="How long to wait for an answer.",
+    )
+
+
+def wait_option(text: str) -> Callable[[Any], Any]:
+    """Return the option `--wait/--no-wait` of a command whose effect takes time."""
+    return click.option("--wait/--no-wait", default=True, help=f"Wait until {text} (default).")
+
+
+stall_option = click.option(
+    "--stall-timeout",
+    "stall_s",
+    default=600.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="Stop waiting if an unresponsive node blocks all progress for this long.",
+)
+
+
+class SectionedCommand(click.Command):
+    """A command whose help lists the flags of settings by section, as the manual does."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the other options first, then those of each section."""
+        sections: dict[str, list[tuple[str, str]]] = {}
+        for parameter in self.get_params(ctx):
+            record = parameter.get_help_record(ctx)
+            if record is not None and isinstance(parameter, click.Option):
+                section = parameter.section if isinstance(parameter, SettingOption) else "Options"
+                sections.setdefault(section, []).append(record)
+        for section in sorted(sections, key="Options".__ne__):
+            with formatter.section(section):
+                formatter.write_dl(sections[section])
+
+
+class SettingOption(click.Option):
+    """The flag of a setting; the setting itself reads the value from the text."""
+
+    def __init__(self, setting: Setting) -> None:
+        shown = setting.show(setting.default)
+        text = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", setting.doc).replace("`", "")  # Markdown as plain text
+        super().__init__(
+            [setting.flag],
+            metavar=_metavar(setting),
+            help=text + (f"  [default: {shown}]" if shown not in ("", "0") else ""),
+        )
+        self.section = setting.section
+
+
+def setting_flags() -> list[click.Parameter]:
+    """Return a flag for each setting but secret ones, which other users could read in the process list."""
+    return [SettingOption(each) for each in SETTINGS if not each.secret]
+
+
+def _metavar(setting: Setting) -> str:
+    return "|".join(setting.choices) if setting.choices else setting.kind.placeholder

@@ -1,0 +1,49 @@
+"""Finds out which followers lag.  Entries that are under way to a follower do not count."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+import trio
+
+from redraft.base.address import Address
+from redraft.cli.client.node_client import NoAnswerError, fetch
+from redraft.cli.client.status_report import GroupRow, Report, fetch_merged_report, merge_with_others
+from redraft.server.monitoring.vitals import Overview
+
+SETTLE_S: Final = 0.5
+"""A follower is in sync if it has what was committed so long ago."""
+
+
+async def with_lags(report: Report, address: Address, timeout_s: float) -> Report:
+    """Return the report of the node at `address`, merged with those of the others, and with `lags`."""
+    earlier = report = await merge_with_others(report)
+    if any(any(lags_of(group, group).values()) for group in report.groups):
+        await trio.sleep(SETTLE_S)
+        report = await fetch_merged_report(address, timeout_s)
+    before = {group.id: group for group in earlier.groups}
+    for group in report.groups:
+        if group.role == "leader":
+            group.lags = lags_of(group, before.get(group.id, group))
+    if any(group.leader and group.lags is None for group in report.groups):
+        with suppress(NoAnswerError, msgspec.MsgspecError):
+            reply = await fetch(address, timeout_s, "REDRAFT", "OVERVIEW")
+            _add_relayed_lags(report, msgspec.json.decode(reply, type=Overview))
+    return report
+
+
+def lags_of(group: GroupRow, earlier: GroupRow) -> dict[int, int]:
+    """Return for each follower how many of the entries it lacks that were committed at an earlier time."""
+    followers = (replica for replica in group.replicas if replica.node != group.leader)
+    return {each.node: max(0, earlier.commit_index - each.match_index) for each in followers}
+
+
+def _add_relayed_lags(report: Report, overview: Overview) -> None:
+    """Leaders that this command can't ask, as with `--node-dir`, tell the node that it can ask."""
+    for view in overview.groups:
+        group = report.group(view.id)
+        if group is not None and group.lags is None and view.figures and view.leader == group.leader:
+            followers = {*view.voters, *view.figures.lags} - {view.leader}
+            group.lags = {node: view.figures.lags.get(node, 0) for node in sorted(followers)}

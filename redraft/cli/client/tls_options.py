@@ -1,0 +1,100 @@
+"""`--tls` and its like, under redis-cli's names, for the commands that talk to a node.
+
+The options are kept in click's context, so that commands need not pass them on.
+"""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+from typing import Any, Final
+
+import click
+import trio
+
+from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.own_node import needs_tls, node_context, own_node
+from redraft.node.transport.certificates import load_authorities, load_certificate
+
+_OPTIONS: Final = "redraft.tls_options"
+_FILE: Final = {"type": LocalPath(), "metavar": "FILE"}
+_DECLARED: Final[dict[str, dict[str, Any]]] = {
+    "tls": {"is_flag": True, "help": "Connect with TLS. The next four options imply this."},
+    "cacert": {**_FILE, "help": "The CA that signed the nodes' certificates. Default: the system's CAs."},
+    "cert": {**_FILE, "help": "The client certificate."},
+    "key": {**_FILE, "help": "The client certificate's private key, if it is in a separate file."},
+    "sni": {"metavar": "NAME", "help": "The name in the nodes' certificates. Default: their host names."},
+}
+
+
+def tls_options(command: Any) -> Any:
+    """Add the options to a command."""
+
+    def keep(context: click.Context, option: click.Parameter, value: object) -> None:
+        context.meta.setdefault(_OPTIONS, {})[option.name] = value
+
+    for name, details in reversed(_DECLARED.items()):
+        variable = f"REDRAFT_{name.upper()}"
+        add = click.option(  # eager, as the default of --at depends on them
+            f"--{name}", envvar=variable, expose_value=False, is_eager=True, callback=keep, **details
+        )
+        command = add(command)
+    return command
+
+
+def has_tls_options() -> bool:
+    """Whether the running command was given any of the options."""
+    return any(_given().values())
+
+
+def uses_tls() -> bool:
+    """Whether the running command connects with TLS."""
+    node = own_node()
+    return has_tls_options() or (node is not None and needs_tls(node))
+
+
+def client_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
+    """Return the TLS context of a client with these files; raises ConfigError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if cacert:
+        load_authorities(context, cacert)
+    else:
+        context.load_default_certs()
+    if cert:
+        load_certificate(context, cert, key, "")
+    return context
+
+
+def given_context() -> ssl.SSLContext | None:
+    """Return the TLS context of the running command, None without TLS; raises ConfigError."""
+    if not uses_tls():
+        return None
+    given, node = _given(), own_node()
+    if node is not None and node.tls_port and not (given["cacert"] or given["cert"] or given["sni"]):
+        return node_context(node)
+    return client_context(given["cacert"], given["cert"], given["key"])
+
+
+def given_server_name() -> str | None:
+    """Return the running command's `--sni`."""
+    return _given().get("sni")
+
+
+async def open_stream(host: str, port: int) -> trio.abc.Stream:
+    """Connect as the running command's options say; raises OSError or ConfigError."""
+    context = given_context()
+    stream = await trio.open_tcp_stream(host, port)
+    if context is None:
+        return stream
+    try:
+        return trio.SSLStream(
+            stream, context, server_hostname=given_server_name() or host, https_compatible=True
+        )
+    except ValueError:
+        await stream.aclose()
+        raise click.BadParameter("it is not a host name", param_hint="--sni") from None
+
+
+def _given() -> dict[str, Any]:
+    context = click.get_current_context(silent=True)
+    return dict(context.meta.get(_OPTIONS, {})) if context is not None else {}

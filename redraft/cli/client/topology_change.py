@@ -1,0 +1,136 @@
+"""Sends a change of the topology to a node, and waits until it has taken effect.
+
+A change can need a node that is down.  The cluster waits for it without end, or until the controller takes
+another one; who waits for the cluster is told, and ends some time (`StallCheck`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+
+import trio
+
+from redraft.base.address import Address
+from redraft.base.errors import RedraftError
+from redraft.base.progress import BYTES, Countdown
+from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
+from redraft.cli.client.progress import Progress
+from redraft.cli.client.status_report import GroupRow, Report, fetch_report, merge_with_others
+
+POLL_S = 0.5
+MERGE_S = 2.0
+"""How often the other nodes are asked too: only the leaders know how far their snapshots are."""
+REPORT_TIMEOUT_S = 5.0
+SILENT_S = 15.0
+"""How long the node may not answer before waiting is given up."""
+
+
+class ChangeRefusedError(RedraftError):
+    """The cluster has refused a change, or it was cancelled; the message says why."""
+
+
+class ChangeStalledError(RedraftError):
+    """A change gets no further, because a node does not answer; it goes on by itself."""
+
+
+class StallCheck:
+    """Ends the wait for a change that gets no further while a node does not answer."""
+
+    def __init__(self, stall_s: float) -> None:
+        self._stall_s = stall_s
+        self._progress: object = None
+        self._moved_s = trio.current_time()
+
+    def check(self, report: Report, waits_for: str, progress: object) -> str:
+        """Return what the change waits for, with the nodes that don't answer; raises ChangeStalledError."""
+        silent = silent_nodes(report)
+        now_s = trio.current_time()
+        if not silent or progress != self._progress:
+            self._progress, self._moved_s = progress, now_s
+        if not silent:
+            return waits_for
+        numbers = ", ".join(map(str, silent))
+        if len(silent) == 1:
+            text, them = f"{waits_for} (node {numbers} does not answer)", "that node"
+        else:
+            text, them = f"{waits_for} (nodes {numbers} do not answer)", "those nodes"
+        if now_s - self._moved_s >= self._stall_s:
+            raise ChangeStalledError(
+                f"Nothing has moved for {self._stall_s:g} s: {text}. The change continues in the "
+                f"background: start {them}, or remove any node that is lost for good (`redraft node "
+                "remove`)."
+            )
+        return text
+
+
+def silent_nodes(report: Report) -> list[int]:
+    """Return the nodes that should answer, and don't."""
+    return [row.id for row in report.nodes if not row.alive and not row.leaving]
+
+
+async def submit(address: Address, timeout_s: float, *words: str) -> int:
+    """Send `REDRAFT WORDS...` to a node and return the answer: an id, or the topology's epoch.
+
+    Raises ChangeRefusedError or NoAnswerError.
+    """
+    reply = await send_command(address, timeout_s, "REDRAFT", *words)
+    if isinstance(reply, Exception):
+        raise ChangeRefusedError(str(reply).removeprefix("ERR "))
+    return reply if isinstance(reply, int) else 0
+
+
+async def wait_for_change(
+    address: Address,
+    epoch: int,
+    pending: Callable[[Report], str],
+    *,
+    stall_s: float,
+    concerns: Callable[[GroupRow], bool] = lambda group: group.reconfiguring,
+    removed: Collection[int] = (),
+) -> None:
+    """Poll a node's reports until nothing is pending; print to stderr what is, when that changes.
+
+    Reports of a topology older than `epoch` are ignored, as they don't have the change yet.  If the polled
+    node is one of `removed`, it stops when the change is done, so no answer means done; of a machine, the
+    last process must have closed the port.  Raises NoAnswerError if another node does not answer for
+    SILENT_S, and ChangeStalledError.  `concerns` tells the groups that are still to move, for the progress.
+    """
+    stall, countdown = StallCheck(stall_s), Countdown()
+    printed, polled_node = "", 0
+    answered_s = merged_s = trio.current_time()
+    merged: Report | None = None
+    with Progress("moving", unit=BYTES) as progress:
+        while True:
+            try:
+                report = await fetch_report(address, REPORT_TIMEOUT_S)
+            except NoAnswerError as error:
+                if polled_node in removed and (len(removed) == 1 or isinstance(error, NotRunningError)):
+                    return
+                if trio.current_time() - answered_s > SILENT_S:
+                    raise
+            else:
+                polled_node, answered_s = report.node, trio.current_time()
+                text = pending(report)
+                if report.epoch >= epoch and not text:
+                    return
+                if text and (silent_nodes(report) or answered_s - merged_s >= MERGE_S):
+                    merged, merged_s = await merge_with_others(report), answered_s
+                    done, total = countdown.count(bytes_to_move(filter(concerns, merged.groups)))
+                    if total:
+                        progress.update(done, total)
+                if text:
+                    sent = [group.snapshot_sending for group in merged.groups] if merged else []
+                    text = stall.check(report, text, (text, sent))
+                if text and text != printed:
+                    progress.say(f"waiting: {text}")
+                printed = text
+            await trio.sleep(POLL_S)
+
+
+def bytes_to_move(groups: Iterable[GroupRow]) -> int:
+    """Return the size of groups, less the share of each that its slowest new replica has got."""
+    rest = 0.0
+    for group in groups:
+        shares = (done / total for done, total in group.snapshot_sending.values() if total)
+        rest += group.stored_bytes * (1 - min(1.0, min(shares, default=0.0)))
+    return round(rest)

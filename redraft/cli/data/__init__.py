@@ -1,0 +1,1 @@
+"""The subcommands that back up, restore, import, export and verify data."""

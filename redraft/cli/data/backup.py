@@ -1,0 +1,263 @@
+"""`redraft backup`, `redraft backup verify` and `redraft restore`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+import click
+
+from redraft.base.plurals import counted
+from redraft.base.units import format_size
+from redraft.cli.client.endpoint import node_endpoint
+from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.options import at_option, timeout_option
+from redraft.cli.client.progress import Progress
+from redraft.storage.archive.reader import Archive
+from redraft.tools.backup.chain import Chain, Link
+from redraft.tools.backup.download import InterruptedBackupError, take_backup
+from redraft.tools.backup.manifest import BackupError, show_time
+from redraft.tools.backup.point_in_time import Replay
+from redraft.tools.backup.restore import check_is_empty, check_restorable, restore
+from redraft.tools.backup.rotation import rotate_backups
+from redraft.tools.backup.state import BackupState, open_backup
+from redraft.tools.transfer.client import Client
+from redraft.tools.transfer.reporter import Reporter
+
+LATEST: Final = "latest"
+
+_REPORTER: Final = Reporter(click.echo, Progress)
+_DIRECTORY: Final = LocalPath(file_okay=False)
+_archive_option = click.option(
+    "--archive",
+    "archives",
+    type=_DIRECTORY,
+    multiple=True,
+    metavar="DIR",
+    help="The nodes' archive directory. Repeat the option if each node has its own.",
+)
+work_dir_option = click.option(
+    "--work-dir",
+    type=_DIRECTORY,
+    metavar="DIR",
+    help="Unpack the keys into temporary files here.  [default: TMPDIR or /var/tmp, if they are too many "
+    "for memory]",
+)
+_parents_option = click.option(
+    "--parents",
+    type=_DIRECTORY,
+    multiple=True,
+    metavar="DIR",
+    help="Where to look for parent backups that have moved: a backup or a directory of backups. Can be "
+    "repeated.",
+)
+
+
+class _WithDefault(click.Group):
+    """`redraft backup DIR` is short for `redraft backup save DIR`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args and args[0] not in (*self.commands, *ctx.help_option_names):
+            args = ["save", *args]
+        return super().parse_args(ctx, args)
+
+
+@click.group(cls=_WithDefault)
+def backup() -> None:
+    """Back up a running cluster, or verify a backup.
+
+    \b
+    redraft backup DIR --at HOST:PORT    short for: redraft backup save DIR ...
+    redraft backup DIR --since EARLIER   store only what has changed
+    redraft backup rotate DIR --keep 7   for cron: add one, delete the oldest
+    redraft backup verify DIR
+    """
+
+
+@backup.command()
+@click.argument("directory", type=_DIRECTORY)
+@click.option(
+    "--since",
+    type=_DIRECTORY,
+    metavar="EARLIER",
+    help="Store only what has changed since the backup EARLIER. A restore then needs both.",
+)
+@_parents_option
+@at_option
+@timeout_option(60.0)
+def save(directory: Path, since: Path | None, parents: Sequence[Path], at: str, timeout_s: float) -> None:
+    """Write a consistent backup of the whole cluster to a new directory.
+
+    The cluster keeps serving clients. To resume an interrupted backup, run the same command again.
+    """
+    endpoint = node_endpoint(at, timeout_s)
+    with file_errors(directory):
+        earlier = _chain(since, parents) if since else None
+        try:
+            with Progress("backup") as progress:
+                manifest = take_backup(endpoint, directory, progress.update, since=earlier)
+        except InterruptedBackupError as error:
+            raise BackupError(f"{error.cause} Run the same command again to resume this backup.") from None
+        size = sum((directory / name).stat().st_size for name in manifest.files)
+    click.echo(
+        f"Backed up the cluster as of {show_time(manifest.unix_ms)} to {directory}: {format_size(size)}."
+    )
+    if earlier:
+        _say_needed(earlier.links)
+
+
+@backup.command()
+@click.argument("directory", type=_DIRECTORY)
+@click.option(
+    "--keep", type=click.IntRange(min=1), required=True, metavar="N", help="How many backups to keep."
+)
+@at_option
+@work_dir_option
+@timeout_option(60.0)
+def rotate(directory: Path, keep: int, at: str, work_dir: Path | None, timeout_s: float) -> None:
+    """Add a full backup to a directory of backups, verify it, and then delete the oldest ones.
+
+    Each backup is named after its time. Renamed backups and those of other clusters are never deleted.
+    """
+    endpoint = node_endpoint(at, timeout_s)
+
+    def take(place: Path) -> None:
+        try:
+            with Progress("backup") as progress:
+                take_backup(endpoint, place, progress.update)
+        except InterruptedBackupError as error:
+            raise BackupError(
+                f"{error.cause} No backup was added, and the next run starts a new one."
+            ) from None
+        with open_backup(_chain(place, ()), work_dir) as state:
+            _verify(state)
+
+    with file_errors(directory):
+        added, deleted = rotate_backups(directory, keep, take)
+    click.echo(f"Backed up the cluster to {added}.")
+    for each in deleted:
+        click.echo(f"Deleted {each}.")
+
+
+def _verify(state: BackupState) -> None:
+    count = check_restorable(state, _REPORTER)
+    click.echo(f"The backup as of {show_time(state.unix_ms)} is intact: {counted(count, 'key')}.")
+
+
+def _chain(directory: Path, parents: Sequence[Path]) -> Chain:
+    return Chain(directory, parents, _REPORTER)
+
+
+def _say_needed(links: Sequence[Link]) -> None:
+    click.echo(f"It is incremental and needs {', '.join(str(link.directory) for link in links)}.")
+
+
+@backup.command()
+@click.argument("directory", type=_DIRECTORY)
+@_parents_option
+@_archive_option
+@work_dir_option
+def verify(directory: Path, parents: Sequence[Path], archives: Sequence[Path], work_dir: Path | None) -> None:
+    """Check a backup and rehearse the restore of every key in it, without a cluster.
+
+    With --archive, also report the latest time that can be restored. Exits with 1 if a file is damaged, a
+    key can't be restored, or the archive has a hole.
+    """
+    with file_errors(directory), open_backup(chain := _chain(directory, parents), work_dir) as state:
+        _verify(state)
+        if chain.links[1:]:
+            _say_needed(chain.links[1:])
+        if archives:
+            archive = _replay(state, archives, None)
+            check_restorable(state, _REPORTER)
+            click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
+            if archive.damage:
+                raise BackupError("The archive has damaged files: take a new backup.")
+
+
+def parse_time(text: str) -> int | None:
+    """Return the Unix time in milliseconds; None for `latest`."""
+    if text.lower() == LATEST:
+        return None
+    try:
+        if re.fullmatch(r"@?\d{10}(\.\d+)?", text):
+            return round(float(text.lstrip("@")) * 1000)
+        return round(datetime.fromisoformat(text.upper().replace(" UTC", "Z")).timestamp() * 1000)
+    except (ValueError, OverflowError):
+        message = f"{text!r} is not a time such as 2026-03-01T14:30:00Z, a Unix time in seconds, or {LATEST}"
+        raise click.BadParameter(message, param_hint="--to") from None
+
+
+@click.command("restore")
+@click.argument("directory", type=_DIRECTORY)
+@at_option
+@click.option(
+    "--to",
+    metavar="TIME",
+    help="Restore to this time after the backup: ISO 8601 (local time if it has no zone), Unix seconds, or "
+    "`latest`. Needs --archive.",
+)
+@_parents_option
+@_archive_option
+@click.option("--flush", is_flag=True, help="Delete all keys and functions in the cluster first.")
+@click.option("--data-only", is_flag=True, help="Leave the cluster's users and settings as they are.")
+@work_dir_option
+@timeout_option(60.0)
+def restore_command(
+    directory: Path,
+    at: str,
+    to: str | None,
+    parents: Sequence[Path],
+    archives: Sequence[Path],
+    flush: bool,
+    data_only: bool,
+    work_dir: Path | None,
+    timeout_s: float,
+) -> None:
+    """Restore a backup into a new cluster.
+
+    The cluster can have any number of nodes and groups, and any engine. Nothing is written to it until the
+    backup and the archive have been checked.
+    """
+    if (to is None) != (not archives):
+        raise click.UsageError(
+            f"--to and --archive must be used together; `--to {LATEST}` uses the whole archive."
+        )
+    to_ms = None if to is None else parse_time(to)
+    endpoint = node_endpoint(at, timeout_s)
+    with Client(endpoint) as client:
+        if not flush:
+            check_is_empty(client)
+    with file_errors(directory), open_backup(_chain(directory, parents), work_dir) as state:
+        if archives:
+            _replay(state, archives, to_ms)
+        count = restore(state, endpoint, flushes=flush, with_configuration=not data_only, reporter=_REPORTER)
+        click.echo(f"Restored {counted(count, 'key')} as of {show_time(state.unix_ms)}.")
+        if state.topology.acl.version and not data_only:
+            click.echo("The backup's users were restored too; ACL LIST shows all users.")
+
+
+def _replay(state: BackupState, directories: Sequence[Path], to_ms: int | None) -> Archive:
+    archive = Archive(directories, state.manifest.cluster_id, state.manifest.indexes)
+    for sentence in archive.damage.values():
+        click.echo(sentence, err=True)
+    replay, from_ms = Replay(state, archive), state.unix_ms
+    with Progress("replay", to_ms and (to_ms - from_ms) // 1000, "seconds of log") as progress:
+        replay.advance(to_ms, lambda unix_ms: progress.update((unix_ms - from_ms) // 1000))
+    replay.settle()
+    return archive
+
+
+@contextmanager
+def file_errors(directory: Path) -> Iterator[None]:
+    """Turn failures of files and of memory into sentences."""
+    try:
+        yield
+    except OSError as error:
+        raise BackupError(f"{error.filename or directory}: {error.strerror or error}.") from None
+    except MemoryError:
+        raise BackupError("The backup's keys do not fit in memory: use --work-dir.") from None

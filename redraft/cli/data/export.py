@@ -1,0 +1,64 @@
+"""`redraft export`: writes a cluster's keys and functions, as of one instant, to an RDB file."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+
+import click
+
+from redraft.base.plurals import counted
+from redraft.base.units import format_size
+from redraft.cli.client.endpoint import node_endpoint
+from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.options import at_option, timeout_option
+from redraft.cli.client.progress import Progress
+from redraft.cli.data.backup import file_errors, work_dir_option
+from redraft.commands.generic.dialects import Dialect
+from redraft.storage.engine.disk_store import fsync_path
+from redraft.tools.backup.export import export
+from redraft.tools.transfer.client import TransferError
+from redraft.tools.transfer.reporter import Reporter
+
+
+@click.command("export")
+@click.argument("file", type=LocalPath(dir_okay=False))
+@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@click.option(
+    "--for",
+    "dialect",
+    type=click.Choice([Dialect.REDIS.value, Dialect.VALKEY.value]),
+    default=Dialect.REDIS.value,
+    show_default=True,
+    help="The server that will load the file. This matters only for hashes with expiring fields.",
+)
+@work_dir_option
+@at_option
+@timeout_option(60.0)
+def export_command(
+    file: Path, force: bool, dialect: str, work_dir: Path | None, at: str, timeout_s: float
+) -> None:
+    """Write all keys and functions to an RDB file.
+
+    The file reflects a single instant, and the cluster keeps serving clients. Redis 7.0 and later, and
+    Valkey, can load it. Hashes with expiring fields need Redis 7.4 or Valkey 9, and JSON and Bloom filters
+    need modules.
+    """
+    endpoint = node_endpoint(at, timeout_s)
+    with file_errors(file):
+        if str(file) == "-" or (file.exists() and not file.is_file()):
+            raise TransferError("FILE must be a regular file; `redis-cli --rdb -` writes to a pipe.")
+        if file.exists() and not force:
+            raise TransferError(f"{file} exists: choose another file, or replace it with --force.")
+        final = file.resolve()
+        if not final.parent.is_dir():
+            raise TransferError(f"The directory {final.parent} does not exist.")
+        with tempfile.TemporaryDirectory(prefix="redraft-export-", dir=final.parent) as directory:
+            written = Path(directory, "dump.rdb")
+            count = export(
+                endpoint, written, Reporter(click.echo, Progress), work_dir, dialect=Dialect(dialect)
+            )
+            fsync_path(written)
+            written.replace(final)
+        fsync_path(final.parent)
+        click.echo(f"Exported {counted(count, 'key')} to {file}: {format_size(final.stat().st_size)}.")

@@ -1,0 +1,1 @@
+"""The subcommands that run nodes: `redraft server`, its supervisor, and `redraft local`."""

@@ -1,0 +1,266 @@
+"""`redraft local`: runs a whole cluster on this machine, in the foreground.
+
+`LocalCluster` starts the nodes, reports what happens to them, and stops them.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+
+import click
+import trio
+from rich.console import Console
+
+from redraft.base.config_loader import settings_in_file
+from redraft.base.errors import ConfigError
+from redraft.base.settings import SETTING_BY_NAME
+from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.status_changes import StatusChanges
+from redraft.cli.serve.local_directory import OWN_SETTINGS, PORT_SETTINGS, LocalDirectory, ignored_variables
+from redraft.cli.serve.local_view import LocalView
+from redraft.cli.serve.node_process import NodeProcess, node_command
+from redraft.cli.serve.port_checks import check_ports
+from redraft.cli.serve.process_end import describe_exit
+
+START_POLL_S = 0.05
+CHANGES_POLL_S = 1.0
+SLOW_START_S = 15.0
+SETTLE_S = 5.0  # after the start, leaders spread over the nodes; these changes are not reported
+STOP_S = 20.0
+DOUBLE_SIGNAL_S = 0.5  # a terminal and a supervisor may both pass on the same Ctrl-C
+
+
+@click.command()
+@click.option("--nodes", type=int, metavar="N", help="The number of nodes.  [default: 3]")
+@click.option(
+    "--groups",
+    type=int,
+    metavar="N",
+    envvar="REDRAFT_GROUPS",
+    help="The initial number of Raft groups.  [default: 3]",
+)
+@click.option(
+    "--port",
+    type=int,
+    metavar="PORT",
+    help="The client port of the first node; the others use the next ones.  [default: 6379]",
+)
+@click.option(
+    "--http-port",
+    type=int,
+    metavar="PORT",
+    envvar="REDRAFT_HTTP_PORT",
+    help="Serve the web page and metrics: the first node on this port, the others on the next ones.",
+)
+@click.option(
+    "--dir",
+    "path",
+    type=LocalPath(),
+    metavar="DIR",
+    default=Path("redraft-data"),
+    help="The directory for data, logs and the cluster secret.  [default: ./redraft-data]",
+)
+@click.option(
+    "--engine",
+    metavar="|".join(SETTING_BY_NAME["engine"].choices),
+    envvar="REDRAFT_ENGINE",
+    help="The storage engine.  [default: hash]",
+)
+@click.option(
+    "--config",
+    "config_file",
+    type=LocalPath(dir_okay=False),
+    metavar="FILE",
+    envvar="REDRAFT_CONFIG",
+    help="A TOML file with other settings for all nodes.",
+)
+def local(path: Path, config_file: Path | None, http_port: int | None, **flags: int | str | None) -> int:
+    """Run a whole cluster on this machine, in the foreground. Stop it with Ctrl-C.
+
+    If you start it again with the same directory, it keeps its data. To change other settings, use
+    --config or REDRAFT_* variables (docs/reference/configuration.md).
+    """
+    extra = _extra_settings(config_file)
+    for variable in ignored_variables():
+        click.echo(f"Ignoring {variable}: `redraft local` chooses this setting.", err=True)
+    if http_port is not None:
+        extra["http_port"] = http_port
+    if flags["engine"] is not None:
+        flags["engine"] = SETTING_BY_NAME["engine"].read(flags["engine"])
+    directory = LocalDirectory.open(path, flags)
+    try:
+        configs = directory.configs(extra)
+        check_ports(configs, "choose another one with --port")
+        directory.save(extra)
+        cluster = LocalCluster(directory, Console(), node_command(), configs[0].http_port)
+        return trio.run(cluster.run)
+    finally:
+        directory.close()
+
+
+def _extra_settings(config_file: Path | None) -> dict[str, object]:
+    if config_file is None:
+        return {}
+    values = settings_in_file(config_file)
+    if "requirepass" in values:
+        raise ConfigError(
+            f"{config_file} sets requirepass, which would be copied to each node's settings: "
+            "use requirepass_file or REDRAFT_REQUIREPASS."
+        )
+    for name in values:
+        if name in OWN_SETTINGS or name in PORT_SETTINGS or SETTING_BY_NAME[name].secret:
+            raise ConfigError(
+                f"{config_file} sets {name}, which `redraft local` sets itself: remove it from the file."
+            )
+    return values
+
+
+class LocalCluster:
+    """The nodes of one `redraft local`."""
+
+    def __init__(
+        self, directory: LocalDirectory, console: Console, command: Sequence[str], http_port: int = 0
+    ) -> None:
+        self._directory = directory
+        self._command = command
+        self._view = LocalView(console, directory, http_port)
+        self.nodes = [
+            NodeProcess(
+                number,
+                address,
+                directory.log_of(number),
+                directory.settings_of(number),
+                directory.data_of(number),
+            )
+            for number, address in enumerate(directory.shape.addresses, start=1)
+        ]
+        self._up = False
+        self._stopping = False
+        self._stopping_since = 0.0
+        self._ended = trio.Event()  # every process has ended
+        self._exit_code = 0
+
+    async def run(self) -> int:
+        """Run until all nodes have stopped or died; return the exit code."""
+        try:
+            await self._run_nodes()
+        finally:
+            for node in self.nodes:
+                node.kill()
+        self._view.finish_table(self.nodes)
+        if self._exit_code == 0:
+            self._view.print(
+                f"Stopped. The data is in {self._directory.path}; run the same command to continue."
+            )
+        else:
+            self._view.print("All nodes have exited.")
+        return self._exit_code
+
+    async def _run_nodes(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._forward_signals)
+            for node in self.nodes:
+                await node.start(self._command)
+                nursery.start_soon(self._watch, node)
+            self._view.start(self.nodes)
+            nursery.start_soon(self._report)
+            await self._ended.wait()
+            nursery.cancel_scope.cancel()
+
+    async def _watch(self, node: NodeProcess) -> None:
+        """Wait for a node's process to end, and report it; when the last one ends, so does the cluster."""
+        code = await node.wait()
+        if not self._stopping:
+            self._report_death(node, code)
+        elif code != 0:
+            self._view.event(
+                f"Node {node.number} did not stop cleanly ({describe_exit(code)}); see {node.log}", "red"
+            )
+        if not any(each.running for each in self.nodes):
+            self._exit_code = self._exit_code if self._stopping else 1
+            self._ended.set()
+
+    def _report_death(self, node: NodeProcess, code: int) -> None:
+        self._view.finish_table(self.nodes)
+        last_line = node.last_log_line() if code >= 0 else ""
+        self._view.event(f"Node {node.number} has exited ({describe_exit(code)}); see {node.log}", "bold red")
+        if last_line:
+            self._view.print(f"          {last_line}")
+        if self._up:
+            self._view.print(f"          Start it again with: redraft server --config {node.settings}")
+        else:
+            self._exit_code = 1
+            self._stop_nodes()
+
+    async def _report(self) -> None:
+        """Show the nodes until all are ready, and then what changes."""
+        with trio.move_on_after(SLOW_START_S) as patience:
+            await self._until_ready()
+        if patience.cancelled_caught:
+            logs = ", ".join(str(node.log) for node in self.nodes if not node.ready)
+            self._view.finish_table(self.nodes)
+            self._view.event(f"Startup is taking longer than usual; see {logs}", "yellow")
+            await self._until_ready()
+        if self._stopping:
+            return
+        self._up = True
+        self._view.finish_table(self.nodes)
+        self._view.banner(self.nodes)
+        await self._report_changes()
+
+    async def _until_ready(self) -> None:
+        while not self._stopping:
+            async with trio.open_nursery() as nursery:
+                for node in self.nodes:
+                    if node.running:
+                        nursery.start_soon(node.update_report)
+            self._view.update(self.nodes)
+            if all(node.ready for node in self.nodes):
+                return
+            await trio.sleep(START_POLL_S)
+
+    async def _report_changes(self) -> None:
+        """Poll one node's reports, and show what has changed."""
+        changes = StatusChanges()
+        settled_at = trio.current_time() + SETTLE_S
+        while not self._stopping:
+            node = next((each for each in self.nodes if each.running), None)
+            if node is not None:
+                await node.update_report()
+                sentences = changes.update(node.report) if node.report is not None else []
+                if not self._stopping and trio.current_time() > settled_at:
+                    for sentence in sentences:
+                        self._view.event(sentence)
+            await trio.sleep(CHANGES_POLL_S)
+
+    async def _forward_signals(self) -> None:
+        """Stop all nodes cleanly at the first signal, kill them at the second."""
+        with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
+            async with trio.open_nursery() as nursery:
+                async for _ in signals:
+                    if self._stopping:
+                        if trio.current_time() - self._stopping_since > DOUBLE_SIGNAL_S:
+                            self._kill_nodes("Second signal: killing the nodes.")
+                    else:
+                        self._view.finish_table(self.nodes)
+                        self._view.event("Stopping the nodes. Press Ctrl-C again to kill them.")
+                        self._stop_nodes()
+                        nursery.start_soon(self._kill_late)
+
+    def _stop_nodes(self) -> None:
+        self._stopping = True
+        self._stopping_since = trio.current_time()
+        for node in self.nodes:
+            node.signal(signal.SIGTERM)
+
+    async def _kill_late(self) -> None:
+        await trio.sleep(STOP_S)
+        self._kill_nodes(f"The nodes did not stop within {STOP_S:g} s: killing them.")
+
+    def _kill_nodes(self, reason: str) -> None:
+        self._exit_code = 1
+        self._view.event(reason, "red")
+        for node in self.nodes:
+            node.signal(signal.SIGKILL)

@@ -1,0 +1,140 @@
+"""The output of `redraft local`: the nodes while they start, a banner, then one line for each event.
+
+On a terminal the nodes are shown in a table that is redrawn until all are ready.  Elsewhere (a pipe, a file)
+every change of a node's state is a line.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from rich.box import ROUNDED
+from rich.console import Console, Group
+from rich.live import Live
+from rich.panel import Panel
+from rich.spinner import Spinner
+from rich.table import Table
+from rich.text import Text
+
+from redraft import __version__
+from redraft.accel.native import PURE_REASON
+from redraft.base.plurals import counted, plural
+from redraft.cli.client.status_view import format_numbers
+from redraft.cli.serve.local_directory import LocalDirectory
+from redraft.cli.serve.node_process import NodeProcess
+
+STYLES = {"ready": "green", "starting": "dim"}
+
+
+class LocalView:
+    """Writes to the terminal, or file, of one `redraft local`."""
+
+    def __init__(self, console: Console, directory: LocalDirectory, http_port: int = 0) -> None:
+        self._url = f"http://127.0.0.1:{http_port}/" if http_port else ""
+        self._console = console
+        self._directory = directory
+        self._shown: dict[int, str] = {}
+        self._live: Live | None = None
+
+    def start(self, nodes: Sequence[NodeProcess]) -> None:
+        """Print what is started, and show the state of the nodes from now on."""
+        shape = self._directory.shape
+        action = "Starting a new cluster" if self._directory.new else "Restarting the cluster"
+        self._line(
+            Text.assemble(
+                ("redraft ", "bold"),
+                (__version__, "bold"),
+                f"  {action} in {self._directory.path}: ",
+                f"{counted(shape.nodes, 'node')}, {counted(shape.groups, 'initial group')}, ",
+                f"engine {shape.engine}",
+            )
+        )
+        if PURE_REASON:
+            self._line(
+                Text(f"The nodes run in pure Python, about four times slower: {PURE_REASON}", "yellow")
+            )
+        if self._console.is_terminal:
+            self._live = Live(self._table(nodes), console=self._console, auto_refresh=False, transient=True)
+            self._live.start()
+
+    def update(self, nodes: Sequence[NodeProcess]) -> None:
+        """Show the present state of the nodes."""
+        if self._live is not None:
+            self._live.update(self._table(nodes), refresh=True)
+            return
+        for node in nodes:
+            state = node.state()
+            if self._shown.get(node.number) != state:
+                self._shown[node.number] = state
+                self._line(Text(f"node {node.number}  {node.address.client}  {state}"))
+
+    def finish_table(self, nodes: Sequence[NodeProcess]) -> None:
+        """Draw the table of nodes for the last time, if it is still redrawn."""
+        if self._live is not None:
+            self._live.update(Text(""), refresh=True)
+            self._live.stop()
+            self._live = None
+            self._console.print(self._table(nodes))
+
+    def banner(self, nodes: Sequence[NodeProcess]) -> None:
+        """Print how to use the cluster."""
+        shape = self._directory.shape
+        port = shape.port
+        at = "" if port == 6379 else f" --at 127.0.0.1:{port}"
+        rows = [
+            (f"redis-cli -p {port}", "connect; every node serves the whole cluster"),
+            (f"redis.Redis(port={port})", "the same from Python; any Redis client works"),
+            (f"redraft status{at}", "show nodes, groups, leaders, lag"),
+            (f"redraft top{at}", "watch it live" + ("" if self._url else "; --http-port adds a web page")),
+        ]
+        if self._url:
+            rows.append((self._url, "the same in a browser; /metrics for Prometheus"))
+        if shape.nodes > 2:
+            rows.append((f"kill -9 {nodes[1].pid}", "crash node 2; no acknowledged write is lost"))
+        rows.append(("Ctrl-C", "stop; the same command restarts it"))
+        if not self._console.is_terminal:
+            self._line(Text(f"The cluster is up: redis-cli -p {port}, redraft status{at}"))
+            if self._url:
+                self._line(Text(f"Web page: {self._url}  metrics: {self._url}metrics"))
+            return
+        grid = Table.grid(padding=(0, 3))
+        for command, meaning in rows:
+            grid.add_row(Text(command, style="bold cyan"), Text(meaning))
+        self._console.print(
+            Panel(grid, title="[bold green]The cluster is up[/]", box=ROUNDED, padding=(1, 2), expand=False)
+        )
+
+    def event(self, sentence: str, style: str = "") -> None:
+        """Print an event with the time."""
+        moment = datetime.now().astimezone().strftime("%H:%M:%S")
+        self._line(Text.assemble((f"{moment}  ", "dim"), (sentence, style)))
+
+    def print(self, sentence: str) -> None:
+        """Print a line without the time."""
+        self._line(Text(sentence))
+
+    def _line(self, text: Text) -> None:
+        self._console.print(text, soft_wrap=True)
+
+    def _table(self, nodes: Sequence[NodeProcess]) -> Group:
+        table = Table.grid(padding=(0, 2))
+        for node in nodes:
+            state = node.state()
+            style = STYLES.get(state, "red" if node.exit_code is not None else "yellow")
+            waiting = node.running and not node.ready
+            leads = [] if node.report is None else _led_by(node)
+            table.add_row(
+                Spinner("dots", style=style) if waiting else Text("●", style=style),
+                Text(f"node {node.number}", style="bold"),
+                node.address.client,
+                Text(state, style=style),
+                Text(f"leads {plural(len(leads), 'group')} {format_numbers(leads)}" if leads else ""),
+                Text(f"pid {node.pid}  log {node.log}", style="dim"),
+            )
+        return Group(Text(""), table, Text(""))
+
+
+def _led_by(node: NodeProcess) -> list[int]:
+    assert node.report is not None
+    return [group.id for group in node.report.groups if group.role == "leader"]

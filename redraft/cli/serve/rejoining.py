@@ -1,0 +1,96 @@
+"""Decides when a node with `auto_join` gives up its identity, and comes back as a new node.
+
+It does if its directory was restored from an older copy, or if its removal began before this start.  A node
+that is removed while it runs as a full member stops instead, for somebody wants it gone; its next start joins
+again.  The old files are set aside (`DataDirectory.retire`), and deleted once the cluster has admitted the
+new node.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from redraft.base.config import Config
+from redraft.base.errors import DirectoryError, RedraftError, RemovedError, reason_of
+from redraft.node.startup.data_directory import DataDirectory, describe_failure
+from redraft.node.transport.handshake import Refusal, RefusalKind, RemoteRefusalError
+from redraft.replica.topology_applier import TopologyRequest
+from redraft.topology.state import Forget
+
+if TYPE_CHECKING:
+    from redraft.node.node import Node
+
+POLL_S: Final = 0.05
+ASK_EPOCH: Final = Forget(0)
+"""There is no node 0, so this command changes nothing, and is answered with the current epoch."""
+
+log = logging.getLogger("redraft.node")
+
+
+class RetiredError(RedraftError):
+    """A supervised process has set its directory aside, and needs its supervisor to join again."""
+
+    exit_code = 0
+
+
+class Rejoining:
+    """What one run of a node knows about its membership."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._was_full_member = False
+
+    @contextmanager
+    def open_directory(self) -> Iterator[DataDirectory]:
+        """Open the node's directory, unless it knows already that the cluster would not take it back."""
+        with closing(DataDirectory.open(self._config.dir)) as directory:
+            if self._config.auto_join:
+                self._check(directory)
+            yield directory
+
+    @staticmethod
+    def _check(directory: DataDirectory) -> None:
+        identity, topology = directory.identity, directory.topology
+        if identity.is_older_copy:
+            raise RemoteRefusalError(Refusal(RefusalKind.OLDER_COPY, "It was restored from an older copy."))
+        if identity.member_id and topology is not None and topology.was_removed(identity.member_id):
+            raise RemovedError(f"Node {identity.member_id} was removed from the cluster.")
+
+    async def watch(self, node: Node, wake: Callable[[], None]) -> None:
+        """Find out whether the node is a full member.  Its own copy of the topology may be outdated."""
+        send, replies = trio.open_memory_channel[bytes](1)
+        epoch: int | None = None
+        while epoch is None or node.topology.current.epoch < epoch:
+            await trio.sleep(POLL_S)
+            if epoch is None:
+                node.requests.submit(TopologyRequest(ASK_EPOCH, send.send_nowait))
+                wake()
+                reply = await replies.receive()
+                epoch = int(reply[1:]) if reply.startswith(b":") else None
+        own = node.topology.current.node(node.context.node_id)
+        self._was_full_member = own is not None and not own.leaving
+
+    def retire_after(self, error: Exception) -> bool:
+        """Set the node aside if it is to come back after this error.  Raises DirectoryError."""
+        config, reason = self._config, reason_of(error)
+        if not config.auto_join:
+            return False
+        is_surplus = 0 < config.processes <= config.process
+        if isinstance(reason, RemovedError) and not (self._was_full_member or is_surplus):
+            what = "was removed from the cluster"
+        elif isinstance(reason, RemoteRefusalError) and reason.kind == RefusalKind.OLDER_COPY:
+            what = "was restored from an older copy"
+        else:
+            return False
+        with closing(DataDirectory.open(config.dir)) as directory:
+            try:
+                kept = directory.retire()
+            except OSError as failure:
+                raise DirectoryError(describe_failure(config.dir, failure)) from failure
+        log.warning("this node %s: its files are now in %s, and it joins as a new node", what, kept)
+        return True

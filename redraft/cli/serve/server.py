@@ -1,0 +1,298 @@
+"""`redraft server`: runs one node in the foreground, or a supervisor with several (`cli.serve.supervisor`).
+
+Owns the process: signals, the limit of open files, logs and the exit code.  `redraft.cli.serve.wiring` builds
+the node.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import click
+import trio
+
+from redraft import __version__
+from redraft.accel.native import PURE_REASON
+from redraft.base.config import Config
+from redraft.base.config_loader import load_config, read_settings, unknown_variables
+from redraft.base.errors import ConfigError, DirectoryError, RemovedError, reason_of
+from redraft.base.limits import PORT_MAX
+from redraft.base.settings import SETTING_BY_NAME
+from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.options import SectionedCommand, setting_flags
+from redraft.cli.serve.free_ports import describe_ports, with_free_ports
+from redraft.cli.serve.local_directory import SHAPE_FILE
+from redraft.cli.serve.logs import reopen_log_file, start_logging
+from redraft.cli.serve.node_process import until_stdin_closes
+from redraft.cli.serve.port_checks import check_ports
+from redraft.cli.serve.rejoining import RetiredError
+from redraft.cli.serve.supervision import FAILED, REMOVED, RETIRED, SIGNALLED, Supervision
+from redraft.cli.serve.supervisor import supervise
+from redraft.cli.serve.wiring import serve
+from redraft.node.startup.data_directory import address_of, other_owner
+from redraft.node.startup.machine_directory import check_alone
+from redraft.node.transport.security import Security
+from redraft.server.ports import open_files
+
+_Watch = Callable[[trio.Event], Awaitable[None]]
+"""Sets the event when the process that started this one wants it to stop, or has ended."""
+_Serving = Callable[[], None]
+"""Is called once, when clients can connect."""
+
+log = logging.getLogger("redraft.server")
+
+
+@click.command(cls=SectionedCommand, params=setting_flags())
+@click.option(
+    "--config",
+    "config_file",
+    type=LocalPath(dir_okay=False),
+    metavar="FILE",
+    help="A TOML file or a redis.conf. REDRAFT_* variables and flags override it.",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(0, PORT_MAX),
+    metavar="PORT",
+    help="Replaces the port of --listen. With 0 the node chooses free ports, and prints them as JSON.",
+)
+@click.option("--stop-with-stdin", is_flag=True, hidden=True, help="Stop when standard input closes.")
+@click.option("--process", type=int, hidden=True, help="Run as this process of a supervisor.")
+@click.argument("file", required=False, type=LocalPath(dir_okay=False))
+def server(
+    file: Path | None,
+    config_file: Path | None,
+    port: int | None,
+    stop_with_stdin: bool,
+    process: int | None,
+    **flags: str | None,
+) -> int:
+    """Run a node in the foreground, or several with --processes. Stop it with SIGTERM or Ctrl-C.
+
+    Settings come from FILE (TOML or a redis.conf), environment variables (REDRAFT_LISTEN for --listen) and
+    flags. Variables override the file, and flags override both. Without --cluster or --join, the node forms
+    a one-node cluster. SIGHUP reopens the log file and reloads certificates, TLS settings and cluster
+    secrets.
+
+    \b
+    redraft server --listen 10.0.0.1:6379 --cluster 10.0.0.1:6379,10.0.0.2:6379,10.0.0.3:6379 \\
+        --dir /var/lib/redraft --cluster-secret-file /etc/redraft/secret
+    """
+    if file and config_file:
+        raise click.UsageError("Specify only one configuration file: FILE or --config.")
+    if process is not None:
+        return _run_supervised(Supervision(process))
+    config, flags, serving = _configure(flags, file or config_file, port)
+    load = partial(load_config, flags, file=file or config_file, environ=os.environ)
+    start_logging(config)
+    for note in config.notes:
+        log.warning("%s", note)
+    try:
+        if (config.dir / SHAPE_FILE).exists():
+            raise DirectoryError(
+                f"{config.dir} is a directory of `redraft local`: use that command, or choose another --dir."
+            )
+        if config.processes:
+            return _run_machine(config, flags, stop_with_stdin, serving)
+        check_alone(config.dir)
+        check_ports([config], "choose another address with --listen")
+        _run_node(config, load, _stop_with_stdin if stop_with_stdin else None, serving=serving)
+    except Exception as error:
+        reason, is_json = reason_of(error), config.log_format == "json"
+        if config.logfile or is_json:
+            log.error("%s", reason or "the node is exiting after an internal error", exc_info=reason is None)
+        if is_json and not config.logfile:  # stderr has nothing but JSON
+            raise click.exceptions.Exit(reason.exit_code if reason else 1) from None
+        raise
+    return 0
+
+
+def _configure(
+    flags: dict[str, str | None], file: Path | None, port: int | None
+) -> tuple[Config, dict[str, str | None], _Serving]:
+    """Return the configuration, flags that lead to the same ports again, and what to call once they are open.
+
+    Ports that are chosen here are held until the command ends.
+    """
+    settings = read_settings(flags, file=file, environ=os.environ, port=port)
+    listen = settings["listen"]
+    if listen.port:
+        return Config(**settings), flags | {"listen": str(listen)}, lambda: None
+    last = address_of(settings.get("dir", SETTING_BY_NAME["dir"].default))
+    config = click.get_current_context().with_resource(with_free_ports(settings, last))
+    names = ("listen", "advertise", "previous_address")
+    chosen = {name: SETTING_BY_NAME[name].show(getattr(config, name)) for name in names}
+    return config, flags | chosen, partial(_print_ports, config)
+
+
+def _print_ports(config: Config) -> None:
+    with suppress(OSError):  # nobody reads any more; the log names the ports too
+        os.write(sys.stdout.fileno(), f"{describe_ports(config)}\n".encode())
+
+
+def _run_machine(
+    config: Config, flags: Mapping[str, str | None], stop_with_stdin: bool, serving: _Serving
+) -> int:
+    Security(config)  # a mistake in the certificates is said once
+    with _sighup_held():
+        code = supervise(config, flags, stop_with_stdin=stop_with_stdin, serving=serving)
+    log.info("stopped")
+    return code
+
+
+def _run_supervised(supervision: Supervision) -> int:
+    """Run one process of a machine; why it ends goes to the log and to the supervisor."""
+    load = partial(supervision.load, os.environ)
+    try:
+        config = load()
+        start_logging(config)
+    except ConfigError as error:
+        supervision.say(FAILED, str(error))
+        return error.exit_code
+    try:
+        _run_node(config, load, supervision.obey, supervision)
+    except Exception as error:
+        reason = reason_of(error)
+        if isinstance(reason, RetiredError):
+            supervision.say(RETIRED)
+            return reason.exit_code
+        if isinstance(reason, RemovedError):
+            log.info("this process was removed from the cluster")
+            supervision.say(REMOVED)
+            return reason.exit_code
+        log.error("%s", reason or "the node is exiting after an internal error", exc_info=reason is None)
+        supervision.say(FAILED, str(reason or ""))
+        return 1
+    return 0
+
+
+def _run_node(
+    config: Config,
+    load: Callable[[], Config],
+    watch: _Watch | None,
+    supervision: Supervision | None = None,
+    serving: _Serving = lambda: None,
+) -> None:
+    with _sighup_held():
+        trio.run(_run, config, Security(config), load, watch, supervision, serving)
+    log.info("stopped")
+
+
+@contextmanager
+def _sighup_held() -> Iterator[None]:
+    signal.signal(signal.SIGHUP, lambda *_: None)  # SIG_IGN would drop one that `main` has held back
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+def _log_start(config: Config) -> None:
+    if config.process:  # what else there is to say, process 0 says
+        log.info("node %s, pid %d, data directory %s", config.own_address.client, os.getpid(), config.dir)
+        return
+    names = ", ".join(each.client for each in config.cluster)
+    log.info("redraft %s, pid %d, data directory %s", __version__, os.getpid(), config.dir.absolute())
+    if config.join:
+        log.info("node %s, join address %s", config.own_address.client, config.join.client)
+    else:
+        log.info("node %s, initial cluster %s", config.own_address.client, names)
+    for name in unknown_variables(os.environ):
+        log.warning("ignoring the environment variable %s: there is no such setting", name)
+    if owner := other_owner(config.dir):
+        log.warning(
+            "%s belongs to the user %s, who won't be able to use the files that root writes",
+            config.dir,
+            owner,
+        )
+    if PURE_REASON:
+        log.warning("running in pure Python, about four times slower: %s", PURE_REASON)
+    if not config.cluster_secret and config.listen.is_loopback:
+        log.warning("no cluster secret is set: the node can be reached from this machine only")
+
+
+def _with_possible_clients(config: Config) -> Config:
+    """Raise the limit of open files; lower `maxclients` to what it allows, as Redis does."""
+    open_files.raise_limit()
+    possible = open_files.clients_max() * max(1, config.processes)
+    if config.maxclients <= possible:
+        return config
+    log.warning(
+        "maxclients is reduced from %d to %d, because the open file limit is %d: raise it with ulimit -n",
+        config.maxclients,
+        possible,
+        open_files.limit(),
+    )
+    return config.changed(maxclients=possible)
+
+
+async def _run(
+    config: Config,
+    security: Security,
+    load: Callable[[], Config],
+    watch: _Watch | None,
+    supervision: Supervision | None,
+    serving: _Serving,
+) -> None:
+    stop = trio.Event()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(_stop_on_signal, stop, supervision)
+        _log_start(config)
+        await nursery.start(_reload_on_signal, security, load)
+        if watch is not None:
+            nursery.start_soon(watch, stop)
+        await serve(_with_possible_clients(config), stop, security, supervision, serving)
+        nursery.cancel_scope.cancel()
+
+
+async def _stop_on_signal(
+    stop: trio.Event, supervision: Supervision | None, task_status: trio.TaskStatus[None]
+) -> None:
+    """Stop cleanly at the first signal, at once at the second.
+
+    A service manager may signal both a supervisor and its processes: they count only their own signals.
+    """
+    is_first = supervision is not None
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+        task_status.started()
+        async for number in signals:
+            if stop.is_set() and not is_first:
+                log.warning("second signal: stopping immediately")
+                logging.shutdown()
+                os._exit(128 + number)
+            is_first = False
+            log.info("%s: stopping", signal.Signals(number).name)
+            if supervision is not None:
+                supervision.say(SIGNALLED)
+            stop.set()
+
+
+async def _reload_on_signal(
+    security: Security, load: Callable[[], Config], task_status: trio.TaskStatus[None]
+) -> None:
+    with trio.open_signal_receiver(signal.SIGHUP) as signals:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])
+        task_status.started()
+        async for _number in signals:
+            reopen_log_file()
+            try:  # in a thread, for the secret may have come from a pipe that nobody writes to any more
+                security.reload(await trio.to_thread.run_sync(load, abandon_on_cancel=True))
+            except (ConfigError, RuntimeError) as error:  # RuntimeError: no thread can be started
+                log.warning("SIGHUP: reload failed: %s", error)
+            else:
+                log.info("SIGHUP: reloaded certificates, TLS settings and cluster secrets")
+
+
+async def _stop_with_stdin(stop: trio.Event) -> None:
+    """Stop when standard input closes, which means that the process that started this node has ended."""
+    await until_stdin_closes()
+    if not stop.is_set():
+        log.warning("the process that started this node has exited: stopping")
+        stop.set()

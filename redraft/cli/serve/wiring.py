@@ -1,0 +1,494 @@
+"""Builds a node from its parts and runs it; the only module that knows every layer.
+
+`serve` covers the time from locking the data directory to the last synced byte.  The command around it
+(`redraft.cli.serve.server`) owns signals, logs and the exit code.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import random
+import select
+import sys
+import threading
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, closing
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from redraft.accel.table import use_malloc
+from redraft.base.address import Address
+from redraft.base.config import Config
+from redraft.base.container import host_addresses
+from redraft.base.errors import ConfigError, DirectoryError, RemovedError
+from redraft.base.system_memory import system_memory
+from redraft.cli.serve.rejoining import Rejoining, RetiredError
+from redraft.commands import semantics
+from redraft.node.allocator import ProcessHeap
+from redraft.node.control.acl_file import Users, configured_users
+from redraft.node.driver import Driver
+from redraft.node.node import Node
+from redraft.node.runtime.clock import SystemClock
+from redraft.node.runtime.read_threads import ReadThreads
+from redraft.node.startup.bootstrap import Bootstrap
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.discovery import find_cluster, form_cluster
+from redraft.node.startup.initial_cluster import InitialCluster
+from redraft.node.startup.joining import JoinHandler, join_cluster
+from redraft.node.startup.startup_state import AccessSettings, StartupState
+from redraft.node.startup.witness_file import WitnessFile
+from redraft.node.storage.engine_conversion import convert_engines
+from redraft.node.storage.memory_budget import NoCache, SharedCache
+from redraft.node.storage.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
+from redraft.node.transport.handshake import BootstrapStage
+from redraft.node.transport.peers import Peers
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.resolver import Resolver
+from redraft.node.transport.security import Security
+from redraft.server.clients.blocked_clients import LAST_REPORTS_MS
+from redraft.server.frontend import FrontEnd
+from redraft.server.monitoring.observer import Observer
+from redraft.server.node_commands.config import take_changes
+from redraft.storage.archive.writer import ArchiveWriter
+from redraft.storage.engine.file_allowance import OPEN_FILES
+from redraft.storage.engine.registry import opener
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
+from redraft.storage.wal.file_system import OsFileSystem
+from redraft.storage.wal.options import WalOptions
+from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.topology.users import INITIAL_ACL
+
+if TYPE_CHECKING:
+    from redraft.cli.serve.supervision import Supervision
+    from redraft.server.monitoring.http_port import HttpPort
+
+CLOSE_S = 10.0
+"""How long a node that has failed may take to close its files."""
+
+log = logging.getLogger("redraft.node")
+
+
+async def serve(
+    config: Config,
+    stop: trio.Event,
+    security: Security | None = None,
+    supervision: Supervision | None = None,
+    serving: Callable[[], None] = lambda: None,
+) -> None:
+    """Run a node until `stop` is set, then transfer the leadership of its groups and close it.
+
+    `serving` is called when clients can connect.
+    Raises a RedraftError, or a group of them, if the node can't start or can't go on.
+    """
+    security = security or Security(config)
+    trio.socket.set_custom_hostname_resolver(Resolver())
+    while True:
+        rejoining = Rejoining(config)
+        try:
+            return await _serve_as_one_node(config, stop, security, supervision, serving, rejoining)
+        except Exception as error:
+            if stop.is_set() or not rejoining.retire_after(error):
+                raise
+        if supervision is not None:
+            raise RetiredError("This process joins as a new node.")
+        security.forget_watchers()
+        gc.unfreeze()  # the former node's data
+
+
+async def _serve_as_one_node(
+    config: Config,
+    stop: trio.Event,
+    security: Security,
+    supervision: Supervision | None,
+    serving: Callable[[], None],
+    rejoining: Rejoining,
+) -> None:
+    with (
+        rejoining.open_directory() as directory,
+        # First the log: then a node whose identity says that it is a member has one, wherever it crashed.
+        closing(_open_log(config, directory)) as node_log,
+        ExitStack() as after_worker,
+        closing(Worker()) as worker,
+        closing(ReadThreads()) as readers,
+        closing(Reactor()) as reactor,
+        closing(ProcessHeap()) as heap,
+    ):
+        if config.container and not config.process:
+            directory.save_flags(dict(config.flags) | ({"config": str(config.file)} if config.file else {}))
+        users = _users(config, directory)
+        bootstrap = _bootstrap(config, directory, users)
+        peers = Peers(
+            reactor,
+            bootstrap,
+            secret=config.cluster_secret.encode(),
+            queue_bytes_max=config.peer_queue_bytes_max,
+            tls_ports=config.tls_ports,
+        )
+        security.watch(partial(peers.secure, security))
+        async with _background_tasks() as nursery:
+            await nursery.start(peers.listen, config.peer_host, config.peer_port)
+            http = await _open_http_port(nursery, config, security, reactor, directory)
+            cluster = await _form_or_join(bootstrap, peers, config, stop)
+            if cluster is not None:
+                if http is not None:
+                    http.has_cluster = True
+                directory.delete_former_nodes(bootstrap.known_members.topology)
+                await _convert_engines(config, directory, stop)
+            if cluster is not None and not stop.is_set():
+                store = _open_snapshots(directory, worker)
+                storage = _replica_storage(config, directory.engine_path, worker)
+                after_worker.callback(storage.close)
+                password = directory.new_local_password(
+                    supervision.assignment.password if supervision else ""
+                )
+                witness = WitnessFile(directory, first_start=bootstrap.first_start)
+                after_worker.callback(witness.close)
+                node = _node(
+                    config,
+                    cluster,
+                    bootstrap,
+                    directory,
+                    node_log,
+                    store,
+                    storage,
+                    users,
+                    password,
+                    readers,
+                    witness,
+                )
+                reactor.register(readers.fileno(), lambda _mask: readers.take_done(), select.EPOLLIN)
+                node.memory.attach(
+                    system_memory, heap, log_cache=node_log.entry_cache, block_cache=_block_cache(config)
+                )
+                peers.admit = JoinHandler(node.requests.submit, bootstrap, peers, reactor.wake)
+                if config.auto_join:
+                    nursery.start_soon(rejoining.watch, node, reactor.wake)
+                with closing(node):
+                    driver = Driver(node, reactor, node_log, worker, failed=_end_soon)
+                    await _run(
+                        node, driver, reactor, peers, security, stop, node_log, http, supervision, serving
+                    )
+
+
+async def _open_http_port(
+    nursery: trio.Nursery, config: Config, security: Security, reactor: Reactor, directory: DataDirectory
+) -> HttpPort | None:
+    if not (config.http_port or config.https_port):
+        return None
+    from redraft.server.monitoring.http_port import HttpPort  # noqa: PLC0415 - other nodes start sooner without it
+
+    is_first = (
+        not (config.process or config.machine) and directory.identity.stage != BootstrapStage.FORMED.value
+    )
+    http = HttpPort(config, security, reactor, waits=bool(config.processes) and not is_first)
+    await nursery.start(http.serve)
+    return http
+
+
+def _end_soon(error: Exception) -> None:
+    """End the process in any case: its threads may wait for ever for a disk that does not answer."""
+
+    def end() -> None:
+        log.error("closing the node's files is taking too long, so it exits without waiting: %s", error)
+        logging.shutdown()
+        os._exit(1)
+
+    timer = threading.Timer(CLOSE_S, end)
+    timer.daemon = True
+    timer.start()
+
+
+def _users(config: Config, directory: DataDirectory) -> Users | None:
+    """Return the users of the settings; a mistake in them does not keep a member from starting."""
+    try:
+        return configured_users(config)
+    except ConfigError as error:
+        if directory.identity.stage != BootstrapStage.FORMED.value:
+            raise
+        log.warning("%s The cluster's users stay in effect.", error)
+        return None
+
+
+def _log_access(front: FrontEnd, node: Node) -> None:
+    if node.users.lacks_first_users:
+        log.info("logins are rejected until a node has stored the users of its requirepass or aclfile")
+    elif node.users.lacks_password:
+        log.info("the default user can't log in until the cluster has stored the requirepass password")
+    elif front.logins.needs_password:
+        log.info("clients need a password")
+    elif front.logins.is_protected and front.config.container:
+        log.warning(
+            "protected mode: no password is set, so only this container and its host (%s) are served. Some "
+            "runtimes make every client of a published port look like these: publish it on 127.0.0.1 only, "
+            "or set REDRAFT_REQUIREPASS",
+            ", ".join(sorted(node.users.host_addresses)) or "no gateway",
+        )
+    elif front.logins.is_protected:
+        log.info("protected mode: no password is set, so only clients on this machine are served")
+    else:
+        log.warning(
+            "no password is set: anyone who can reach the client ports is logged in as the default user. "
+            "docs/operating/security.md shows how to set one without downtime"
+        )
+
+
+def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) -> Bootstrap:
+    return Bootstrap(
+        directory,
+        own=config.own_address,
+        primary_port=config.primary_port,
+        replica_port=config.replica_port,
+        cluster=config.cluster,
+        groups=config.groups,
+        replication_factor=config.replication_factor,
+        groups_given=config.groups_given,
+        joins=config.join is not None,
+        auto_join=config.auto_join,
+        has_users=users is not None and tuple(users.values()) != INITIAL_ACL.users,
+        previous=config.previous_address,
+        machine=config.machine,
+        process=config.process,
+    )
+
+
+def _open_log(config: Config, directory: DataDirectory) -> WriteAheadLog:
+    """Recover the log; a member without one has lost its disk and must not vote again."""
+    path = directory.log_path
+    if directory.identity.stage != BootstrapStage.NEW.value and not WriteAheadLog.exists(path):
+        advice = f"empty {directory.path} and add the node as a new one with --join"
+        if config.machine_dir is not None:  # the directory of process 0 holds the data of the others
+            advice = f"run `redraft rebuild` on {directory.path} if other machines have its groups"
+        raise DirectoryError(f"The log of this node is missing from {path}: restore it, or {advice}.")
+    options = WalOptions(segment_bytes=config.log_segment_bytes, cache_bytes=config.log_cache_bytes)
+    return WriteAheadLog.open(path, options)
+
+
+def _open_snapshots(directory: DataDirectory, worker: Worker) -> SnapshotStore:
+    path = directory.snapshots_path
+    try:
+        return SnapshotStore(path, OsFileSystem(), worker)
+    except OSError as error:
+        raise DirectoryError(
+            f"The snapshots in {path} can't be opened: {error.strerror or error}."
+        ) from error
+
+
+async def _form_or_join(
+    bootstrap: Bootstrap, peers: Peers, config: Config, stop: trio.Event
+) -> InitialCluster | None:
+    """Form a cluster with the other initial nodes, or join one by a member; None if stopped before."""
+    cluster: InitialCluster | None = None
+    async with trio.open_nursery() as nursery:
+
+        async def cancel_on_stop() -> None:
+            await stop.wait()
+            nursery.cancel_scope.cancel()
+
+        nursery.start_soon(cancel_on_stop)
+        if config.auto_join:
+            cluster = await find_cluster(bootstrap, peers, config.join)
+        elif bootstrap.is_joining and config.join is not None:
+            cluster = await join_cluster(bootstrap, peers, config.join)
+        else:
+            cluster = await form_cluster(bootstrap, peers)
+        nursery.cancel_scope.cancel()
+    return cluster
+
+
+def _node(
+    config: Config,
+    cluster: InitialCluster,
+    bootstrap: Bootstrap,
+    directory: DataDirectory,
+    node_log: WriteAheadLog,
+    store: SnapshotStore,
+    storage: ReplicaStorage,
+    users: Users | None,
+    local_password: bytes,
+    read_threads: ReadThreads,
+    witness: WitnessFile,
+) -> Node:
+    identity = directory.identity
+    descriptor = bootstrap.descriptor()
+    if config.locality and not bootstrap.first_start and directory.semantics < semantics.RELEASE_0_2:
+        log.warning("locality has no effect until all nodes have run this release for upgrade_delay_ms")
+    startup = StartupState(
+        cluster.node_id,
+        cluster.topology,
+        bootstrap.known_members,
+        directory,
+        (descriptor.primary_port, descriptor.replica_port, descriptor.peer_port),
+        config.announced,
+        bootstrap.groups_given,
+        AccessSettings(
+            identity.protected or config.needs_protection,
+            identity.founded_with_users,
+            users,
+            local_password,
+            host_addresses(os.environ) if config.container else frozenset(),
+        ),
+        config.own_address,
+        identity.founding_semantics,
+    )
+    return Node(
+        config,
+        startup,
+        descriptor.incarnation,
+        node_log,
+        SystemClock(),
+        store=store,
+        storage=storage,
+        rng=random.Random(),
+        first_start=bootstrap.first_start,
+        read_threads=read_threads,
+        witness=witness,
+    )
+
+
+def _replica_storage(config: Config, path: Path, worker: Worker) -> ReplicaStorage:
+    """Return the storage of the replicas' state for the configured engine."""
+    if config.engine == "hash":
+        return MemoryStorage()
+    use_malloc(True)
+    OPEN_FILES.plan(
+        clients=config.share(config.maxclients), stores=len(list((path / config.engine).glob("*")))
+    )
+    open_store = opener(config.engine, pause=partial(time.sleep, 0))
+    return DiskStorage(path / config.engine, open_store, worker, memory_bytes=config.engine_memory_bytes)
+
+
+def _block_cache(config: Config) -> SharedCache:
+    if config.engine != "rocksdb":
+        return NoCache()
+    from redraft.storage.engine.rocksdb import BLOCK_CACHE  # noqa: PLC0415 - other engines start sooner without it
+
+    return BLOCK_CACHE
+
+
+async def _convert_engines(config: Config, directory: DataDirectory, stop: trio.Event) -> None:
+    """Convert the data of other engines that the node was started with before into snapshots."""
+    with closing(Worker(threaded=False)) as worker:
+        store = SnapshotStore(directory.snapshots_path, OsFileSystem(), worker)
+        dropped = directory.dropped
+        await trio.to_thread.run_sync(
+            convert_engines, directory.engine_path, config.engine, store, dropped, stop.is_set
+        )
+
+
+async def _run(
+    node: Node,
+    driver: Driver,
+    reactor: Reactor,
+    peers: Peers,
+    security: Security,
+    stop: trio.Event,
+    node_log: WriteAheadLog,
+    http: HttpPort | None,
+    supervision: Supervision | None,
+    serving: Callable[[], None],
+) -> None:
+    front = FrontEnd(node.api, reactor, security)
+    security.watch(lambda: front.reconfigure(security.applied_to(front.config)))
+    front.stop_node = stop.set
+    front.rdb_sync.command = _sync_command(front.config)
+    peers.on_tls_ports = front.leaders.set_tls_ports
+    driver.add_tick(front.tick)
+    driver.clients_are_quiet, front.tick_interval_ms = front.is_quiet, lambda: driver.sleep_ms
+    driver.add_tick(lambda: peers.tick(node.liveness.claims_version))
+    node.heartbeat.on_claims = peers.tick
+    observer = Observer(node, front, node_log)
+    driver.add_tick(observer.tick)
+    if supervision is not None:
+        front.machine_settings.keep = supervision.say_changed
+        if supervision.assignment.changed is not None:
+            take_changes(front, supervision.assignment.changed)
+    front.listen(supervision.unix_socket() if supervision else None)
+    if http is not None:
+        http.watch(observer)
+    _log_access(front, node)
+    try:
+        async with _background_tasks() as nursery:
+            nursery.start_soon(driver.run)
+
+            async def keep_linked() -> None:
+                await peers.keep_linked(
+                    node.context.node_id,
+                    on_up=node.on_link_up,
+                    on_down=node.on_link_down,
+                    on_message=node.on_frame,
+                )
+
+            nursery.start_soon(keep_linked)
+            nursery.start_soon(peers.search, _new_addresses(node.context.config))
+            nursery.start_soon(_until_removed, node, peers)
+            if archive := node.context.config.archive_dir:
+                writer = ArchiveWriter(archive, node.topology.cluster.cluster_id, node.context.node_id)
+                nursery.start_soon(node.archiver.ship, writer, reactor.wake)
+            _log_ports(node.context.config)
+            serving()
+            if supervision is not None:
+                nursery.start_soon(supervision.attend, node, reactor.wake)
+            await stop.wait()
+            if front.blocked_clients.stop_popping(node.context.now_ms()):
+                await trio.sleep(LAST_REPORTS_MS / 1000)
+            await driver.hand_over()
+    finally:
+        front.close()
+
+
+def _sync_command(config: Config) -> list[str]:
+    """The child knows its node by the address that a backup uses for it (`redraft.tools.backup.sources`)."""
+    own = config.own_address
+    address = Address(own.host, config.primary_port) if config.processes else own
+    return [sys.executable, "-P", "-m", "redraft.cli.sync_child", str(config.dir), str(address)]
+
+
+def _new_addresses(config: Config) -> list[Address]:
+    """Return where a node that has moved looks for the others, which may have moved too."""
+    listed = (*config.cluster, config.join) if config.previous_address is not None else ()
+    return [each for each in listed if each is not None and each.client != config.own_address.client]
+
+
+def _log_ports(config: Config) -> None:
+    text = "serving %s on port %d, cluster clients on %d and %d"
+    if config.plain_ports:
+        log.info(text, "clients", config.port, config.primary_port, config.replica_port)
+    if config.tls_port:
+        log.info(text, "TLS clients", config.tls_port, config.tls_primary_port, config.tls_replica_port)
+
+
+async def _until_removed(node: Node, peers: Peers) -> None:
+    """Keep connections to all members; raises RemovedError when this node is not a member any more."""
+    removed = trio.Event()
+
+    def changed() -> None:
+        if node.topology.removed:
+            removed.set()
+        else:
+            peers.refresh()
+
+    node.topology.changed = changed
+    changed()
+    await removed.wait()
+    node_id, directory = node.context.node_id, node.context.config.dir
+    if node.context.config.auto_join:
+        raise RemovedError(f"Node {node_id} was removed from the cluster. It will rejoin at its next start.")
+    raise RemovedError(
+        f"Node {node_id} was removed from the cluster: its data directory {directory} can no longer be "
+        "used. To add this machine again, start it with --join and an empty directory."
+    )
+
+
+@asynccontextmanager
+async def _background_tasks() -> AsyncIterator[trio.Nursery]:
+    """Return a nursery whose tasks are cancelled at the end of the block."""
+    async with trio.open_nursery() as nursery:
+        yield nursery
+        nursery.cancel_scope.cancel()

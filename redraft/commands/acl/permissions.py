@@ -1,0 +1,217 @@
+"""Whether a user may execute a command: `User.check`.
+
+One selector must allow the command, all its keys and all its channels.  Keys and how they are used come from
+the key specifications of the command table.
+
+Must not know: connections, groups, what is stored.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Iterator, Sequence
+from enum import IntEnum
+from functools import cache, cached_property
+from typing import Final, NamedTuple
+
+from redraft.accel.glob import compile_pattern
+from redraft.accel.pipeline_plan import Permit
+from redraft.base.resp import CommandError
+from redraft.commands.acl.categories import commands_of
+from redraft.commands.acl.rules import hash_password
+from redraft.commands.command import Command, CommandKind
+from redraft.commands.generic.sort import pattern_option_position
+from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS
+from redraft.commands.table.unsupported import missing_command
+from redraft.topology.users import EVERYTHING, READ, WRITE, SelectorRecord, UserRecord
+
+PERMIT_SELECTORS_MAX: Final = 4
+"""Only a user's first selectors are in its `permits`: each takes a millisecond to prepare."""
+
+
+class Reason(IntEnum):
+    """What is not allowed.  If no selector allows a command, the highest reason is reported, as in Redis."""
+
+    COMMAND = 1
+    KEY = 2
+    CHANNEL = 3
+    SORT_PATTERN = 4
+    """BY or GET, by a user who may not read all keys.  For Redis that is an error of the execution."""
+
+
+class Denial(NamedTuple):
+    """Why a command is refused: `subject` is its name, or the word at `position`."""
+
+    reason: Reason
+    position: int
+    subject: bytes
+
+    def explain(self, user: bytes) -> bytes:
+        """Return the sentence of ACL DRYRUN."""
+        verb = b"run" if self.reason is Reason.COMMAND else b"access"
+        noun = self.reason.name.lower().encode()
+        return b"User %b has no permissions to %b the '%b' %b" % (user, verb, self.subject, noun)
+
+    def error(self, user: bytes) -> bytes:
+        """Return the text of the error reply."""
+        if self.reason is Reason.SORT_PATTERN:
+            return b"ERR %b option of SORT denied due to insufficient ACL permissions." % self.subject.upper()
+        if self.reason is Reason.COMMAND:
+            return b"NOPERM " + self.explain(user)
+        return b"NOPERM No permissions to access a " + self.reason.name.lower().encode()
+
+
+class User:
+    """A user's record, prepared for checks."""
+
+    def __init__(self, record: UserRecord) -> None:
+        self.record = record
+        self.name = record.name
+        self.needs_no_password = record.enabled and record.nopass
+        self.may_do_everything = EVERYTHING in record.selectors
+
+    @cached_property
+    def _selectors(self) -> list[_Selector]:
+        return [_Selector(each) for each in self.record.selectors]
+
+    @cached_property
+    def permits(self) -> tuple[Permit, ...]:
+        """For the fast path, by the id of a command: some of what `check` allows, and nothing else."""
+        selectors = self._selectors[:PERMIT_SELECTORS_MAX]
+        return tuple(
+            tuple(patterns for each in selectors if (patterns := each.patterns_for(command)) != ())
+            for command in COMMANDS
+        )
+
+    def accepts(self, password: bytes) -> bool:
+        """Whether the user can log in with a password."""
+        record, hashed = self.record, hash_password(password)
+        matches = any(hmac.compare_digest(hashed, each) for each in record.password_hashes)
+        return record.enabled and (record.nopass or matches)
+
+    def check(self, words: Sequence[bytes]) -> Denial | None:
+        """Return why the user may not execute a command, or None; raises CommandError if it is malformed."""
+        command = command_of(words)
+        denials = []
+        for selector in self._selectors:
+            denial = selector.check(command, words)
+            if denial is None:
+                return None
+            denials.append(denial)
+        return max(denials)
+
+    def may_receive(self, name: bytes, *, is_pattern: bool) -> bool:
+        """Whether the user may keep a subscription."""
+        return any(each.allows_channel(name, is_pattern=is_pattern) for each in self._selectors)
+
+
+def command_of(words: Sequence[bytes]) -> Command:
+    """Return the command or subcommand that a client calls; raises CommandError if it is malformed."""
+    command = COMMANDS_BY_NAME.get(words[0].lower())
+    if command is None:
+        raise CommandError(missing_command(words))
+    return command.checked(words)
+
+
+class _Selector:
+    __slots__ = (
+        "_channels", "_commands", "_first_arguments", "_keys", "_patterns_by_access", "_reads_all_keys",
+        "_record",
+    )  # fmt: skip
+
+    def __init__(self, record: SelectorRecord) -> None:
+        self._record = record
+        self._keys = [(compile_pattern(pattern).match, access) for pattern, access in record.keys]
+        self._patterns_by_access = [
+            tuple(pattern for pattern, access in record.keys if access & needed == needed)
+            for needed in range((READ | WRITE) + 1)
+        ]
+        self._reads_all_keys = bool(dict(record.keys).get(b"*", 0) & READ)
+        self._channels = [compile_pattern(pattern).match for pattern in record.channels]
+        self._commands = set(ROWS if record.all_commands else ())
+        self._first_arguments: dict[bytes, set[bytes]] = {}
+        for rule in record.commands:
+            self._apply(rule)
+
+    def _apply(self, rule: bytes) -> None:
+        names = commands_of(rule[1:])
+        if rule.startswith(b"-"):
+            self._commands.difference_update(names)
+            for name in names:
+                self._first_arguments.pop(name, None)
+        elif names:
+            self._commands.update(names)
+        elif b"|" in rule:
+            name, _, argument = rule[1:].partition(b"|")
+            self._first_arguments.setdefault(name, set()).add(argument)
+
+    def check(self, command: Command, words: Sequence[bytes]) -> Denial | None:
+        name = command.name
+        if not (
+            name in self._commands
+            or "no_auth" in command.flags
+            or (len(words) > 1 and words[1].lower() in self._first_arguments.get(name, ()))
+        ):
+            return Denial(Reason.COMMAND, 0, name)
+        if command.channels is not None:
+            for at in range(len(words))[command.channels]:
+                if not self.allows_channel(words[at], is_pattern=name == b"psubscribe"):
+                    return Denial(Reason.CHANNEL, at, words[at])
+        if self._record.all_keys:
+            return None
+        if command.reads_all_keys and not self._reads_all_keys:
+            return Denial(Reason.KEY, 0, b"*")
+        for at, needed in _keys(command, words):
+            if not any(access & needed == needed and match(words[at]) for match, access in self._keys):
+                return Denial(Reason.KEY, at, words[at])
+        if command.has_patterns and not self._reads_all_keys and (at := pattern_option_position(words)):
+            return Denial(Reason.SORT_PATTERN, at, words[at])
+        return None
+
+    def patterns_for(self, command: Command) -> tuple[bytes, ...] | None:
+        """Return patterns that allow a command if each of its keys matches one, or its only channel does.
+
+        None allows it with any arguments.  With none at all, only `check` can tell.
+        """
+        record = self._record
+        if not self._commands.issuperset(row.name for row in (command, *command.subcommands)):
+            return ()
+        specs = [spec for row in (command, *command.subcommands) for spec in row.key_specs]
+        if command.channels is not None:
+            if command.channels != slice(1, 2) or any("not_key" not in spec.flags for spec in specs):
+                return ()
+            return None if record.all_channels else tuple(record.channels)
+        if command.subcommands and command.kind is CommandKind.LOCAL:
+            return ()
+        if record.all_keys:
+            return None
+        if command.has_movable_keys or command.reads_all_keys or command.subcommands:
+            return ()
+        if command.kind is CommandKind.LOCAL and not specs:
+            return None
+        needed = 0
+        for spec in specs:
+            needed |= _access(spec.flags) if spec.find_flags is None else READ | WRITE
+        return self._patterns_by_access[needed]
+
+    def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
+        """A pattern is allowed only if the rules have the very same."""
+        if self._record.all_channels:
+            return True
+        return name in self._record.channels if is_pattern else any(match(name) for match in self._channels)
+
+
+def _keys(command: Command, words: Sequence[bytes]) -> Iterator[tuple[int, int]]:
+    """Yield the position of each key, and the access that the command needs."""
+    for spec in command.key_specs:
+        if "not_key" not in spec.flags:
+            needed = _access(spec.flags_of(words))
+            for at in spec.possible_positions(words):
+                yield at, needed
+
+
+@cache
+def _access(flags: tuple[str, ...]) -> int:
+    """0 for a command that tells only of a key's existence or size: any matching pattern allows that."""
+    writes = not {"insert", "update", "delete"}.isdisjoint(flags)
+    return (READ if "access" in flags else 0) | (WRITE if writes else 0)

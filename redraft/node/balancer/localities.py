@@ -1,0 +1,90 @@
+"""Moves replicas apart that share a failure domain, and leaders to where they should be.
+
+Each move makes a placement cheaper (`redraft.topology.failure_domains`) and balancing makes none dearer, so
+it ends.  Load does not hold this rule up: until it is done, the loss of one domain may stop a group.
+"""
+
+from __future__ import annotations
+
+from redraft.base.locality import tiers_of
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.topology.records import GroupRecord
+from redraft.topology.state import Place
+
+
+def follow_localities(cluster: ClusterState) -> RuleResult:
+    """Move replicas to nodes that suit their groups better; when there are none, reorder voters."""
+    decisions = (_move_replicas(cluster) or _move_leaders(cluster)) if cluster.domains.has_localities else []
+    return RuleResult(decisions, _mistakes(cluster))
+
+
+def _move_replicas(cluster: ClusterState) -> list[Decision]:
+    decisions = []
+    where = {node.node_id: node.locality or "no locality" for node in cluster.facts.topology.nodes}
+    for record in cluster.groups:
+        if cluster.domains.is_cheapest(record.voters) or not cluster.can_reconfigure(record):
+            continue
+        if move := _best_move(cluster, record):
+            source, target = move
+            voters = cluster.replace_voter(record, source, target)
+            reason = (
+                f"group {record.group_id} has its replicas in "
+                f"{'; '.join(where[voter] for voter in record.voters)}: "
+                f"move the replica of node {source} to node {target} ({where[target]})"
+            )
+            decisions.append(_place(cluster, record, voters, reason))
+    return decisions
+
+
+def _best_move(cluster: ClusterState, record: GroupRecord) -> tuple[int, int] | None:
+    """Return (source, target): from a node with many replicas to one with few."""
+    domains, counts = cluster.domains, cluster.load
+    moves = [
+        (source, target)
+        for source in record.voters
+        if cluster.may_send(record, source)
+        and (better := domains.substitutes(record.voters, source))
+        and (better := better & cluster.takers(record, source))
+        for target in domains.best(better, set(record.voters) - {source})
+        if cluster.can_receive(target)
+    ]
+    moves.sort(key=lambda move: (counts[move[1]] - counts[move[0]], move))
+    return next((move for move in moves if cluster.can_move(record, *move)), None)
+
+
+def _move_leaders(cluster: ClusterState) -> list[Decision]:
+    """Put all voters in the leaders' locality first: the second one leads while the first one can't."""
+    decisions: list[Decision] = []
+    for record in cluster.groups if cluster.domains.preferred else ():
+        if len(decisions) == cluster.leader_changes_max:
+            break
+        voters = tuple(sorted(record.voters, key=lambda voter: voter not in cluster.domains.preferred))
+        if voters != record.voters and cluster.is_stable(record):
+            reason = (
+                f"group {record.group_id}: leaders should be in {cluster.facts.leader_locality}: "
+                f"prefer nodes {', '.join(map(str, voters))} in this order"
+            )
+            decisions.append(_place(cluster, record, voters, reason))
+    return decisions
+
+
+def _place(cluster: ClusterState, record: GroupRecord, voters: tuple[int, ...], reason: str) -> Decision:
+    cluster.set_placement(record, voters)
+    return Decision(DecisionKind.LOCALITIES, Place(record.group_id, voters), reason)
+
+
+def _mistakes(cluster: ClusterState) -> list[str]:
+    """Return what is probably wrong in the settings."""
+    found = []
+    if cluster.facts.leader_locality and not cluster.domains.preferred:
+        found.append(f"no node that can lead is in {cluster.facts.leader_locality}, so any node may lead.")
+    keys = {
+        ",".join(tier.partition("=")[0] for tier in tiers_of(node.locality)) or "none"
+        for node in cluster.facts.topology.nodes
+    }
+    if len(keys) > 1:
+        found.append(
+            f"localities use different keys ({'; '.join(sorted(keys))}), so they are separate domains."
+        )
+    return found

@@ -1,0 +1,137 @@
+"""Replaces lost replicas: those of dead nodes, and those that groups with too few never had.
+
+The groups closest to losing their majority come first, one replica at a time each.  As many are replaced at
+once as the nodes can send and receive, so more nodes repair a loss sooner.  A group without a majority is
+left alone: its configuration can't be changed, and the data on its remaining replicas must not be given up.
+Where no node can take a replica, the placement stays as it is: the old node may come back.
+
+A group that is being reconfigured is left to finish, unless it is to get a replica on a dead node, which
+would never finish.  Migrations of the group's slots are cancelled first, as a group has one change at a time.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.topology.records import GroupRecord, MigrationRecord
+from redraft.topology.slot_migrations import CancelMigration
+from redraft.topology.state import Place
+
+
+class LostReplica(NamedTuple):
+    """A group that lacks a replica; `dead` is the node that had it, 0 if the group has too few."""
+
+    spare: int
+    """How many more voters the group can lose before it loses its majority."""
+    record: GroupRecord
+    dead: int
+
+
+def restore(cluster: ClusterState) -> RuleResult:
+    """Replace lost replicas; urgent if some have to wait for others."""
+    decisions: list[Decision] = []
+    waiting = without_target = 0
+    reconfiguring = len(cluster.reconfiguring)
+    for lost in _lost_replicas(cluster):
+        record = lost.record
+        takers = cluster.takers(record, lost.dead)
+        if not takers:
+            without_target += lost.dead > 0
+            continue
+        migrations = cluster.migrations_of.get(record.group_id, ())
+        if migrations:
+            decisions += [_cancel(record, lost.dead, each) for each in migrations if _can_cancel(each)]
+        counted = record.group_id in cluster.reconfiguring
+        is_over_limit = 0 < cluster.thresholds.restores_at_once <= reconfiguring and not counted
+        target = 0 if migrations or is_over_limit else _target(cluster, lost, takers)
+        if not target:
+            waiting += 1
+            continue
+        decisions.append(_replace(cluster, lost, target))
+        reconfiguring += not counted
+    held = [f"groups waiting for their turn to be restored: {waiting}."] if waiting else []
+    if without_target:
+        held.append(
+            f"groups with a replica on a dead node and no spare node to rebuild it on: {without_target}."
+        )
+    return RuleResult(list(dict.fromkeys(decisions)), held, urgent=waiting > 0)
+
+
+def _lost_replicas(cluster: ClusterState) -> list[LostReplica]:
+    found = []
+    dead = cluster.dead
+    for record in cluster.groups:
+        voters = record.voters
+        lost = 0 if dead.isdisjoint(voters) else next(voter for voter in voters if voter in dead)
+        if not lost and len(voters) >= cluster.replication_factor:
+            continue
+        present = voters
+        if record.reconfiguring:
+            known = cluster.facts.groups.get(record.group_id)
+            present = known.configuration if known is not None else ()
+            lost = next((voter for voter in voters if voter in dead and voter not in present), 0)
+            rest = [voter for voter in voters if voter != lost]
+            if not lost or not present or 2 * (cluster.count_alive(rest) + 1) <= len(voters):
+                continue
+        if cluster.has_majority(present):
+            found.append(LostReplica(cluster.count_alive(present) - len(present) // 2 - 1, record, lost))
+    return sorted(found, key=lambda lost: (lost.spare, lost.record.group_id))
+
+
+def _target(cluster: ClusterState, lost: LostReplica, takers: set[int]) -> int:
+    """Return the node with the least data in the best failure domains, 0 if the replica has to wait.
+
+    A node under load comes last, but for those on which another replica gets no further.
+    """
+    record, limits = lost.record, cluster.thresholds
+    if not limits.restores_at_once and not cluster.may_send(record, lost.dead):
+        return 0
+    best = cluster.domains.best(takers, set(record.voters) - {lost.dead})
+
+    def rank(node: int) -> tuple[bool, bool, float, int]:
+        return node in cluster.stalled, node not in cluster.unloaded, cluster.load[node], node
+
+    if limits.restores_at_once:
+        return min(best, key=rank)
+    node = min(
+        (each for each in best if cluster.receiving[each] < limits.receives_per_node), key=rank, default=0
+    )
+    return node if node and cluster.can_send(record, _new_voters(cluster, lost, node)) else 0
+
+
+def _new_voters(cluster: ClusterState, lost: LostReplica, target: int) -> tuple[int, ...]:
+    record = lost.record
+    return cluster.replace_voter(record, lost.dead, target) if lost.dead else (*record.voters, target)
+
+
+def _replace(cluster: ClusterState, lost: LostReplica, target: int) -> Decision:
+    record, dead = lost.record, lost.dead
+    has = cluster.format_replicas(target)
+    voters = _new_voters(cluster, lost, target)
+    if dead:
+        dead_s = cluster.facts.nodes[dead].dead_ms / 1000
+        reason = (
+            f"group {record.group_id}: node {dead} has been dead for {dead_s:.0f} s: rebuild its replica on "
+            f"node {target}, which has {has}"
+        )
+    else:
+        reason = (
+            f"group {record.group_id} has {len(record.voters)} of {cluster.replication_factor} replicas: "
+            f"add one on node {target}, which has {has}"
+        )
+    assert cluster.has_majority(voters), "a group must be able to commit with its new voters"
+    cluster.set_placement(record, voters)
+    action = Place(record.group_id, voters, replacing=record.reconfiguring)
+    return Decision(DecisionKind.RESTORE, action, reason)
+
+
+def _can_cancel(migration: MigrationRecord) -> bool:
+    return not migration.cancelled and not migration.accepted
+
+
+def _cancel(record: GroupRecord, dead: int, migration: MigrationRecord) -> Decision:
+    lacks = f"the replica of node {dead}" if dead else "a replica"
+    reason = f"group {record.group_id} lacks {lacks}: cancel migration {migration.migration_id} of its slots"
+    return Decision(DecisionKind.RESTORE, CancelMigration(migration.migration_id), reason)

@@ -1,0 +1,327 @@
+"""Balances replicas and preferred leaders: off drained nodes, evenly over the others.
+
+These rules count replicas; in a large cluster each counts by its bytes (`ClusterState.weights`).  A replica
+moves from a node with more to one with less, about `replicas_apart` times its weight apart, so every move
+makes the nodes more equal and nothing moves back and forth, whatever happens in between.  No move undoes what
+`redraft.node.balancer.localities` does, and none fills a disk.
+
+A node with more replicas than another has one that the other lacks, so a single move is always enough.  For
+preferred leaders it may take a chain of groups from node to node; the shortest is chosen (`_leader_chain`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import cache, partial
+from itertools import filterfalse
+from typing import Final, NamedTuple
+
+from redraft.base.plurals import counted
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.topology.records import GroupRecord
+from redraft.topology.state import Place
+
+LIGHTEST: Final = 0.125
+"""A replica with less weight is not moved for balance: it would change nothing."""
+
+# ---- draining ----
+
+
+def drain(cluster: ClusterState) -> RuleResult:
+    """Move replicas off drained nodes; where no other node can take them, at least leadership.
+
+    Urgent while replicas wait for other moves: balancing would move some that their own move makes needless.
+    """
+    decisions: list[Decision] = []
+    held: list[str] = []
+    waits = False
+    for node in cluster.draining:
+        stuck = 0
+        for record in sorted(cluster.hosted.get(node, ()), key=lambda each: each.voters[0] != node):
+            takers = cluster.takers(record, node)
+            target = _target(cluster, record, node, takers) if cluster.is_stable(record) else 0
+            if target and cluster.can_move(record, node, target):
+                decisions.append(_move_drained(cluster, record, node, target))
+            elif target:
+                waits = True
+            elif not takers:
+                stuck += 1
+                if len(decisions) < cluster.leader_changes_max:
+                    decisions += _prefer_another(cluster, record, node)
+        if stuck:
+            held.append(
+                f"Node {node} is drained, but keeps {counted(stuck, 'replica')} that no other node can take."
+            )
+    return RuleResult(decisions, held, urgent=waits)
+
+
+def _target(cluster: ClusterState, record: GroupRecord, source: int, takers: set[int]) -> int:
+    """Return the node with the least that should get this replica, now or later; 0 if there is none."""
+    best = cluster.unloaded.intersection(cluster.domains.best(takers, set(record.voters) - {source}))
+    return min(
+        best, key=lambda node: (round(cluster.load[node]), not cluster.can_receive(node), node), default=0
+    )
+
+
+def _move_drained(cluster: ClusterState, record: GroupRecord, node: int, target: int) -> Decision:
+    voters = cluster.replace_voter(record, node, target)
+    reason = (
+        f"group {record.group_id}: node {node} is drained and has {cluster.format_replicas(node)} left: move "
+        f"this one to node {target} ({cluster.format_replicas(target)})"
+    )
+    cluster.set_placement(record, voters)
+    return Decision(DecisionKind.DRAIN, Place(record.group_id, voters), reason)
+
+
+def _prefer_another(cluster: ClusterState, record: GroupRecord, node: int) -> list[Decision]:
+    """Prefer another voter as the leader, if one is not drained."""
+    others = cluster.usable.intersection(record.voters)
+    if record.voters[0] != node or not others or not cluster.is_stable(record):
+        return []
+    leader = cluster.best_leader(others)
+    voters = cluster.prefer(record.voters, leader)
+    cluster.set_placement(record, voters)
+    reason = f"group {record.group_id}: node {node} is drained: make node {leader} the leader"
+    return [Decision(DecisionKind.DRAIN, Place(record.group_id, voters), reason)]
+
+
+# ---- replicas ----
+
+
+class ReplicaMove(NamedTuple):
+    """A replica that could move to another node; the least of several is the best one."""
+
+    load: float
+    """How much the target has."""
+    lightness: int
+    """Large replicas even the nodes out with the fewest moves."""
+    leads: bool
+    """The source is the group's preferred leader, and should stay it to keep leaders even."""
+    shared: int
+    """Nodes that share few groups repair each other's loss in parallel, and leave the rest even."""
+    bytes: float
+    group_id: int
+    target: int
+
+
+def spread_replicas(cluster: ClusterState) -> RuleResult:
+    """Move replicas off nodes whose disks fill up, and from those with the most to those with the least."""
+    decisions: list[Decision] = []
+    alive = [node for node in cluster.regular if node in cluster.alive]
+    exhausted: set[int] = set()
+    while cluster.may_change:
+        found = _move_for_space(cluster) or _next_move(cluster, alive, exhausted)
+        if found is None:
+            break
+        source, best = found
+        record = cluster.by_id[best.group_id]
+        has = f"node {source} has {cluster.format_replicas(source)}"
+        if _lacks_space(cluster, source):
+            has += " on a disk that is nearly full,"
+        reason = f"group {record.group_id}: {has} and node {best.target} has {cluster.replicas[best.target]}"
+        if cluster.is_large:
+            reason += f", with {cluster.load[best.target] / cluster.load[source]:.0%} as much data"
+        voters = cluster.replace_voter(record, source, best.target)
+        cluster.set_placement(record, voters)
+        decisions.append(
+            Decision(DecisionKind.REPLICAS, Place(record.group_id, voters), f"{reason}: move one")
+        )
+    return RuleResult(decisions)
+
+
+def _lacks_space(cluster: ClusterState, node: int) -> bool:
+    facts = cluster.facts.nodes[node]
+    least = cluster.on_machine[node] * cluster.thresholds.disk_reserve / 2
+    return facts.free_bytes is not None and facts.free_bytes < least
+
+
+def _move_for_space(cluster: ClusterState) -> tuple[int, ReplicaMove] | None:
+    """One replica at a time leaves such a machine: how much that frees shows only afterwards."""
+    for source in cluster.regular:
+        machine = cluster.domains.processes[source]
+        if _lacks_space(cluster, source) and machine.isdisjoint(cluster.changing_nodes):
+            others = [node for node in cluster.receivers() if node not in machine]
+            best = _best_move(cluster, source, others, evens_out=False)
+            if best is not None:
+                return source, best
+    return None
+
+
+def _next_move(
+    cluster: ClusterState, alive: list[int], exhausted: set[int]
+) -> tuple[int, ReplicaMove] | None:
+    """Return the next source and its best move.
+
+    A source that has had no move is `exhausted` for this plan: its targets and senders only get fewer.
+    """
+    found = _first_move(cluster, *_sources_and_targets(cluster, alive), exhausted)
+    if found is None and cluster.is_large and not cluster.changes:  # huge groups or small disks skew the mean
+        return _first_move(cluster, alive, cluster.receivers(), set())
+    return found
+
+
+def _first_move(
+    cluster: ClusterState, sources: list[int], targets: list[int], exhausted: set[int]
+) -> tuple[int, ReplicaMove] | None:
+    load, gap = cluster.load, _gap(cluster, 1.0)
+    for source in sorted((node for node in sources if node not in exhausted), key=lambda node: -load[node]):
+        fewer = [node for node in targets if load[source] - load[node] >= gap]
+        if not fewer:
+            return None
+        best = _best_move(cluster, source, fewer, evens_out=True)
+        if best is not None:
+            return source, best
+        exhausted.add(source)
+    return None
+
+
+def _gap(cluster: ClusterState, weight: float) -> float:
+    """Return how far two nodes must be apart for a replica to move.  Half of it allows for unequal sizes."""
+    return (cluster.thresholds.replicas_apart - 0.5) * weight
+
+
+def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[int], list[int]]:
+    """Return the nodes that give a replica, and those that get one, so that no more move than have to.
+
+    In the end each node has the mean, rounded up or down.  If more replicas have to leave nodes than have to
+    arrive at nodes, only nodes above the rounded-up mean give one; otherwise only nodes below the
+    rounded-down mean get one.  With failure domains of unequal size the mean says nothing.
+    """
+    if not cluster.domains.are_alike:
+        return alive, cluster.receivers()
+    counts = {node: round(cluster.load[node]) for node in alive}
+    low, more = divmod(sum(counts[node] for node in cluster.usable), len(cluster.usable) or 1)
+    high = low + (more > 0)
+    surplus = sum(max(0, counts[node] - high) for node in alive)
+    deficit = sum(max(0, low - counts[node]) for node in cluster.usable)
+    give_above = high if surplus >= deficit else low
+    get_below = low if deficit >= surplus else high
+    sources = [node for node in alive if counts[node] > give_above]
+    return sources, [node for node in cluster.receivers() if counts[node] < get_below]
+
+
+def _best_move(
+    cluster: ClusterState, source: int, targets: list[int], *, evens_out: bool
+) -> ReplicaMove | None:
+    moves, load = [], cluster.load
+    for record in cluster.hosted.get(source, ()):
+        weight = cluster.weights[record.group_id]
+        if weight < LIGHTEST or not cluster.may_send(record, source):
+            continue
+        target = _first_suitable(cluster, record, source, targets)
+        if not target or (evens_out and load[source] - load[target] < _gap(cluster, weight)):
+            continue
+        keeps = record.voters[0] == source and cluster.leads[source] <= cluster.leads[target] + 1
+        size, partners = cluster.sizes[record.group_id], cluster.partners(target)
+        shared = sum([partners.get(voter, 0) for voter in record.voters if voter != source])
+        moves.append(ReplicaMove(load[target], -round(weight), keeps, shared, size, record.group_id, target))
+    possible = (
+        each for each in sorted(moves) if cluster.can_move(cluster.by_id[each.group_id], source, each.target)
+    )
+    return next(possible, None)
+
+
+def _first_suitable(cluster: ClusterState, record: GroupRecord, source: int, targets: list[int]) -> int:
+    """Return the first target with room that suits the group as well as the source does, 0 if none does."""
+    if cluster.domains.are_alike:
+        suitable: Iterator[int] = filterfalse(record.voters.__contains__, targets)
+    else:
+        suitable = filter(
+            cluster.domains.substitutes(record.voters, source, or_equal=True).__contains__, targets
+        )
+    for node in suitable:
+        if cluster.has_space(node, record):
+            return node
+    return 0
+
+
+# ---- leaders ----
+
+
+def spread_leaders(cluster: ClusterState) -> RuleResult:
+    """Let groups prefer leaders on nodes that are preferred by few.
+
+    Not while anything is changing, as the change may alter who is preferred.
+    """
+    decisions: list[Decision] = []
+    if cluster.changes:
+        return RuleResult()
+    limit = cluster.leader_changes_max
+    while len(decisions) < limit:
+        chain = _leader_chain(cluster)
+        if not chain:
+            break
+        for record, leader in chain[-(limit - len(decisions)) :][::-1]:
+            first = record.voters[0]
+            reason = (
+                f"group {record.group_id}: node {first} is the preferred leader of "
+                f"{counted(cluster.leads[first], 'group')} and node {leader} of "
+                f"{cluster.leads[leader] or 'none'}: make node {leader} the leader"
+            )
+            voters = cluster.prefer(record.voters, leader)
+            cluster.set_placement(record, voters)
+            decisions.append(Decision(DecisionKind.LEADERS, Place(record.group_id, voters), reason))
+    return RuleResult(decisions)
+
+
+def _leader_chain(cluster: ClusterState) -> list[tuple[GroupRecord, int]]:
+    """Return the shortest chain of (group, new leader) from a node with many to one with few."""
+    leads, apart = cluster.leads, cluster.thresholds.leaders_apart
+    nodes = [node for node in cluster.regular if node in cluster.alive]
+    targets = sorted(cluster.usable & cluster.unloaded, key=lambda node: (leads[node], node))
+    if not targets:
+        return []
+    edges = cache(partial(_leader_edges, cluster))
+    for source in sorted(nodes, key=lambda node: (-leads[node], node)):
+        if leads[source] - leads[targets[0]] < apart:
+            break
+        ends = {node for node in targets if leads[source] - leads[node] >= apart}
+        chain = _shortest_path(source, ends, edges, leads)
+        if chain:
+            return chain
+    return []
+
+
+def _leader_edges(cluster: ClusterState, leader: int) -> dict[int, GroupRecord]:
+    """Return by other voter the first group of a preferred leader whose leadership could pass there."""
+    edges: dict[int, GroupRecord] = {}
+    preferred = cluster.domains.preferred
+    for record in cluster.hosted.get(leader, ()):
+        if record.voters[0] == leader and cluster.is_stable(record):
+            for voter in record.voters[1:]:
+                leaves = leader in preferred and voter not in preferred
+                if voter not in edges and voter in cluster.usable and not leaves:
+                    edges[voter] = record
+    return edges
+
+
+def _shortest_path(
+    source: int, ends: set[int], edges: Callable[[int], dict[int, GroupRecord]], leads: dict[int, int]
+) -> list[tuple[GroupRecord, int]]:
+    """Breadth-first search; nodes that are preferred by the fewest groups are visited first."""
+    reached_from: dict[int, tuple[int, GroupRecord]] = {}
+    queue = deque([source])
+    while queue:
+        node = queue.popleft()
+        to = edges(node)
+        for voter in sorted(to, key=lambda each: (leads[each], each)):
+            if voter == source or voter in reached_from:
+                continue
+            reached_from[voter] = (node, to[voter])
+            if voter in ends:
+                return _path(source, voter, reached_from)
+            queue.append(voter)
+    return []
+
+
+def _path(
+    source: int, end: int, reached_from: dict[int, tuple[int, GroupRecord]]
+) -> list[tuple[GroupRecord, int]]:
+    path: list[tuple[GroupRecord, int]] = []
+    while end != source:
+        node, record = reached_from[end]
+        path.append((record, end))
+        end = node
+    return path[::-1]

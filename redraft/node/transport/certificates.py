@@ -1,0 +1,185 @@
+"""Loads certificates into TLS contexts, and says in a sentence why a TLS handshake has failed.
+
+A certificate is tried before it is used, by a handshake of the node with itself: one that has expired, or
+that other nodes would refuse, never replaces one that works.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from redraft.base.config import Config
+from redraft.base.errors import ConfigError
+
+_VERIFY_MODES: Final = {"yes": ssl.CERT_REQUIRED, "optional": ssl.CERT_OPTIONAL, "no": ssl.CERT_NONE}
+_VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
+
+_EXPIRED: Final = "has expired: renew it"
+_FOREIGN: Final = "is not signed by a trusted CA: it belongs to another cluster, or the CA file lacks its CA"
+_WRONG_USE: Final = "is not meant for this use: connecting needs clientAuth, accepting needs serverAuth"
+_OUT_OF_DATE: Final = {9: "is not valid yet: check the clocks", 10: _EXPIRED}
+_VERIFY_ERRORS: Final = _OUT_OF_DATE | dict.fromkeys((2, 7, 18, 19, 20, 21), _FOREIGN) | {26: _WRONG_USE}
+"""What is wrong with the other side's certificate, by OpenSSL's X509_V_ERR number."""
+_ALERTS: Final = {
+    "CERTIFICATE_EXPIRED": _EXPIRED,
+    "UNKNOWN_CA": _FOREIGN,
+    "DECRYPT_ERROR": _FOREIGN,  # the signature of another CA with the same name
+    "UNSUPPORTED_CERTIFICATE": _WRONG_USE,
+    "BAD_CERTIFICATE": "was refused: it may be for another host name, or not valid yet",
+    "CERTIFICATE_REQUIRED": "is missing, and the other side requires one",
+}
+"""What is wrong with this side's certificate, by the alert that the other side sends."""
+
+
+class TlsContexts(NamedTuple):
+    """A node's contexts; None for those that its settings do not provide for."""
+
+    clients: ssl.SSLContext | None = None
+    acceptor: ssl.SSLContext | None = None
+    """For nodes that connect to this one."""
+    dialer: ssl.SSLContext | None = None
+    expiry: Mapping[str, int] = {}
+    """The Unix time at which the certificates in use expire: `server`, `client`, and the first `ca`."""
+
+
+def load_contexts(config: Config) -> TlsContexts:
+    """Read the files that the settings name; raises ConfigError."""
+    if config.tls_cert_file is None:
+        return TlsContexts()
+    expiry = _expiry("server", [_check_dates(config, config.tls_cert_file)])
+    clients = _clients_context(config) if config.tls_port else None
+    if not config.has_tls_ca:
+        return TlsContexts(clients, expiry=expiry)
+    acceptor, dialer = _context(config, server_side=True), _context(config, server_side=False)
+    expiry |= _expiry("ca", acceptor.get_ca_certs())
+    if config.tls_cluster == "no":
+        return TlsContexts(clients, acceptor, expiry=expiry)
+    try:
+        expiry |= _expiry("client", [_handshake_in_memory(dialer, acceptor)[1].getpeercert()])
+    except ssl.SSLError as error:
+        raise ConfigError(explain(error, own="this node", other="this node")) from None
+    return TlsContexts(clients, acceptor, dialer, expiry)
+
+
+def _expiry(kind: str, certificates: Iterable[Mapping[str, object] | None]) -> dict[str, int]:
+    ends = [ssl.cert_time_to_seconds(str(each["notAfter"])) for each in certificates if each]
+    return {kind: min(ends)} if ends else {}
+
+
+def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | None, passphrase: str) -> None:
+    """Let a context present a certificate, whose file has the key if none is given; raises ConfigError."""
+    _check_readable(certificate, "The certificate file")
+    _check_readable(key or certificate, "The key file")
+    try:
+        context.load_cert_chain(certificate, key, passphrase)  # with None, OpenSSL would ask at the terminal
+    except (OSError, ValueError) as error:
+        raise ConfigError(
+            f"The certificate {certificate} can't be used with the key {key or certificate} "
+            f"({_reason(error)}): both must be PEM files and belong together, and an encrypted key needs "
+            "its passphrase."
+        ) from None
+
+
+def load_authorities(context: ssl.SSLContext, file: Path | None, directory: Path | None = None) -> None:
+    """Let a context trust the CAs in a file, a directory or both; raises ConfigError."""
+    if file is not None:
+        _check_readable(file, "The CA file")
+    try:
+        if directory is not None and not directory.is_dir():
+            raise ConfigError(f"The CA directory {directory} does not exist.")
+        context.load_verify_locations(file, directory)
+    except OSError as error:
+        raise ConfigError(f"No CA can be read from {file or directory} ({_reason(error)}).") from None
+
+
+def explain(error: ssl.SSLError, *, own: str, other: str) -> str:
+    """Return why TLS has failed; `own` and `other` name the two sides."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        fault = _VERIFY_ERRORS.get(error.verify_code, f"is not valid: {error.verify_message.rstrip('.')}")
+        return f"The certificate of {other} {fault}."
+    reason = error.reason or ""
+    if (alert := reason.partition("_ALERT_")[2]) in _ALERTS:
+        return f"The certificate of {own} {_ALERTS[alert]}."
+    if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
+        return f"The certificate of {other} is missing."
+    if reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
+        return f"What {other} has sent is not TLS: check the port."
+    return f"TLS with {other} has failed: {_reason(error)}."
+
+
+def _context(config: Config, *, server_side: bool) -> ssl.SSLContext:
+    """Return a context for mutual TLS 1.3."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server_side else ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = (
+        False  # a node proves who it is by the secret (`redraft.node.transport.handshake`)
+    )
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
+    if server_side:
+        context.num_tickets = 0  # a resumed session would skip the check of the certificate
+    if server_side or config.tls_client_cert_file is None:
+        assert config.tls_cert_file is not None
+        load_certificate(context, config.tls_cert_file, config.tls_key_file, config.tls_key_file_pass)
+    else:
+        passphrase = config.tls_client_key_file_pass
+        load_certificate(context, config.tls_client_cert_file, config.tls_client_key_file, passphrase)
+    if config.has_tls_ca:
+        load_authorities(context, config.tls_ca_cert_file, config.tls_ca_cert_dir)
+    return context
+
+
+def _clients_context(config: Config) -> ssl.SSLContext:
+    context = _context(config, server_side=True)
+    context.verify_mode = _VERIFY_MODES[config.tls_auth_clients]
+    versions = [_VERSIONS[name] for name in config.tls_protocols or _VERSIONS]
+    context.minimum_version, context.maximum_version = min(versions), max(versions)
+    if config.tls_ciphers:
+        try:
+            context.set_ciphers(config.tls_ciphers)
+        except (ssl.SSLError, ValueError):
+            raise ConfigError("tls_ciphers selects no cipher: `openssl ciphers` lists them.") from None
+    return context
+
+
+def _check_dates(config: Config, certificate: Path) -> Mapping[str, object] | None:
+    """Refuse a certificate that is not valid now, whoever has signed it; return its fields."""
+    server = _context(config, server_side=True)
+    server.verify_mode = ssl.CERT_NONE
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = False
+    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    load_authorities(client, certificate)
+    try:
+        return _handshake_in_memory(client, server)[0].getpeercert()
+    except ssl.SSLError as error:  # all else is for clients to judge
+        if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_DATE:
+            raise ConfigError(f"The certificate {certificate} {_OUT_OF_DATE[error.verify_code]}.") from None
+        return None
+
+
+def _handshake_in_memory(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[ssl.SSLObject, ...]:
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    while not all(end.version() for end in ends):
+        for end in ends:
+            with suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+    return ends
+
+
+def _check_readable(path: Path, what: str) -> None:
+    try:
+        if not path.is_file():  # a pipe would block the node
+            raise ConfigError(f"{what} {path} does not exist, or is no regular file.")
+        path.open("rb").close()
+    except OSError as error:
+        raise ConfigError(f"{what} {path} can't be read: {error.strerror}.") from None
+
+
+def _reason(error: Exception) -> str:
+    return (getattr(error, "reason", None) or "unreadable").lower().replace("_", " ")

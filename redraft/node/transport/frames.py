@@ -1,0 +1,512 @@
+"""The wire format between peers after the handshake.  Encoder and decoder share this grammar.
+
+    frame  = length u32, type u8, flags u8, group u16, body          length: of the body; group 65535: none
+    body   = by type; those of fixed size are rows of _FIXED, the others:
+      APPEND_ENTRIES  term u64, prev_log_index u64, prev_log_term u64, commit_index u64, count u32,
+                      { term u64, kind u8, length u32 } * count, data * count   (indexes continue from prev)
+      INSTALL_SNAPSHOT  term u64, index u64, snapshot_term u64, size u64, offset u64, the chunk's bytes
+      LEADER_CLAIMS   version u64, full u8, count u32, { group u16, term u64 } * count
+      SUPPORT, WITHDRAW_SUPPORT   count u32, { group u16, term u64 } * count
+      FORWARD_BATCH   the bytes of the request batch
+      FORWARD_READ    request_id u64, count u32, { commands << 1 | RESP3 u32 } * count, requests
+      BATCH_REPLY     origin_incarnation u64, sequence u64, status u8, replies
+      READ_REPLY      request_id u64, status u8, replies
+      WAIT            ticket u64, waited_ms u64, request
+      PUBLISHED       shard u8, length u32 of the channel, channel, message
+      LOAD_REPORT     msgpack (`redraft.node.balancer.load_reports`)
+      rows of _PACKED msgpack (`keyspace_messages`, `client_messages`, `snapshot_messages`, `crash_messages`)
+      replies         count u32, { length u32 } * count, reply * count
+                      with flag SAME: count u32, then one reply that all are equal to
+      CHUNK           with flag FIRST: total u64; then the next bytes of a frame of `total` bytes,
+                      header included; flag LAST: the last bytes
+
+Little-endian.  The body of a frame on the wire has at most CHUNK_BYTES.  `send_queue` splits a larger frame
+into CHUNK frames, between which other frames may be sent, and `frame_receiver` joins them.  Bytes that cannot
+be decoded raise FrameError, which is always the peer's fault.  docs/internals/peer-protocol.md documents the
+format.
+
+`redraft.accel.frames` encodes and decodes small frames of the frequent types, with the same result.
+
+This module knows nothing of links, nodes or the meaning of messages.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from array import array
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import accumulate, pairwise
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+from msgspec.structs import astuple
+
+from redraft.accel.frames import configure
+from redraft.base.limits import FRAME_BYTES_MAX, LARGE_REPLY_BYTES, LONG_READ_BYTES
+from redraft.base.long_reply import LongReply, pieces_of
+from redraft.node.transport.client_messages import Answer, ClientMessage, Question
+from redraft.node.transport.crash_messages import CrashMessage, Decision, SetAside
+from redraft.node.transport.keyspace_messages import (
+    EvictRequest,
+    Hold,
+    KeysChanged,
+    KeyspaceMessage,
+    KeysUsed,
+    Listen,
+    ProgressReply,
+    ProgressRequest,
+    Reserved,
+    SplitAnswer,
+    SplitQuestion,
+    WaitedSlots,
+    Waiting,
+)
+from redraft.node.transport.node_messages import (
+    AclVersion,
+    BatchReply,
+    CancelWait,
+    ExpireRequest,
+    ForwardBatch,
+    ForwardRead,
+    LoadReport,
+    Missed,
+    NodeMessage,
+    Published,
+    ReadIndexReply,
+    ReadIndexRequest,
+    ReadReply,
+    VitalsReply,
+    VitalsRequest,
+    Wait,
+    Wake,
+)
+from redraft.node.transport.snapshot_messages import (
+    SnapshotFloor,
+    SnapshotOffer,
+    SnapshotRefusal,
+    TransferMessage,
+)
+from redraft.raft.entry import Entry
+from redraft.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    LeaderClaims,
+    LivenessMessage,
+    Ping,
+    Pong,
+    RaftMessage,
+    RequestVote,
+    SnapshotMessage,
+    Support,
+    TimeoutNow,
+    VoteReply,
+    WithdrawSupport,
+)
+
+Message: TypeAlias = (
+    RaftMessage
+    | SnapshotMessage
+    | TransferMessage
+    | LivenessMessage
+    | NodeMessage
+    | KeyspaceMessage
+    | ClientMessage
+    | CrashMessage
+)
+Buffer: TypeAlias = bytes | memoryview
+Frame: TypeAlias = bytes | list[Buffer]
+"""An encoded frame: one bytes object if small, else several that share the message's data."""
+
+PROTOCOL_VERSION: Final = 1
+
+HEADER: Final = struct.Struct("<IBBH")
+FIRST: Final = 1
+LAST: Final = 2
+SAME: Final = 1
+CHUNK: Final = 0x10
+CHUNK_TOTAL: Final = struct.Struct("<Q")
+
+APPEND_ENTRIES: Final = 0x22
+INSTALL_SNAPSHOT: Final = 0x25
+LEADER_CLAIMS: Final = 0x32
+SUPPORT: Final = 0x33
+WITHDRAW_SUPPORT: Final = 0x34
+FORWARD_BATCH: Final = 0x40
+BATCH_REPLY: Final = 0x41
+FORWARD_READ: Final = 0x42
+READ_REPLY: Final = 0x43
+PUBLISHED: Final = 0x47
+LOAD_REPORT: Final = 0x48
+WAIT: Final = 0x49
+
+_FIXED: Final[tuple[tuple[int, type[Any], str], ...]] = (  # type, class, field formats as in struct
+    (0x20, RequestVote, "Q?QQ?"),
+    (0x21, VoteReply, "Q??"),
+    (0x23, AppendReply, "Q?QQQ"),
+    (0x24, TimeoutNow, "Q"),
+    (0x26, InstallSnapshotReply, "QQQQ?"),
+    (0x30, Ping, "QQQI"),
+    (0x31, Pong, "QQQI"),
+    (0x44, ReadIndexRequest, "Q"),
+    (0x45, ReadIndexReply, "Q?QQ"),
+    (0x46, ExpireRequest, "Q"),
+    (0x4A, Wake, "Q"),
+    (0x4B, CancelWait, "Q"),
+    (0x4C, AclVersion, "Q"),
+)
+
+_FREQUENT: Final[tuple[tuple[int, type[Any], str], ...]] = (  # C handles them if they are small
+    (APPEND_ENTRIES, AppendEntries, "QQQQe"),
+    (FORWARD_BATCH, ForwardBatch, "b"),
+    (BATCH_REPLY, BatchReply, "QQBr"),
+    (READ_REPLY, ReadReply, "QBr"),
+    *_FIXED,
+)
+
+_PACKED: Final[dict[type[Any], int]] = {
+    Listen: 0x50,
+    KeysChanged: 0x51,
+    KeysUsed: 0x52,
+    EvictRequest: 0x53,
+    Hold: 0x54,
+    ProgressRequest: 0x55,
+    ProgressReply: 0x56,
+    WaitedSlots: 0x57,
+    Reserved: 0x58,
+    Question: 0x59,
+    Answer: 0x5A,
+    Waiting: 0x5B,
+    VitalsRequest: 0x5E,
+    VitalsReply: 0x5F,
+    SnapshotOffer: 0x60,
+    SnapshotRefusal: 0x61,
+    SnapshotFloor: 0x62,
+    SplitQuestion: 0x64,
+    SplitAnswer: 0x65,
+    Missed: 0x70,
+    SetAside: 0x72,
+    Decision: 0x73,
+}
+
+URGENT: Final = frozenset(
+    {RequestVote, VoteReply, TimeoutNow, Ping, Pong, LeaderClaims, Support, WithdrawSupport}
+)
+"""Messages that may overtake others between two frames or chunks.  They keep their order among themselves."""
+
+_APPEND: Final = struct.Struct("<QQQQI")
+_ENTRY: Final = struct.Struct("<QBI")
+_INSTALL: Final = struct.Struct("<QQQQQ")
+_LEADER_CLAIMS: Final = struct.Struct("<Q?I")
+_COUNT: Final = struct.Struct("<I")
+_PAIR: Final = struct.Struct("<HQ")
+_READ: Final = struct.Struct("<QI")
+_BATCH_REPLY: Final = struct.Struct("<QQB")
+_READ_REPLY: Final = struct.Struct("<QB")
+_WAIT: Final = struct.Struct("<QQ")
+_PUBLISHED: Final = struct.Struct("<?I")
+JOIN_BYTES_MAX: Final = 64 * 1024
+"""Up to this size, copying is cheaper than handling several buffers."""
+
+
+class FrameError(ValueError):
+    """A peer sent bytes that are no valid frame."""
+
+
+class _Fixed(NamedTuple):
+    kind: int
+    message: type[Any]
+    layout: struct.Struct
+    frame: struct.Struct
+
+
+_FIXED_BY_CLASS: Final = {
+    message: _Fixed(kind, message, struct.Struct("<" + fields), struct.Struct("<IBBH" + fields))
+    for kind, message, fields in _FIXED
+}
+_FIXED_BY_KIND: Final = {row.kind: row for row in _FIXED_BY_CLASS.values()}
+configure([(*row, row[1].__struct_fields__) for row in _FREQUENT], Entry, JOIN_BYTES_MAX)
+
+
+def encode(group: int, message: Message) -> Frame:
+    """Encode a message for a group."""
+    fixed = _FIXED_BY_CLASS.get(type(message))
+    if fixed is not None:
+        return fixed.frame.pack(fixed.layout.size, fixed.kind, 0, group, *astuple(message))
+    kind, flags, pieces = _ENCODERS[type(message)](message)
+    length = sum(map(len, pieces))
+    assert length <= FRAME_BYTES_MAX - HEADER.size, "the message is larger than a frame may be"
+    header = HEADER.pack(length, kind, flags, group)
+    if length <= JOIN_BYTES_MAX:
+        return b"".join((header, *pieces))
+    return [header, *pieces]
+
+
+def decode(buffer: Buffer, start: int = 0, end: int | None = None) -> tuple[int, Message]:
+    """Decode the complete frame at `buffer[start:end]` into (group, message).  Raises FrameError."""
+    stop = len(buffer) if end is None else end
+    try:
+        length, kind, flags, group = HEADER.unpack_from(buffer, start)
+        at = start + HEADER.size
+        if at + length != stop:
+            raise FrameError(f"a frame has {stop - at} bytes of body instead of {length}")
+        fixed = _FIXED_BY_KIND.get(kind)
+        if fixed is not None:
+            if length != fixed.layout.size:
+                raise FrameError(f"a frame of type {kind:#x} has a body of {length} bytes")
+            return group, fixed.message(*fixed.layout.unpack_from(buffer, at))
+        decoder = _DECODERS.get(kind)
+        if decoder is None:
+            raise FrameError(f"frame type {kind:#x} is unknown")
+        return group, decoder(buffer, at, stop, flags)
+    except struct.error as error:
+        raise FrameError(f"a frame is too short: {error}") from None
+
+
+# ---- bodies: encoders return (type, flags, pieces) ----
+
+_Encoded: TypeAlias = tuple[int, int, Sequence[Buffer]]
+
+
+def _encode_append_entries(message: AppendEntries) -> _Encoded:
+    entries = message.entries
+    assert not entries or entries[0].index == message.prev_log_index + 1
+    head = _APPEND.pack(*astuple(message)[:4], len(entries))
+    heads = [_ENTRY.pack(entry.term, entry.kind, len(entry.data)) for entry in entries]
+    return APPEND_ENTRIES, 0, [head, *heads, *[entry.data for entry in entries]]
+
+
+def _encode_install_snapshot(message: InstallSnapshot) -> _Encoded:
+    return INSTALL_SNAPSHOT, 0, (_INSTALL.pack(*astuple(message)[:5]), message.data)
+
+
+def _encode_leader_claims(message: LeaderClaims) -> _Encoded:
+    head = _LEADER_CLAIMS.pack(message.version, message.full, len(message.groups))
+    return LEADER_CLAIMS, 0, [head, *[_PAIR.pack(*pair) for pair in message.groups]]
+
+
+def _encode_support(message: Support) -> _Encoded:
+    return SUPPORT, 0, [_COUNT.pack(len(message.pairs)), *[_PAIR.pack(*pair) for pair in message.pairs]]
+
+
+def _encode_withdraw_support(message: WithdrawSupport) -> _Encoded:
+    return (
+        WITHDRAW_SUPPORT,
+        0,
+        [_COUNT.pack(len(message.pairs)), *[_PAIR.pack(*pair) for pair in message.pairs]],
+    )
+
+
+def _encode_forward_batch(message: ForwardBatch) -> _Encoded:
+    return FORWARD_BATCH, 0, (message.batch,)
+
+
+def _encode_forward_read(message: ForwardRead) -> _Encoded:
+    marks = [count << 1 | (proto == 3) for count, proto in message.marks]
+    head = _READ.pack(message.request_id, len(marks))
+    return FORWARD_READ, 0, (head, struct.pack(f"<{len(marks)}I", *marks), message.data)
+
+
+def _encode_batch_reply(message: BatchReply) -> _Encoded:
+    head = _BATCH_REPLY.pack(message.origin_incarnation, message.sequence, message.status)
+    flags, pieces = _encode_replies(message.replies)
+    return BATCH_REPLY, flags, (head, *pieces)
+
+
+def _encode_read_reply(message: ReadReply) -> _Encoded:
+    flags, pieces = _encode_replies(message.replies)
+    return READ_REPLY, flags, (_READ_REPLY.pack(message.request_id, message.status), *pieces)
+
+
+def _encode_wait(message: Wait) -> _Encoded:
+    return WAIT, 0, (_WAIT.pack(message.ticket, message.waited_ms), message.request)
+
+
+def _encode_published(message: Published) -> _Encoded:
+    head = _PUBLISHED.pack(message.shard, len(message.channel))
+    return PUBLISHED, 0, (head, message.channel, message.message)
+
+
+def _encode_load_report(message: LoadReport) -> _Encoded:
+    return LOAD_REPORT, 0, (message.data,)
+
+
+def _encode_packed(message: KeyspaceMessage) -> _Encoded:
+    return _PACKED[type(message)], 0, (msgspec.msgpack.encode(message),)
+
+
+def _encode_replies(replies: list[bytes]) -> tuple[int, Sequence[Buffer]]:
+    count = len(replies)
+    if count > 1 and 0 < len(replies[0]) <= LARGE_REPLY_BYTES and replies.count(replies[0]) == count:
+        return SAME, (_COUNT.pack(count), replies[0])  # a pipeline of SETs
+    lengths = array("I", map(len, replies))
+    is_large = sum(lengths) > LARGE_REPLY_BYTES and max(lengths) > LARGE_REPLY_BYTES
+    if sys.byteorder == "big":
+        lengths.byteswap()
+    pieces = pieces_of(replies) if is_large else (b"".join(replies),)
+    return 0, (_COUNT.pack(count), lengths.tobytes(), *pieces)
+
+
+# ---- bodies: decoders take (buffer, start of the body, end, flags) and check that nothing is left over ----
+
+
+def _decode_append_entries(buffer: Buffer, at: int, end: int, _flags: int) -> AppendEntries:
+    term, index, prev_log_term, commit_index, count = _APPEND.unpack_from(buffer, at)
+    prev_log_index = index
+    at += _APPEND.size
+    entries: list[Entry] = []
+    start = at + count * _ENTRY.size
+    _check(start <= end)
+    for entry_term, kind, length in _ENTRY.iter_unpack(buffer[at:start]):
+        index += 1
+        entries.append(Entry(entry_term, index, kind, bytes(buffer[start : start + length])))
+        start += length
+    _check(start == end)
+    return AppendEntries(term, prev_log_index, prev_log_term, commit_index, tuple(entries))
+
+
+def _decode_install_snapshot(buffer: Buffer, at: int, end: int, _flags: int) -> InstallSnapshot:
+    term, index, snapshot_term, size, offset = _INSTALL.unpack_from(buffer, at)
+    data = bytes(buffer[at + _INSTALL.size : end])
+    return InstallSnapshot(term, index, snapshot_term, size, offset, data)
+
+
+def _decode_leader_claims(buffer: Buffer, at: int, end: int, _flags: int) -> LeaderClaims:
+    version, full, count = _LEADER_CLAIMS.unpack_from(buffer, at)
+    return LeaderClaims(version, full, _decode_pairs(buffer, at + _LEADER_CLAIMS.size, end, count))
+
+
+def _decode_support(buffer: Buffer, at: int, end: int, _flags: int) -> Support:
+    (count,) = _COUNT.unpack_from(buffer, at)
+    return Support(_decode_pairs(buffer, at + _COUNT.size, end, count))
+
+
+def _decode_withdraw_support(buffer: Buffer, at: int, end: int, _flags: int) -> WithdrawSupport:
+    (count,) = _COUNT.unpack_from(buffer, at)
+    return WithdrawSupport(_decode_pairs(buffer, at + _COUNT.size, end, count))
+
+
+def _decode_pairs(buffer: Buffer, at: int, end: int, count: int) -> tuple[tuple[int, int], ...]:
+    _check(at + count * _PAIR.size == end)
+    return tuple(_PAIR.iter_unpack(buffer[at:end]))
+
+
+def _decode_forward_batch(buffer: Buffer, at: int, end: int, _flags: int) -> ForwardBatch:
+    return ForwardBatch(bytes(buffer[at:end]))
+
+
+def _decode_forward_read(buffer: Buffer, at: int, end: int, _flags: int) -> ForwardRead:
+    request_id, count = _READ.unpack_from(buffer, at)
+    at += _READ.size
+    start = at + 4 * count
+    _check(start <= end)
+    marks = [(coded >> 1, 3 if coded & 1 else 2) for (coded,) in _COUNT.iter_unpack(buffer[at:start])]
+    return ForwardRead(request_id, marks, bytes(buffer[start:end]))
+
+
+def _decode_batch_reply(buffer: Buffer, at: int, end: int, flags: int) -> BatchReply:
+    incarnation, sequence, status = _BATCH_REPLY.unpack_from(buffer, at)
+    return BatchReply(
+        incarnation, sequence, status, _decode_replies(buffer, at + _BATCH_REPLY.size, end, flags)
+    )
+
+
+def _decode_read_reply(buffer: Buffer, at: int, end: int, flags: int) -> ReadReply:
+    request_id, status = _READ_REPLY.unpack_from(buffer, at)
+    return ReadReply(request_id, status, _decode_replies(buffer, at + _READ_REPLY.size, end, flags))
+
+
+def _decode_wait(buffer: Buffer, at: int, end: int, _flags: int) -> Wait:
+    ticket, waited_ms = _WAIT.unpack_from(buffer, at)
+    return Wait(ticket, waited_ms, bytes(buffer[at + _WAIT.size : end]))
+
+
+def _decode_published(buffer: Buffer, at: int, end: int, _flags: int) -> Published:
+    shard, length = _PUBLISHED.unpack_from(buffer, at)
+    start = at + _PUBLISHED.size
+    middle = start + length
+    _check(middle <= end)
+    return Published(shard, bytes(buffer[start:middle]), bytes(buffer[middle:end]))
+
+
+def _decode_load_report(buffer: Buffer, at: int, end: int, _flags: int) -> LoadReport:
+    return LoadReport(bytes(buffer[at:end]))
+
+
+def _decode_packed(
+    read: Callable[[Buffer], Message], buffer: Buffer, at: int, end: int, _flags: int
+) -> Message:
+    try:
+        return read(buffer[at:end])
+    except msgspec.MsgspecError as error:
+        raise FrameError(f"a frame is malformed: {error}") from None
+
+
+def _decode_replies(buffer: Buffer, at: int, end: int, flags: int) -> list[bytes]:
+    (count,) = _COUNT.unpack_from(buffer, at)
+    at += _COUNT.size
+    if flags & SAME:
+        _check(count <= REPLIES_MAX)
+        return [bytes(buffer[at:end])] * count
+    start = at + 4 * count
+    _check(start <= end)
+    lengths = array("I")
+    lengths.frombytes(buffer[at:start])
+    if sys.byteorder == "big":
+        lengths.byteswap()
+    edges = list(accumulate(lengths, initial=start))
+    _check(edges[-1] == end)
+    if isinstance(buffer, bytes):
+        return [buffer[low:high] for low, high in pairwise(edges)]
+    return [_reply_in(buffer[low:high]) for low, high in pairwise(edges)]
+
+
+def _reply_in(view: memoryview) -> bytes:
+    """A long reply stays in the memory of its frame."""
+    if len(view) <= LONG_READ_BYTES:
+        return bytes(view)
+    rest = [view[at : at + LONG_READ_BYTES] for at in range(LARGE_REPLY_BYTES, len(view), LONG_READ_BYTES)]
+    return LongReply.of(view[:LARGE_REPLY_BYTES], rest)
+
+
+def _check(holds: bool) -> None:
+    if not holds:
+        raise FrameError("the counts and lengths in a frame contradict its size")
+
+
+REPLIES_MAX: Final = 16 * 1024 * 1024
+"""Limit of the number of replies with SAME, which could otherwise make a small frame use any memory."""
+
+_ENCODERS: Final[dict[type[Any], Callable[[Any], _Encoded]]] = {
+    AppendEntries: _encode_append_entries,
+    InstallSnapshot: _encode_install_snapshot,
+    LeaderClaims: _encode_leader_claims,
+    Support: _encode_support,
+    WithdrawSupport: _encode_withdraw_support,
+    ForwardBatch: _encode_forward_batch,
+    BatchReply: _encode_batch_reply,
+    ForwardRead: _encode_forward_read,
+    ReadReply: _encode_read_reply,
+    Wait: _encode_wait,
+    Published: _encode_published,
+    LoadReport: _encode_load_report,
+    **dict.fromkeys(_PACKED, _encode_packed),
+}
+_DECODERS: Final[dict[int, Callable[[Buffer, int, int, int], Message]]] = {
+    APPEND_ENTRIES: _decode_append_entries,
+    INSTALL_SNAPSHOT: _decode_install_snapshot,
+    LEADER_CLAIMS: _decode_leader_claims,
+    SUPPORT: _decode_support,
+    WITHDRAW_SUPPORT: _decode_withdraw_support,
+    FORWARD_BATCH: _decode_forward_batch,
+    BATCH_REPLY: _decode_batch_reply,
+    FORWARD_READ: _decode_forward_read,
+    READ_REPLY: _decode_read_reply,
+    WAIT: _decode_wait,
+    PUBLISHED: _decode_published,
+    LOAD_REPORT: _decode_load_report,
+    **{kind: partial(_decode_packed, msgspec.msgpack.Decoder(each).decode) for each, kind in _PACKED.items()},
+}

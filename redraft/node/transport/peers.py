@@ -1,0 +1,566 @@
+"""Links to the other nodes: accepts and dials peers, and keeps one link to each member.
+
+Two nodes without a link both dial, since only one may know the other's address.  The node with the smaller id
+decides which connection becomes the link (docs/internals/peer-protocol.md, "Who dials"):
+
+1. Its own dial is the link once it has sent WELCOME.  It dials only while it has no link.
+2. The other node introduces itself and *offers* that connection.  The smaller one takes it, with a WELCOME,
+   if it has no link to that start of the peer, and at the same moment cancels its own dial.  Otherwise it
+   closes the connection, as releases before 0.3 always do.
+3. The larger one uses whichever connection brings a WELCOME, in place of any older link.
+
+Invariants:
+- Of two dials that cross, exactly one gets a WELCOME from the smaller node.
+- `on_down` is called for every `on_up`, before the next `on_up` of the same node.
+- The node that has dialled a link also dials the keepalive connection beside it.
+- A link that does not fit the setting `tls_cluster` is closed, and dialled again.
+
+`refresh` updates the list of members.  `Membership` decides who is one.
+
+In a large cluster first contacts and retries are spread out (DIAL_SPACING_MS).  A thousand handshakes at once
+would push each other out of `contacts.HANDSHAKES_MAX`, or time out together, again and again.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, Protocol
+
+import trio
+from msgspec.structs import replace
+
+from redraft.base.address import Address, TlsPorts
+from redraft.base.errors import PeerRefusedError, RemovedError
+from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS
+from redraft.node.transport.contacts import Contact, Contacts
+from redraft.node.transport.frames import Message
+from redraft.node.transport.handshake import (
+    Admitted,
+    HandshakeConfig,
+    HandshakeResult,
+    NodeDescriptor,
+    Purpose,
+    Refusal,
+    RefusalKind,
+    RemoteRefusalError,
+)
+from redraft.node.transport.handshake_io import (
+    dial,
+    is_offer_taken,
+    open_listeners,
+    receive_join_reply,
+    send_join_reply,
+    take_offer,
+)
+from redraft.node.transport.keepalive import SEMANTICS_MIN, KeepaliveConnections
+from redraft.node.transport.link import Link, limit_queues
+from redraft.node.transport.node_messages import NO_GROUP
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.security import Security
+from redraft.node.transport.tls_socket import AnySocket, TlsSocket
+from redraft.raft.messages import Busy
+from redraft.topology.cluster_map import Member
+
+DIAL_SPACING_MS: Final = 10
+"""Between dials of different members, beyond as many as fit into DIAL_BACKOFF_LAST_MS."""
+STABLE_LINK_S: Final = 1.0
+"""A link that lasted this long resets the dialler's backoff."""
+INTRODUCE_AGAIN_S: Final = 2.0
+"""Interval at which a node that looks for others introduces itself at an address."""
+KEEPALIVE_AGAIN_S: Final = 2.0
+"""Interval at which a node tries to open a missing keepalive connection."""
+FINAL_REFUSALS: Final = (RefusalKind.REMOVED, RefusalKind.OLDER_COPY, RefusalKind.DUPLICATE)
+"""Refusals by a member after which this node can't go on."""
+
+log = logging.getLogger("redraft.peers")
+
+
+class Membership(Protocol):
+    """Decides which nodes belong to the cluster (`redraft.node.startup.bootstrap`)."""
+
+    def descriptor(self) -> NodeDescriptor: ...
+    def check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None: ...
+
+    def peer_seen(self, peer: NodeDescriptor) -> bool:
+        """Record the descriptor of an accepted node.  Returns whether that changed anything."""
+        ...
+
+    def mark_older_copy(self) -> None:
+        """Record that a peer has seen a later start of this node than the one in its data directory."""
+        ...
+
+    def mark_duplicate(self) -> None:
+        """Record that a peer is still linked with this node at another address."""
+        ...
+
+    def members(self) -> Sequence[Member]:
+        """All nodes that should be linked, including this one."""
+        ...
+
+
+class Peers:
+    """The peers of this node; `links` has the established links by node id."""
+
+    def __init__(
+        self,
+        reactor: Reactor,
+        membership: Membership,
+        *,
+        secret: bytes,
+        queue_bytes_max: int,
+        tls_ports: TlsPorts | None = None,
+    ) -> None:
+        self.links: dict[int, Link] = {}
+        self._reactor = reactor
+        self._membership = membership
+        config = HandshakeConfig(secret, self._descriptor, self._check_peer)
+        self._contacts = Contacts(reactor, config, self._on_stray)
+        self._tls_ports = tls_ports
+        self.on_tls_ports: Callable[[int, TlsPorts | None], None] = lambda _peer, _ports: None
+        """Gets the TLS ports of a peer, before its link is up."""
+        self._queue_bytes_max = queue_bytes_max
+        self._changed = trio.Event()
+        self._listed: list[Member] = []
+        self._members: dict[str, Member] = {}
+        self._backlogged: set[Link] = set()
+        """Links that may have bytes which the kernel has not taken."""
+        self._link_tasks: dict[str, trio.CancelScope] = {}
+        self._nursery: trio.Nursery | None = None
+        self._own_id = 0
+        self._keepalive: KeepaliveConnections | None = None
+        self.admit: Callable[[NodeDescriptor], Awaitable[Admitted | Refusal]] | None = None
+        """Asks the cluster to admit a new node; None until this node can do that."""
+        self._redial_events: dict[int, trio.Event] = {}
+        self._dials: dict[int, trio.CancelScope] = {}
+        """By peer with a larger id: the dial for a link that is under way."""
+        self._dialled: set[int] = set()
+        """The peers whose links were dialled from here."""
+        self._detours: dict[int, str] = {}
+        """By peer: a host name that has led to it, for the next dial only."""
+        self._link_down_events: dict[int, trio.Event] = {}
+        self._keepalive_events: dict[int, trio.Event] = {}
+        """By peer that is dialled from here: set when its keepalive connection or its link has ended."""
+        self._on_up: Callable[[int, Link], None] = _unexpected
+        self._on_down: Callable[[int], None] = _unexpected
+        self._on_message: Callable[[int, int, Message | Busy], None] = _unexpected
+
+    def secure(self, security: Security) -> None:
+        """Use these secrets and certificates for new connections."""
+        self._contacts.secure(security)
+        for link in self.links.values():
+            if not self._fits(link.node_id, tls=link.tls, dialled=link.node_id in self._dialled):
+                link.close(f"tls_cluster is now {security.config.tls_cluster}")
+
+    def _fits(self, peer: int, *, tls: bool, dialled: bool) -> bool:
+        """Whether a link with or without TLS is what this node would dial or accept now."""
+        if dialled or peer > self._own_id:
+            return tls == (self._contacts.tls.dialer is not None)
+        return tls or not self._contacts.tls.required
+
+    def _descriptor(self) -> NodeDescriptor:
+        return replace(self._membership.descriptor(), tls_ports=self._tls_ports)
+
+    # ---- tasks ----
+
+    async def listen(
+        self, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Accept peers until cancelled.  Reports the port once it is bound.  Raises AddressError."""
+        listeners = open_listeners(host, port)
+        task_status.started(listeners[0].socket.getsockname()[1])
+        await trio.serve_listeners(self._accept, listeners)
+
+    async def introduce(self, address: Address) -> None:
+        """Exchange descriptors with another node.  Raises OSError or PeerRefusedError."""
+        _result, connection = await self._dial(
+            address.client, address.host, address.peer_port, Purpose.INTRODUCE
+        )
+        connection.close()
+
+    async def search(self, addresses: Sequence[Address]) -> None:
+        """Look for members that have moved to these addresses, until each has answered once."""
+
+        async def find(address: Address) -> None:
+            while True:
+                try:
+                    return await self.introduce(address)
+                except (OSError, PeerRefusedError) as error:  # logged already
+                    if isinstance(error, RemoteRefusalError) and error.kind == RefusalKind.DUPLICATE:
+                        raise
+                await trio.sleep(INTRODUCE_AGAIN_S)
+
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                nursery.start_soon(find, address)
+
+    async def join(self, host: str, port: int) -> tuple[NodeDescriptor, Admitted]:
+        """Ask the node at a peer address to admit this node.  Returns its descriptor and the reply.
+
+        Raises OSError or PeerRefusedError.
+        """
+        with self._reactor.prioritize_tasks():
+            config = self._contacts.config._replace(check_peer=self._membership.check_peer)
+            result, connection = await dial(host, port, config, Purpose.JOIN, self._contacts.tls)
+            return result.peer, await receive_join_reply(connection)
+
+    async def identify(self, host: str, port: int) -> NodeDescriptor:
+        """Return which node answers at a peer address, member or not.  Raises OSError or PeerRefusedError."""
+        with self._reactor.prioritize_tasks():
+            config = self._contacts.config._replace(check_peer=lambda _peer, _purpose: None)
+            result, connection = await dial(host, port, config, Purpose.INTRODUCE, self._contacts.tls)
+        connection.close()
+        return result.peer
+
+    def stage_changed(self) -> trio.Event:
+        """An event that is set when the next contact with a peer changes this node's bootstrap stage."""
+        if self._changed.is_set():
+            self._changed = trio.Event()
+        return self._changed
+
+    async def keep_linked(
+        self,
+        own_id: int,
+        *,
+        on_up: Callable[[int, Link], None],
+        on_down: Callable[[int], None],
+        on_message: Callable[[int, int, Message | Busy], None],
+    ) -> None:
+        """Keep a link to every other member until cancelled, then close them all.
+
+        The callbacks run in the Trio thread, from callbacks of the reactor or between its cycles.
+        Raises PeerRefusedError if a member reports that this node was removed, or runs on an older copy.
+        """
+        self._on_up, self._on_down, self._on_message = on_up, on_down, on_message
+        self._own_id = own_id
+        self._keepalive = KeepaliveConnections(self._reactor, self._on_busy, self._on_keepalive_lost)
+        try:
+            async with trio.open_nursery() as self._nursery:
+                self.refresh()
+                await trio.sleep_forever()  # a node that is alone has no tasks yet
+        finally:
+            self._nursery = None
+            for link in list(self.links.values()):
+                link.close("this node is shutting down")
+            self._keepalive.close()
+            self._keepalive = None
+            self._listed, self._members = [], {}
+            self._link_tasks = {}
+
+    def refresh(self) -> None:
+        """Update the list of members: connect to new ones and close links to removed ones."""
+        if self._nursery is None or (listed := list(self._membership.members())) == self._listed:
+            return
+        before = self._members
+        self._listed, self._members = listed, _current_members(listed)
+        for hex_id, member in before.items():
+            if hex_id not in self._members:
+                if hex_id in self._link_tasks:
+                    self._link_tasks.pop(hex_id).cancel()
+                link = self.links.get(member.node_id)
+                if link is not None:
+                    link.close("the node was removed from the cluster")
+        own = self._own_id
+        new = [
+            each for key, each in self._members.items() if key not in self._link_tasks and each.node_id != own
+        ]
+        new.sort(key=lambda member: abs(member.node_id - own))  # so each node has another order
+        for place, member in enumerate(new):
+            scope = self._link_tasks[member.hex_id] = trio.CancelScope()
+            delay_ms = place * DIAL_SPACING_MS - DIAL_BACKOFF_LAST_MS
+            self._nursery.start_soon(self._maintain_link, member, delay_ms, scope)
+
+    async def _maintain_link(self, member: Member, delay_ms: int, scope: trio.CancelScope) -> None:
+        hex_id = member.hex_id
+        with scope:
+            if delay_ms > 0:
+                self._redial_events[member.node_id] = introduced = trio.Event()
+                with trio.move_on_after(delay_ms / 1000):
+                    await introduced.wait()
+            await trio.lowlevel.checkpoint_if_cancelled()  # the member may be removed already
+            await self._keep_dialing(hex_id)
+
+    async def _keep_dialing(self, hex_id: str) -> None:
+        backoff_ms = DIAL_BACKOFF_FIRST_MS
+        while True:
+            member = self._members[hex_id]
+            peer, started = member.node_id, trio.current_time()
+            self._redial_events[peer] = redial = trio.Event()
+            host = self._detours.pop(peer, member.host)
+            if peer not in self.links and await self._dial_link(member, host):
+                await self._keep_keepalive(member, host, self.links[peer])
+            while peer in self.links:
+                await self._link_down_events[peer].wait()
+            if trio.current_time() - started > STABLE_LINK_S:
+                backoff_ms = DIAL_BACKOFF_FIRST_MS
+            with trio.move_on_after(_scattered(backoff_ms, DIAL_BACKOFF_LAST_MS) / 1000):
+                await redial.wait()
+            backoff_ms = min(2 * backoff_ms, max(DIAL_BACKOFF_LAST_MS, self._pass_ms()))
+
+    async def _dial_link(self, member: Member, host: str) -> bool:
+        """Dial a member once; return whether that connection has become the link."""
+        if member.node_id > self._own_id:
+            contact = None
+            with trio.CancelScope() as self._dials[member.node_id]:
+                contact = await self._dial_member(member, host, Purpose.LINK)
+            del self._dials[member.node_id]
+            return contact is not None and self._add_link(*contact, dialled=True)
+        contact = await self._dial_member(member, host, Purpose.INTRODUCE)
+        with self._reactor.prioritize_tasks():
+            is_taken = contact is not None and await is_offer_taken(contact[1])
+        return contact is not None and is_taken and self._add_link(*contact, dialled=True)
+
+    def _pass_ms(self) -> int:
+        """How long it takes to dial all members, or to be dialled by all, one after the other."""
+        return DIAL_SPACING_MS * len(self._members)
+
+    async def _keep_keepalive(self, member: Member, host: str, link: Link) -> None:
+        """Keep a keepalive connection beside a link until that is down.
+
+        Without it a busy peer may lose its groups.  The peer may be busy just now, too, and not answer.
+        """
+        down = self._link_down_events[link.node_id]
+        while not down.is_set():
+            lost = self._keepalive_events[link.node_id] = trio.Event()
+            if link.semantics >= SEMANTICS_MIN and not self.has_keepalive(link.node_id):
+                connection = await self._dial_member(member, host, Purpose.KEEPALIVE)
+                host = member.host if connection is None else host  # a detour ends when names are current
+                if connection is not None:
+                    self._add_keepalive(*connection)
+            if link.semantics < SEMANTICS_MIN or self.has_keepalive(link.node_id):
+                await lost.wait()
+            with trio.move_on_after(KEEPALIVE_AGAIN_S):
+                await down.wait()
+
+    def _on_keepalive_lost(self, peer: int) -> None:
+        if peer in self._keepalive_events:
+            self._keepalive_events.pop(peer).set()
+
+    def has_keepalive(self, peer: int) -> bool:
+        """Whether there is a keepalive connection to a peer."""
+        return self._keepalive is not None and self._keepalive.has(peer)
+
+    async def _dial_member(self, member: Member, host: str, purpose: Purpose) -> Contact | None:
+        """Dial a member.  Returns None if that failed, which is logged already."""
+        try:
+            result, connection = await self._dial(
+                member.address, host, member.peer_port, purpose, offers_link=purpose == Purpose.INTRODUCE
+            )
+        except PeerRefusedError as error:
+            if isinstance(error, RemoteRefusalError) and error.kind in FINAL_REFUSALS:
+                if error.kind == RefusalKind.REMOVED:
+                    raise RemovedError(str(error)) from None
+                raise
+            return None
+        except OSError:
+            return None
+        if result.peer.hex_id != member.hex_id:  # another member has moved there, and has its own task
+            connection.close()
+            return None
+        return result, connection
+
+    async def _dial(
+        self, name: str, host: str, port: int, purpose: Purpose, *, offers_link: bool = False
+    ) -> Contact:
+        try:
+            result, connection = await self._contacts.dial(name, host, port, purpose, offers_link=offers_link)
+        except RemoteRefusalError as error:
+            if error.kind == RefusalKind.OLDER_COPY:
+                self._membership.mark_older_copy()
+            if error.kind == RefusalKind.DUPLICATE:
+                self._membership.mark_duplicate()
+            raise
+        try:
+            self._on_handshake(result.peer, redials=purpose == Purpose.INTRODUCE and not offers_link)
+        except OSError:
+            connection.close()
+            raise
+        return result, connection
+
+    async def _accept(self, stream: trio.SocketStream) -> None:
+        contact = await self._contacts.accept(stream)
+        if contact is None:
+            return
+        result, connection = contact
+        if result.purpose == Purpose.JOIN:
+            await self._admit(result.peer, connection)
+            return
+        try:
+            self._on_handshake(result.peer, redials=result.purpose == Purpose.INTRODUCE)
+        except OSError as error:  # the disk is full: the peer tries again
+            self._contacts.log_once(
+                result.peer.address, "can't save what was agreed with", error.strerror or str(error)
+            )
+            connection.close()
+            return
+        if result.purpose == Purpose.LINK or (self._wants_offer(*contact) and take_offer(connection)):
+            self._add_link(result, connection, dialled=False)
+        elif result.purpose == Purpose.KEEPALIVE:
+            self._add_keepalive(result, connection)
+        else:
+            connection.close()
+
+    def _wants_offer(self, result: HandshakeResult, connection: AnySocket) -> bool:
+        """Rule 2.  A link to an earlier start looks alive for a while if that has lost its IP address."""
+        peer, member = result.peer, self._members.get(result.peer.hex_id)
+        if not peer.offers_link or member is None or member.node_id < self._own_id:
+            return False
+        link = self.links.get(member.node_id)
+        return (
+            (link is None or link.closed or link.incarnation < peer.incarnation)
+            and self._fits(member.node_id, tls=isinstance(connection, TlsSocket), dialled=False)
+            and self._check_peer(peer, Purpose.LINK) is None
+        )
+
+    async def _admit(self, peer: NodeDescriptor, connection: AnySocket) -> None:
+        assert self.admit is not None, "check_peer refuses join requests before"
+        self._contacts.log_once(
+            f"{peer.address} asks to join", "the new node", f"id {peer.hex_id[:12]}", logging.INFO
+        )
+        with self._reactor.prioritize_tasks():
+            answer = await self.admit(peer)
+            if isinstance(answer, Refusal):
+                self._contacts.log_once(f"{peer.address} is not admitted", "the new node", answer.reason)
+            await send_join_reply(connection, answer)
+
+    # ---- callbacks ----
+
+    def _check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
+        refusal = self._membership.check_peer(peer, purpose) or self._check_duplicate(peer)
+        ready = purpose == Purpose.INTRODUCE or (
+            self.admit is not None if purpose == Purpose.JOIN else self._nursery is not None
+        )
+        if refusal is None and not ready:
+            return Refusal(
+                RefusalKind.NOT_READY, f"{self._membership.descriptor().address} is still starting."
+            )
+        return refusal
+
+    def _check_duplicate(self, peer: NodeDescriptor) -> Refusal | None:
+        """Refuse a node that claims to have moved while it is linked at its previous address."""
+        member, link = self._members.get(peer.hex_id), self.links.get(peer.node_id)
+        if (
+            member is None
+            or link is None
+            or member.address == peer.address
+            or link.incarnation == peer.incarnation
+        ):
+            return None
+        return Refusal(
+            RefusalKind.DUPLICATE,
+            f"Node {member.node_id} is still linked at {member.address}. If it runs there, "
+            f"{peer.address} has an outdated copy of its data directory: delete the copy, stop the node, "
+            "and copy it again. If not, delete the file `duplicate` in it, and start again in a few seconds.",
+        )
+
+    def _on_handshake(self, peer: NodeDescriptor, *, redials: bool) -> None:
+        if self._membership.peer_seen(peer):
+            self._changed.set()
+            self.refresh()
+        member = self._members.get(peer.hex_id)
+        if redials and member is not None and member.node_id in self._redial_events:
+            self._redial_events[member.node_id].set()
+
+    def _on_stray(self, peer: NodeDescriptor, host: str) -> None:
+        """A member has the old IP address of another: that one's name may be the only way to it for now."""
+        member = self._members.get(peer.hex_id)
+        if member is not None and member.node_id not in self.links and host != member.host:
+            self._detours[member.node_id] = host  # used after the backoff, or two dials could wake each other
+
+    def _add_link(self, result: HandshakeResult, connection: AnySocket, *, dialled: bool) -> bool:
+        """Make a connection the link to its peer; returns whether it is."""
+        peer, tls = result.peer, isinstance(connection, TlsSocket)
+        member = self._members.get(peer.hex_id)
+        # During the handshake this node may have begun to shut down, or its settings may have changed.
+        if member is None or not self._fits(member.node_id, tls=tls, dialled=dialled):
+            connection.close()
+            return False
+        if member.node_id in self._dials:
+            self._dials[member.node_id].cancel()
+        old = self.links.get(member.node_id)
+        if old is not None:
+            old.close("replaced by a newer link")
+            self._remove_link(old)
+        try:
+            link = Link(
+                connection,
+                node_id=member.node_id,
+                incarnation=peer.incarnation,
+                semantics=peer.semantics,
+                reactor=self._reactor,
+                on_message=self._on_message,
+                on_close=self._on_link_closed,
+                queue_bytes_max=self._queue_bytes_max,
+                on_backlog=self._backlogged.add,
+            )
+        except OSError:  # the peer has closed the connection
+            connection.close()
+            return False
+        self.links[member.node_id] = link
+        self._detours.pop(member.node_id, None)
+        if dialled:
+            self._dialled.add(member.node_id)
+        self._link_down_events[member.node_id] = trio.Event()
+        log.info("linked with node %d at %s%s", member.node_id, member.address, " by TLS" if link.tls else "")
+        self.on_tls_ports(member.node_id, peer.tls_ports)
+        self._on_up(member.node_id, link)
+        self._reactor.wake()
+        return True
+
+    def _add_keepalive(self, result: HandshakeResult, connection: AnySocket) -> None:
+        peer, tls = result.peer, isinstance(connection, TlsSocket)
+        member = self._members.get(peer.hex_id)
+        link = self.links.get(member.node_id) if member is not None else None
+        if self._keepalive is None or link is None or link.incarnation != peer.incarnation or link.tls != tls:
+            connection.close()
+        else:
+            self._keepalive.add(link.node_id, connection, result.keys)
+
+    def tick(self, claims_version: int) -> None:
+        """This node is not busy; `claims_version` is that of the groups that it leads."""
+        if self._backlogged:
+            limit_queues(self._backlogged, self._queue_bytes_max)
+            self._backlogged -= {link for link in self._backlogged if not link.queued_bytes}
+        if self._keepalive is not None:
+            self._keepalive.tick(claims_version)
+
+    def _on_busy(self, peer: int, claims_version: int) -> None:
+        link = self.links.get(peer)
+        if link is not None:
+            link.peer_is_busy()
+            self._on_message(peer, NO_GROUP, Busy(claims_version))
+
+    def _on_link_closed(self, link: Link, reason: str) -> None:
+        if self.links.get(link.node_id) is link:
+            log.warning("link with node %d ended: %s", link.node_id, reason)
+            self._remove_link(link)
+
+    def _remove_link(self, link: Link) -> None:
+        del self.links[link.node_id]
+        self._dialled.discard(link.node_id)
+        if self._keepalive is not None:
+            self._keepalive.remove(link.node_id)
+        self._link_down_events[link.node_id].set()
+        self._on_keepalive_lost(link.node_id)
+        self._on_down(link.node_id)
+
+
+def _current_members(members: Sequence[Member]) -> dict[str, Member]:
+    """Members by hex id.  Of those with the same address only the newest is left: ids are never reused.
+
+    A node that was down may still know the removed member whose address a new one has now.
+    """
+    by_address: dict[str, Member] = {}
+    for member in sorted(members, key=lambda each: each.node_id):
+        by_address[member.address] = member
+    return {member.hex_id: member for member in by_address.values()}
+
+
+def _scattered(wait: float, usual_max: float) -> float:
+    """Return a wait as it is up to its usual limit, else a random part of it: peers began theirs together."""
+    return wait if wait <= usual_max else random.uniform(max(usual_max, wait / 2), wait)
+
+
+def _unexpected(*_arguments: object) -> None:
+    raise AssertionError("links exist only while keep_linked runs")

@@ -1,0 +1,120 @@
+"""Which keys a group evicts: its leader chooses them, and an entry deletes them on all replicas.
+
+As in Redis, the choice is the worst of a sample.  The sample is the next keys in the order of SCAN, which is
+random, and the same on every engine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from operator import itemgetter
+from typing import Final
+
+from redraft.accel.scan import key_slot
+from redraft.accel.words import slots_of_keys
+from redraft.commands.strings.uploads import is_upload
+from redraft.storage.engine.interface import POSITION_END
+from redraft.storage.engine.value_record import deadline_of, memory_bytes
+from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
+
+EVICTED_KEYS_MAX: Final = 500
+"""In one entry."""
+SAMPLE_MIN: Final = 64
+SAMPLE_MAX: Final = 2500
+"""Keys that are looked at for one entry: some milliseconds."""
+NAMES_BYTES_MAX: Final = 1 << 20
+
+Score = Callable[[list[bytes]], Sequence[int]]
+"""Returns a number for each key; the highest is evicted first."""
+
+
+def has_evictable_keys(keyspace: Keyspace, policy: str) -> bool:
+    """Whether an evicting policy finds keys in a keyspace."""
+    return (keyspace.volatile_count if policy.startswith("volatile") else keyspace.key_count) > 0
+
+
+def evict(keyspace: Keyspace, index: int, keys: Sequence[bytes]) -> int:
+    """Delete those of distinct keys that have not changed since `index`; return their number."""
+    evicted = [
+        (slot, key)
+        for slot, key in zip(slots_of_keys(keys), keys, strict=True)
+        if _is_free(keyspace, slot)
+        and not keyspace.has_changed(slot, key, index)
+        and keyspace.engine.get(slot, key) is not None
+    ]
+    for slot, key in evicted:
+        keyspace.discard(slot, key, b"evicted")
+    keyspace.free_dropped()
+    return len(evicted)
+
+
+def _is_free(keyspace: Keyspace, slot: int) -> bool:
+    """Whether neither a migration nor a transaction relies on the keys of a slot."""
+    return slot not in keyspace.foreign and slot not in keyspace.transactions.locked
+
+
+class Sampler:
+    """Goes round and round through the keys of one group."""
+
+    __slots__ = ("_nth_slot", "_position")
+
+    def __init__(self) -> None:
+        self._nth_slot = self._position = 0
+
+    def choose(self, keyspace: Keyspace, excess: int, policy: str, samples: int, score: Score) -> list[bytes]:
+        """Return keys to evict, of about `excess` bytes or as many as one entry takes."""
+        samples = 1 if policy.endswith("random") else samples
+        wanted = min(EVICTED_KEYS_MAX, excess * keyspace.key_count // keyspace.stored_bytes + 1)
+        size = max(SAMPLE_MIN, wanted * samples)
+        sample = self._volatile_keys if policy.startswith("volatile") else self._next_keys
+        keys = [key for key in dict.fromkeys(sample(keyspace, size)) if not is_upload(key)]
+        if not policy.endswith("random"):
+            scores = [-_deadline(keyspace, key) for key in keys] if policy.endswith("ttl") else score(keys)
+            keys = [key for _, key in sorted(zip(scores, keys, strict=True), key=itemgetter(0), reverse=True)]
+        chosen, names_bytes = [], 0
+        for key in keys[: min(EVICTED_KEYS_MAX, max(1, len(keys) // samples))]:
+            chosen.append(key)
+            names_bytes += len(key)
+            excess -= KEY_BYTES + len(key) + memory_bytes(_record(keyspace, key))
+            if excess <= 0 or names_bytes > NAMES_BYTES_MAX:
+                break
+        return chosen
+
+    def _next_keys(self, keyspace: Keyspace, count: int) -> list[bytes]:
+        engine, slots, count = keyspace.engine, keyspace.slots, min(count, SAMPLE_MAX)
+        found: list[bytes] = []
+        for _ in range(len(slots) + 1 if slots else 0):
+            slot, position = slots[self._nth_slot % len(slots)], POSITION_END
+            if engine.slot_size(slot) and _is_free(keyspace, slot):
+                keys, position = engine.scan(slot, self._position, count - len(found))
+                found += keys
+            self._nth_slot += position == POSITION_END
+            self._position = position % POSITION_END
+            if len(found) >= count:
+                break
+        return found
+
+    def _volatile_keys(self, keyspace: Keyspace, count: int) -> list[bytes]:
+        """Where few keys have a deadline, the expiry queue adds the first ones of some slots."""
+        sampled = self._next_keys(keyspace, count * keyspace.key_count // max(1, keyspace.volatile_count))
+        found = [key for key in sampled if _deadline(keyspace, key)]
+        queue = keyspace.expiry_queue
+        paused: list[int] = []
+        wanted = min(count, SAMPLE_MAX) // 2 - len(found)
+        while len(paused) < wanted and (first := queue.first()) is not None:
+            if _deadline(keyspace, first[2]):  # else only its fields expire
+                found.append(first[2])
+            paused.append(first[1])
+            queue.pause((first[1],))
+        queue.resume(paused)
+        return found
+
+
+def _record(keyspace: Keyspace, key: bytes) -> bytes:
+    record = keyspace.engine.get(key_slot(key), key)
+    assert record is not None
+    return record
+
+
+def _deadline(keyspace: Keyspace, key: bytes) -> int:
+    return deadline_of(_record(keyspace, key)) or 0

@@ -1,0 +1,353 @@
+"""Executes batches of requests on a replica's keyspace.  This is the hot loop of the server.
+
+`execute_batch` takes the raw bytes of many requests and returns one reply for each.  Every command has a
+handler.  The most frequent ones also have a version in C (`execute_native`).  Both must give the same result:
+the tests run every sequence through each of them.
+
+A failed request does not fail the batch: what its handler wrote is undone, and the reply is an error.  Some
+exceptions do propagate: ExpiredKeyError and NotCachedError from a read (see
+`redraft.storage.keyspace.keyspace` and `redraft.storage.engine.store_reader`), MemoryError, and errors of a
+disk that cannot be read or is damaged.  The last two concern this machine alone, so they must not become a
+reply that every replica would have to give.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from redraft.accel.scan import LOOSE, configure, scan_args
+from redraft.base.databases import split_database
+from redraft.base.errors import CorruptionError
+from redraft.base.limits import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
+from redraft.base.resp import CommandError, encode_request, error
+from redraft.commands import semantics, transaction
+from redraft.commands.collections.long_read import LongRead
+from redraft.commands.command import Command, CommandKind
+from redraft.commands.context import Context
+from redraft.commands.costs import PLAIN
+from redraft.commands.errors import (
+    INTERNAL_ERROR,
+    OVER_MEMORY,
+    TRANSACTION_REPLIES_TOO_LARGE,
+    WRITE_REPLY_DROPPED,
+    exec_aborted,
+    unknown_command,
+    unknown_subcommand,
+)
+from redraft.commands.strings import uploads
+from redraft.commands.table.all_commands import (
+    COMMAND_IDS,
+    COMMANDS,
+    COMMANDS_BY_NAME,
+    scan_table,
+)
+from redraft.replica.state import group_reads, group_transactions, rehearsal
+from redraft.replica.state.execute_native import execute_native, native_table
+from redraft.replica.state.internal_commands import INTERNAL
+from redraft.replica.state.slot_guard import ScannedRequest, execute_guarded, requests_of
+from redraft.storage.engine.overlay import OverlayEngine
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.keyspace.budget import UNLIMITED
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
+from redraft.storage.keyspace.recent_writes import Precision
+
+configure(scan_table())
+
+_EXEC, _REDRAFT = (COMMAND_IDS[name] for name in (b"exec", b"redraft"))
+
+_PLAIN: Final = {number: command for number, command in enumerate(COMMANDS) if not command.subcommands}
+"""Commands without subcommands, by id."""
+
+
+def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+    """Execute the requests in `data` in order; return a reply for each.
+
+    `data` holds complete, valid requests.  `runs` gives, for consecutive requests, their number and the
+    protocol of their replies (2 or 3); the numbers add up to the number of requests.  `ctx.begin` must have
+    been called for the entry or the batch of reads.  Requests for slots that are not served are refused
+    (`redraft.replica.state.slot_guard`).  When the batch has used up its steps or its room for replies,
+    `ctx.reply_bytes_left` is negative, and the remaining requests are not executed and have no replies.  The
+    first one always is.
+    """
+    table = native_table(ctx)
+    if table is None or (ctx.write and not _is_open_for_writes(ctx)):  # refused requests must not open it
+        return _execute_checked(ctx, data, runs)
+    _open_keyspace(ctx)
+    replies, stop = execute_native(ctx, table, data, runs, _resume_transaction, _execute, checks_slots=True)
+    if stop >= 0:
+        replies += _execute_checked(ctx, data[stop:], _runs_after(runs, len(replies)))
+    return replies
+
+
+def _runs_after(runs: Sequence[tuple[int, int]], done: int) -> Sequence[tuple[int, int]]:
+    for at, (count, proto) in enumerate(runs):
+        if count > done:
+            return [(count - done, proto), *runs[at + 1 :]]
+        done -= count
+    return ()
+
+
+def _execute_checked(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+    guarded = ctx.keyspace.guarded
+    if (guarded is not None and not guarded.isdisjoint(scan_args(data)[0][1::3])) or (
+        ctx.write and group_transactions.MARK in data
+    ):
+        return execute_guarded(ctx, data, runs, execute_served, _execute_step)
+    return execute_served(ctx, data, runs)
+
+
+def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+    """Execute requests like `execute_batch`, given that all their slots are served."""
+    _open_keyspace(ctx)
+    if (table := native_table(ctx)) is not None:
+        return execute_native(ctx, table, data, runs, _resume_transaction, _execute, checks_slots=False)[0]
+    commands, spans = scan_args(data)
+    requests = zip(commands[0::3], commands[1::3], commands[2::3], strict=True)
+    assert sum(run[0] for run in runs) * 3 == len(commands), "the runs do not match the data"
+    protocols = {run[1] for run in runs}
+    if len(protocols) == 1:  # the usual case; a run costs more than a request
+        runs = ((len(commands) // 3, protocols.pop()),)
+    replies: list[bytes] = []
+    span = 0
+    left, budget = ctx.reply_bytes_left, ctx.keyspace.budget
+    for count, ctx.proto in runs:
+        for number, ctx.slot, argc in islice(requests, count):
+            words = [data[spans[i] : spans[i + 1]] for i in range(span, span + 2 * argc, 2)]
+            answer = _execute(ctx, number, words)
+            replies.append(answer)
+            span += 2 * argc
+            if len(answer) > SMALL_REPLY_BYTES:
+                left -= len(answer)
+            if budget.steps_left < budget.batch_end:
+                left = min(left, -1)
+            if left < 0:
+                break
+        if left < 0:
+            break
+    ctx.reply_bytes_left = left
+    return replies
+
+
+def _open_keyspace(ctx: Context) -> None:
+    """Prepare the keyspace for the context's commands."""
+    keyspace = ctx.keyspace
+    keyspace.now_ms = ctx.now_ms
+    keyspace.writing = ctx.write
+    if keyspace.changes is not None:
+        keyspace.changes.expect_writes(keyspace.settings.event_classes)
+    if ctx.write:
+        keyspace.counts_expired = ctx.semantics >= semantics.RELEASE_0_3
+        if keyspace.recent_writes.precision < (precision := _precision_of(ctx.semantics)):
+            keyspace.raise_precision(precision)
+        keyspace.open_modified()
+
+
+def _precision_of(version: int) -> Precision:
+    if version >= semantics.RELEASE_0_3:
+        return Precision.KEY
+    return Precision.BUCKET if version >= semantics.RELEASE_0_2 else Precision.SLOT
+
+
+def _is_open_for_writes(ctx: Context) -> bool:
+    """Whether `_open_keyspace` would change no replicated state."""
+    keyspace = ctx.keyspace
+    return keyspace.modified is not None and keyspace.recent_writes.precision >= _precision_of(ctx.semantics)
+
+
+def _execute(ctx: Context, number: int, words: list[bytes]) -> bytes:
+    """Execute one request with its handler; a request that fails changes nothing."""
+    keyspace = ctx.keyspace
+    try:
+        command = _PLAIN.get(number)
+        if command is None or not command.accepts(len(words)):
+            command = _find_any_command(number, words)
+        if command.semantics > ctx.semantics:  # replicas of older releases reply the same
+            raise CommandError(_unknown_before(command, words, ctx.semantics))
+        handler = command.handler
+        assert handler is not None, f"{command.name!r} is executed by the node, not by a group"
+        assert ctx.write or command.kind is not CommandKind.WRITE, f"{command.name!r} in a batch of reads"
+        if ctx.deny_oom and command.denied_on_oom:
+            return error(OVER_MEMORY)
+        interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
+        budget.member_steps = command.cost.member_steps
+        budget.counts_bytes = command.cost.builds or isinstance(keyspace.engine, OverlayEngine)
+        budget.is_waived = ctx.is_admitted and command.kind is CommandKind.WRITE and not command.all_groups
+        reply = handler(ctx, words) if interceptor is None else interceptor(ctx, command, words)
+    except CommandError as refused:
+        keyspace.undo_command()
+        if (
+            refused.reply.startswith(b"-WRONGTYPE")
+            and command is not None
+            and command.kind is CommandKind.READ
+        ):
+            keyspace.hits += 1
+        return refused.reply
+    except (ExpiredKeyError, NotCachedError, MemoryError, CorruptionError, OSError):
+        raise
+    except Exception as bug:  # noqa: BLE001 - must not stop every replica; reported in `ctx.bugs`
+        keyspace.undo_command()
+        ctx.bugs.append(bug)
+        return error(INTERNAL_ERROR)
+    if (
+        command.cost.builds
+        and (built := keyspace.data_bytes - size - sum(map(len, words))) > FREE_GROWTH_BYTES
+    ):
+        budget.keep(built)
+    if (
+        command.kind is CommandKind.READ
+        and command.key_specs
+        and not (type(reply) is LongRead and reply.counts_lookups)
+    ):
+        count_lookups(ctx, command, words)
+    if keyspace.journal or (keyspace.changes is not None and keyspace.changes.noted):
+        keyspace.commit_command(command.name, words)
+    if keyspace.dropped:
+        keyspace.free_dropped()
+    return reply
+
+
+def _unknown_before(command: Command, words: list[bytes], version: int) -> bytes:
+    container, is_subcommand, _ = command.name.partition(b"|")
+    if is_subcommand and COMMANDS_BY_NAME[container].semantics <= version:
+        return unknown_subcommand(container, words[1])
+    return unknown_command(words)
+
+
+def count_lookups(ctx: Context, command: Command, words: list[bytes]) -> None:
+    """Count the keys of a read as hits and misses."""
+    keyspace = ctx.keyspace
+    for at in (1,) if command.keys == (1, 1, 1) else command.key_positions(words):
+        if keyspace.engine.get(ctx.slot_of(words[at]), words[at]) is not None:
+            keyspace.hits += 1
+            continue
+        keyspace.misses += 1
+        if ctx.write:
+            keyspace.notify(b"keymiss", words[at])
+        elif keyspace.changes is not None and keyspace.changes.missed is not None:
+            keyspace.changes.missed.append(words[at])
+
+
+def find_command(number: int, words: list[bytes]) -> Command:
+    """Return the command or subcommand that a request calls; raises CommandError if there is none."""
+    if number < 0:
+        raise CommandError(unknown_command(words))
+    if number == _EXEC and len(words) > 1:
+        return _TRANSACTION
+    return COMMANDS[number & (LOOSE - 1)].checked(words)
+
+
+def _find_any_command(number: int, words: list[bytes]) -> Command:
+    """Return a command like `find_command`, or one of the internal commands that only nodes send."""
+    if number == _REDRAFT and len(words) > 3 and words[1] in INTERNAL:
+        return _INTERNAL[words[1]]
+    if number >= 0 and COMMANDS[number & (LOOSE - 1)].all_groups:
+        words = split_database(words)[1]
+    return find_command(number, words)
+
+
+def _transaction(ctx: Context, words: list[bytes]) -> bytes:
+    if ctx.deny_oom and any(_may_grow(requests) for _, _, requests in transaction.segments_of(words)):
+        raise CommandError(exec_aborted(OVER_MEMORY))
+    requests = b"".join([segment[2] for segment in transaction.segments_of(words)])
+    return _as_transaction(ctx, requests, partial(transaction.execute_transaction, ctx, words))
+
+
+def _resume_transaction(ctx: Context, begun: bytes, counted_bytes: int, rest: transaction.Segment) -> bytes:
+    """C begins only short transactions of light commands, so the rest of one is always admitted."""
+    return _as_transaction(
+        ctx, rest[2], partial(transaction.resume_transaction, ctx, begun, counted_bytes, rest)
+    )
+
+
+def _as_transaction(ctx: Context, requests: bytes, run: Callable[[transaction.Execute], bytes]) -> bytes:
+    try:
+        _admit(ctx, requests)
+    except CommandError as refused:
+        return error(exec_aborted(refused.reply[1:]))
+    allows_long_reads, ctx.allows_long_reads = ctx.allows_long_reads, False  # all see the same state
+    try:
+        return run(_execute_segment)
+    finally:
+        ctx.allows_long_reads = allows_long_reads
+
+
+def _admit(ctx: Context, requests: bytes) -> None:
+    if ctx.write and ctx.semantics >= semantics.RELEASE_0_4:
+        rehearsal.admit(ctx, requests, _execute)
+
+
+def _uploaded(ctx: Context, words: list[bytes]) -> bytes:
+    def execute(ctx: Context, words: list[bytes]) -> bytes:
+        return _execute(ctx, COMMAND_IDS[words[0].lower()], words)
+
+    return uploads.uploaded(ctx, words, execute, COMMANDS_BY_NAME)
+
+
+def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
+    """Execute a step of a transaction over several groups, as a request of its own."""
+    _open_keyspace(ctx)
+    ctx.slot, ctx.proto = -1, 2
+    reply = _execute(ctx, _REDRAFT, words)
+    if len(reply) > SMALL_REPLY_BYTES:
+        ctx.reply_bytes_left -= len(reply)
+    if ctx.keyspace.budget.steps_left < ctx.keyspace.budget.batch_end:
+        ctx.reply_bytes_left = min(ctx.reply_bytes_left, -1)
+    return reply
+
+
+def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
+    with ctx.whole_replies():
+        return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow, _admit)
+
+
+def _lookup(ctx: Context, words: list[bytes]) -> bytes:
+    return group_reads.lookup(ctx, words, execute_served)
+
+
+def _execute_segment(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
+    """Execute requests of a transaction, whose reply can't be sent in parts.
+
+    So when the replies have used up `ctx.reply_bytes_left`, reads get an error; writes are still executed.
+    """
+    budget, ((count, proto),) = ctx.keyspace.budget, runs
+    batch_end, budget.batch_end, ctx.is_admitted = budget.batch_end, -UNLIMITED, True
+    try:
+        replies = execute_served(ctx, data, runs) if ctx.reply_bytes_left >= 0 else []
+        if len(replies) < count:
+            rest = islice(requests_of(data), len(replies), None)
+            replies += [_execute_without_room(ctx, request, proto) for request in rest]
+        return replies
+    finally:
+        budget.batch_end, budget.is_waived, ctx.is_admitted = batch_end, False, False
+
+
+def _execute_without_room(ctx: Context, request: ScannedRequest, proto: int) -> bytes:
+    if request.number >= 0 and COMMANDS[request.number & (LOOSE - 1)].kind is CommandKind.READ:
+        return error(TRANSACTION_REPLIES_TOO_LARGE)
+    (reply,) = execute_served(ctx, encode_request(request.words), [(1, proto)])
+    is_over_budget = -ctx.reply_bytes_left > ctx.keyspace.budget.bytes_left // 6
+    return error(WRITE_REPLY_DROPPED) if is_over_budget and len(reply) > SMALL_REPLY_BYTES else reply
+
+
+def _may_grow(requests: bytes) -> bool:
+    numbers = scan_args(requests)[0][::3]
+    return any(number >= 0 and COMMANDS[number & (LOOSE - 1)].denied_on_oom for number in numbers)
+
+
+_TRANSACTION: Final = replace(
+    COMMANDS[_EXEC], arity=-5, kind=CommandKind.READ, handler=_transaction, cost=PLAIN
+)
+"""EXEC with arguments: a whole transaction, as nodes send it to a group.  EXEC from clients has no arguments.
+"""
+
+_INTERNAL: Final = {
+    **INTERNAL,
+    b"UPLOADED": replace(INTERNAL[b"UPLOADED"], handler=_uploaded),
+    group_reads.NAME: replace(INTERNAL[group_reads.NAME], handler=_lookup),
+    group_transactions.NAME: replace(INTERNAL[group_transactions.NAME], handler=_transaction_step),
+}
+"""With the handlers that execute other requests."""

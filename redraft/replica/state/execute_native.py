@@ -1,0 +1,176 @@
+"""Executes batches on the engine in C (`native/engine/batch.h`), and tells it the limits of the handlers."""
+
+from __future__ import annotations
+
+import struct
+from array import array
+from collections.abc import Callable, Container, Sequence
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from redraft.accel.scan import scan_args
+from redraft.accel.table import Table
+from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
+from redraft.base.limits import (
+    FREE_GROWTH_BYTES,
+    LARGE_REPLY_BYTES,
+    LONG_READ_BYTES,
+    LONG_READ_MEMBERS,
+    REPEATED_BYTES_MAX,
+    SHORT_TRANSACTION_COMMANDS,
+    SMALL_REPLY_BYTES,
+    TRANSACTION_BYTES_MAX,
+)
+from redraft.commands import semantics
+from redraft.commands.collections import random_members
+from redraft.commands.collections.packed import PACKED_MEMBERS_MAX, PACKED_STRING_BYTES_MAX
+from redraft.commands.context import Context
+from redraft.commands.lists import elements
+from redraft.commands.streams import stream_trim
+from redraft.commands.strings.long_string import FLAT_BYTES_MAX
+from redraft.commands.transaction import Segment
+from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
+from redraft.storage.engine.native_hash_engine import NativeHashEngine
+from redraft.storage.engine.value_record import MEMBER_BYTES
+from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
+
+
+class Limits(NamedTuple):
+    """The struct `limits` of `native/engine/batch.h`."""
+
+    small_reply_bytes: int = SMALL_REPLY_BYTES
+    large_reply_bytes: int = LARGE_REPLY_BYTES
+    member_bytes: int = MEMBER_BYTES
+    loaded_member_bytes: int = LOADED_MEMBER_BYTES
+    free_growth_bytes: int = FREE_GROWTH_BYTES
+    short_transaction: int = SHORT_TRANSACTION_COMMANDS
+    read_members: int = LONG_READ_MEMBERS
+    read_bytes: int = min(LONG_READ_BYTES, REPEATED_BYTES_MAX)
+    random_window: int = random_members.WINDOW
+    random_small_members: int = random_members.SMALL_MAX
+    search_members: int = elements.READ_BATCH_SIZE
+    packed_members: int = PACKED_MEMBERS_MAX
+    packed_bytes: int = PACKED_STRING_BYTES_MAX
+    # of the compact encodings:
+    hash_fields: int = DEFAULT_SETTINGS.hash_max_listpack_entries
+    hash_bytes: int = DEFAULT_SETTINGS.hash_max_listpack_value
+    set_members: int = DEFAULT_SETTINGS.set_max_listpack_entries
+    set_bytes: int = DEFAULT_SETTINGS.set_max_listpack_value
+    set_integers: int = DEFAULT_SETTINGS.set_max_intset_entries
+    zset_members: int = DEFAULT_SETTINGS.zset_max_listpack_entries
+    zset_bytes: int = DEFAULT_SETTINGS.zset_max_listpack_value
+    list_elements: int = elements.PACKED_ELEMENTS_MAX
+    list_bytes: int = elements.PACKED_BYTES_MAX
+    stream_node_entries: int = DEFAULT_SETTINGS.stream_node_max_entries
+    stream_node_bytes: int = DEFAULT_SETTINGS.stream_node_max_bytes
+    stream_trim_entries: int = stream_trim.default_limit(semantics.NEWEST, DEFAULT_SETTINGS)
+    streams_of_redis_8: bool = True
+    flat_string_bytes: int = FLAT_BYTES_MAX
+    sparse_sketch_bytes: int = DEFAULT_SETTINGS.hll_sparse_max_bytes
+    write_set_bytes: int = 2 * TRANSACTION_BYTES_MAX
+    """A larger one goes to its handler."""
+    packs: bool = True
+    """Whether new collections are packed."""
+    shortest_doubles: bool = True
+
+    def adapted(self, version: int, settings: EntrySettings) -> Limits:
+        """Return those for a semantics version, and for the settings of an entry."""
+        is_release_0_1 = version < semantics.RELEASE_0_2
+        return self._replace(
+            hash_fields=settings.hash_max_listpack_entries,
+            hash_bytes=settings.hash_max_listpack_value,
+            set_members=settings.set_max_listpack_entries,
+            set_bytes=settings.set_max_listpack_value,
+            set_integers=settings.set_max_intset_entries,
+            zset_members=settings.zset_max_listpack_entries,
+            zset_bytes=settings.zset_max_listpack_value,
+            list_elements=elements.packed_elements_max(settings),
+            stream_node_entries=settings.stream_node_max_entries,
+            stream_node_bytes=0 if is_release_0_1 else settings.stream_node_max_bytes,
+            stream_trim_entries=stream_trim.default_limit(version, settings),
+            streams_of_redis_8=version >= semantics.RELEASE_0_3,
+            sparse_sketch_bytes=settings.hll_sparse_max_bytes,
+            write_set_bytes=0 if is_release_0_1 else self.write_set_bytes,
+            packs=self.packs and not is_release_0_1,
+            shortest_doubles=version >= semantics.RELEASE_0_3,
+        )
+
+    def pack(self) -> bytes:
+        """Return the bytes of the struct."""
+        return struct.pack(f"{len(self)}Q", *self)
+
+
+LIMITS: Final = Limits().pack()
+
+
+@lru_cache(maxsize=4)
+def _adapted(limits: bytes, version: int, settings: EntrySettings) -> bytes:
+    return Limits._make(array("Q", limits)).adapted(version, settings).pack()
+
+
+def native_limits(version: int, settings: EntrySettings) -> bytes:
+    """Return the limits for C, given a semantics version."""
+    is_usual = version == semantics.NEWEST and settings is DEFAULT_SETTINGS
+    return LIMITS if is_usual else _adapted(LIMITS, version, settings)
+
+
+def native_table(ctx: Context) -> Table | None:
+    """Return the table on which C may execute the context's commands; None: all need their handlers.
+
+    C refuses nothing for want of memory, and records no misses.
+    """
+    keyspace = ctx.keyspace
+    if (ctx.write and (ctx.deny_oom or keyspace.interceptor is not None)) or ctx.reply_bytes_left < 0:
+        return None
+    if keyspace.changes is not None:
+        classes = keyspace.settings.event_classes
+        if "m" in classes if ctx.write else keyspace.changes.missed is not None:
+            return None
+    engine = keyspace.engine
+    if isinstance(engine, NativeHashEngine):
+        return engine
+    return engine.table if isinstance(engine, CachedDiskEngine) else None
+
+
+def _observed_slots(ctx: Context) -> Container[int] | None:
+    """Return the slots whose writes a migration or a long read has to see: C keeps no journal for them."""
+    keyspace = ctx.keyspace
+    if not ctx.write or (keyspace.tracker is None and not keyspace.readers):
+        return None
+    tracked = keyspace.tracker.slots if keyspace.tracker is not None else ()
+    if not keyspace.readers:
+        return tracked
+    if not tracked and len(keyspace.readers) == 1:
+        return keyspace.readers[0].slots
+    return set(tracked).union(*(reader.slots for reader in keyspace.readers))
+
+
+def execute_native(
+    ctx: Context,
+    table: Table,
+    data: bytes,
+    runs: Sequence[tuple[int, int]],
+    resume: Callable[[Context, bytes, int, Segment], bytes],
+    execute: Callable[[Context, int, list[bytes]], bytes],
+    *,
+    checks_slots: bool,
+) -> tuple[list[bytes], int]:
+    """Execute requests; `execute` gets those that C declines.  Return the replies, and where it has stopped.
+
+    With `checks_slots` it stops at the first request that is not certainly served; -1: there is none.
+    """
+    commands: list[int] = []
+
+    def declined(position: int, proto: int, words: list[bytes]) -> bytes | None:
+        nonlocal commands
+        if checks_slots and words[0] == b"REDRAFT":  # saves the scan
+            return None
+        if not commands:
+            commands = scan_args(data)[0]
+        ctx.proto, ctx.slot = proto, commands[3 * position + 1]
+        if checks_slots and (ctx.slot < 0 or ctx.slot in (ctx.keyspace.guarded or ())):
+            return None
+        return execute(ctx, commands[3 * position], words)
+
+    limits = native_limits(ctx.semantics, ctx.keyspace.settings)
+    return table.execute(ctx, data, runs, limits, _observed_slots(ctx), resume, declined, checks_slots)

@@ -1,0 +1,402 @@
+"""Transactions over several groups, as each of their groups sees them.
+
+There is no coordinator.  Every group votes by an entry of its own log, and a transaction is committed once
+all its groups have voted yes (Gray and Lamport, "Consensus on Transaction Commit", 2006).  The steps:
+
+    REDRAFT TRANSACTION PREPARE id mode groups branches  -> YES [left out], or why not
+    REDRAFT TRANSACTION COMMIT id [left out]             -> a bulk string with the replies, or UNKNOWN
+    REDRAFT TRANSACTION ABORT id                         -> OK
+    REDRAFT TRANSACTION ASK id                           -> YES [left out] or NO, the group's vote
+    REDRAFT TRANSACTION FORGET id ...                    -> OK
+
+`branches` has a `Branch` for each client that shares the transaction, in the same order in all `groups`; it
+is in MessagePack, like the replies.  PREPARE checks the branches' conditions, then locks their keys: until
+COMMIT or ABORT no command on them is executed, so nobody sees or changes them in between, and none expires.
+
+Transactions that commute may lock a key together (`redraft.replica.state.shared_locks`).
+
+In the mode ALL a group refuses unless it can lock all branches.  In the mode SOME it leaves out those that it
+can't lock, and names their positions: for these its vote is no.  COMMIT executes the branches that no group
+has left out.
+
+Some transactions can't say what they write before they have read.  They may lock their keys first:
+
+    REDRAFT TRANSACTION LOCK id branches              -> a bulk string with the replies; they only read
+    REDRAFT TRANSACTION RENEW id                      -> OK; its node is still at work
+    REDRAFT TRANSACTION PREPARE id LOCKED|WRITES groups branches
+    REDRAFT TRANSACTION UNLOCK id                     -> YES if the lock has held until now, else NO
+
+A lock is no vote: it may be ended by anybody, and PREPARE is answered with NO then.  In the mode LOCKED the
+branches may have more keys, which it checks and locks.  In the mode WRITES the transaction has had all its
+locks at one instant, so the group unlocks the keys that were only read (two-phase locking).  UNLOCK ends a
+transaction that writes nothing.  WRITES and UNLOCK are sent from release 0.3 on.
+
+Who waits for locked keys has a place in a queue, so that nobody waits for ever:
+
+    REDRAFT TRANSACTION CLAIM id slots key ...  -> YES if it may lock them now, else OK
+    REDRAFT TRANSACTION KEEPFREE slots          -> OK; for other commands, which don't lock
+
+CLAIM takes the last place, or renews the one that the transaction has.  Without keys it is about all of the
+slots.
+
+A key that has an element for a blocked client can't be locked (`redraft.commands.blocking.reserved_keys`).
+The reply is RESERVED then: the transaction must not wait with its other locks, which that client may need.
+
+Why all groups end a transaction in the same way:
+
+- The first vote counts.  A group that is asked before it has voted votes no, for good: ASK is an entry, too.
+- Only COMMIT and ABORT unlock, never a timer.  Who sends them knows all votes, or one that is no.
+- A yes is forgotten only after all groups have executed COMMIT: until then somebody may ask for it.
+- A no that was given to ASK is forgotten only when no PREPARE can come any more: its node knows that all were
+  answered; or it was removed or has started again (`redraft.replica.sessions`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
+from redraft.base.limits import REQUEST_STEPS_MAX
+from redraft.base.resp import error
+from redraft.commands import semantics, transaction
+from redraft.commands.context import Context
+from redraft.commands.errors import OVER_MEMORY
+from redraft.commands.generic.database_commands import check_size
+from redraft.commands.reply import OK, REFUSED, bulk, simple
+from redraft.commands.transaction import Execute
+from redraft.replica.state.shared_locks import SharedLocks
+from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote, locks_of
+from redraft.topology.slots import decode_slots
+
+NAME: Final = b"TRANSACTION"
+MARK: Final = b"\r\nREDRAFT\r\n$%d\r\n%b\r\n" % (len(NAME), NAME)
+"""Stands in every batch with such a step."""
+
+ALL: Final = b"ALL"
+SOME: Final = b"SOME"
+LOCKED: Final = b"LOCKED"
+WRITES: Final = b"WRITES"
+
+YES: Final = simple(b"YES")
+NO: Final = simple(b"NO")
+UNKNOWN: Final = simple(b"UNKNOWN")
+"""To COMMIT: the transaction has ended and is forgotten."""
+CHANGED: Final = simple(b"CHANGED")
+"""To PREPARE: a watched key has changed."""
+UNMET: Final = simple(b"UNMET")
+"""To PREPARE: a key exists that must not."""
+RESERVED: Final = simple(b"RESERVED")
+"""To PREPARE and LOCK: a blocked client goes first."""
+
+KEPT_FREE_MS: Final = 50
+"""How long slots stay free for commands that have waited: most locks are shorter."""
+
+MayGrow = Callable[[bytes], bool]
+"""Whether requests may need more memory."""
+Admit = Callable[[Context, bytes], None]
+"""Raises CommandError if requests exceed the budget together."""
+
+_decode_branches: Final = msgspec.msgpack.Decoder(list[Branch]).decode
+_decode_replies: Final = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+# ---- the words of steps and replies ----
+
+
+def encode_step(step: bytes, *words: bytes) -> list[bytes]:
+    """Return the words of a step."""
+    return [b"REDRAFT", NAME, step, *words]
+
+
+def encode_branches(branches: Sequence[Branch]) -> bytes:
+    """Return the last word of PREPARE and LOCK."""
+    return msgspec.msgpack.encode(branches)
+
+
+def locks_of_step(words: Sequence[bytes]) -> tuple[list[int], list[bytes] | None]:
+    """Return the slots and the keys that a step may lock; None: all keys of the slots."""
+    return locks_of(_decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK"} else ())
+
+
+def branches_of_step(transactions: GroupVotes, words: Sequence[bytes]) -> Sequence[Branch]:
+    """Return the branches that a step checks or executes, as far as they are known now."""
+    if words[2] == b"COMMIT" and (vote := transactions.votes.get(TransactionId.decode(words[3]))) is not None:
+        return vote.branches
+    return _decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK"} else ()
+
+
+def decode_replies(reply: bytes) -> list[bytes]:
+    """Return the reply to each request that COMMIT or LOCK has executed."""
+    return _decode_replies(memoryview(reply)[reply.index(b"\n") + 1 : -2])
+
+
+def is_yes(vote: bytes) -> bool:
+    """Whether a reply to PREPARE or ASK is a yes, at least for some branches."""
+    return vote.startswith(b"+YES")
+
+
+def left_out_by(votes: Iterable[bytes]) -> list[bytes]:
+    """Return the last words of COMMIT, given the yes of each group."""
+    return sorted({word for vote in votes for word in vote.split()[1:]})
+
+
+def _yes(vote: Vote) -> bytes:
+    return simple(b" ".join([b"YES", *(b"%d" % at for at in vote.left_out)])) if vote.left_out else YES
+
+
+# ---- the steps ----
+
+
+def execute_step(
+    ctx: Context, words: list[bytes], execute: Execute, may_grow: MayGrow, admit: Admit
+) -> bytes:
+    """Carry out a step of a transaction."""
+    assert ctx.write, "only entries may change a transaction"
+    step, transactions = words[2], ctx.keyspace.transactions
+    if step == b"FORGET":
+        for word in words[3:]:
+            _end(ctx, TransactionId.decode(word))
+        transactions.drop_old_claims(ctx.now_ms)
+        return OK
+    if step == b"KEEPFREE":
+        transactions.drop_old_claims(ctx.now_ms)
+        transactions.keep_free(list(decode_slots(words[3])), ctx.now_ms + KEPT_FREE_MS)
+        return OK
+    transaction_id = TransactionId.decode(words[3])
+    if step == b"PREPARE":
+        branches = _decode_branches(words[6])
+        if ctx.deny_oom and any(may_grow(request) for branch in branches for request in branch.requests):
+            return error(OVER_MEMORY)
+        for request in (request for branch in branches if branch.whole_slots for request in branch.requests):
+            if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
+                check_size(ctx, on_slots[3:])
+        return _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches, admit)
+    if step == b"COMMIT":
+        return _commit(ctx, transaction_id, set(map(int, words[4:])), execute)
+    if step == b"LOCK":
+        return _lock(ctx, transaction_id, _decode_branches(words[4]), execute)
+    if step == b"CLAIM":
+        slots, keys = list(decode_slots(words[4])), words[5:] or None
+        transactions.claim(transaction_id, slots, keys, ctx.now_ms)
+        return YES if _may_lock(ctx, transaction_id, slots, keys) else OK
+    if step == b"RENEW":
+        vote = transactions.votes.get(transaction_id)
+        if vote is not None and vote.phase is Phase.LOCKED:
+            transactions.set(transaction_id, replace(vote, clock_ms=ctx.now_ms))
+        return OK
+    if step == b"UNLOCK":
+        vote = transactions.votes.get(transaction_id)
+        if vote is None or vote.phase is not Phase.LOCKED:
+            return NO
+        _end(ctx, transaction_id)
+        return YES
+    if step == b"ASK":
+        return _ask(ctx, transaction_id)
+    assert step == b"ABORT", f"there is no step {step!r}"
+    return _abort(ctx, transaction_id)
+
+
+def _prepare(
+    ctx: Context,
+    transaction_id: TransactionId,
+    mode: bytes,
+    groups: list[int],
+    branches: list[Branch],
+    admit: Admit,
+) -> bytes:
+    """Vote."""
+    vote = ctx.keyspace.transactions.votes.get(transaction_id)
+    left_out: list[int] = []
+    if vote is not None and vote.phase is Phase.LOCKED and mode == WRITES:
+        (slots, keys), clock_ms = locks_of(branches), vote.clock_ms
+        slots = slots or vote.slots[:1]  # only locked slots keep a group from being merged away with its vote
+        _end(ctx, transaction_id)
+    elif vote is not None and vote.phase is Phase.LOCKED:
+        slots, keys, clock_ms = vote.slots, vote.keys, vote.clock_ms
+        if keys is not None and (more := sorted(set(locks_of(branches)[1] or ()).difference(keys))):
+            more_slots = list(map(key_slot, more))
+            if not _may_lock(ctx, transaction_id, more_slots, more):
+                return REFUSED
+            if _is_reserved(ctx, more):
+                return RESERVED
+            if objection := _check(ctx, branches):
+                return objection
+            slots, keys = slots + more_slots, keys + more
+    elif vote is not None or mode in {LOCKED, WRITES}:
+        return NO  # somebody has asked before, or has ended the transaction after LOCK
+    else:
+        (slots, keys), clock_ms = locks_of(branches), ctx.now_ms
+        taken = branches
+        shared = SharedLocks(ctx.keyspace) if ctx.semantics >= semantics.RELEASE_0_2 else None
+        if refusal := _refusal(ctx, transaction_id, branches, (slots, keys), shared):
+            if mode == ALL:
+                return refusal
+            free = [
+                not _refusal(ctx, transaction_id, [branch], locks_of([branch]), shared) for branch in branches
+            ]
+            left_out = [at for at, is_free in enumerate(free) if not is_free]
+            taken = [branch for branch, is_free in zip(branches, free, strict=True) if is_free]
+            slots, keys = locks_of(taken)
+            if not slots:  # as above
+                return refusal
+        if objection := _check(ctx, taken):
+            return objection
+        admit(ctx, b"".join([request for branch in taken for request in branch.requests]))
+    vote = Vote(Phase.PREPARED, slots, keys, groups, branches, left_out, clock_ms)
+    _keep_locked(ctx, transaction_id, vote)
+    return _yes(vote)
+
+
+def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], execute: Execute) -> bytes:
+    """Read what the transaction depends on, and lock the keys."""
+    if transaction_id in ctx.keyspace.transactions.votes:
+        return NO
+    slots, keys = locks_of(branches)
+    if objection := _refusal(ctx, transaction_id, branches, (slots, keys)) or _check(ctx, branches):
+        return objection
+    reply = _execute_branches(ctx, branches, ctx.now_ms, execute)
+    _keep_locked(ctx, transaction_id, Vote(Phase.LOCKED, slots, keys, clock_ms=ctx.now_ms))
+    return reply
+
+
+def _commit(ctx: Context, transaction_id: TransactionId, left_out: set[int], execute: Execute) -> bytes:
+    """Execute the branches, once."""
+    transactions = ctx.keyspace.transactions
+    vote = transactions.votes.get(transaction_id)
+    if vote is None or vote.phase in {Phase.REFUSED, Phase.LOCKED}:
+        return UNKNOWN
+    if vote.phase is Phase.COMMITTED:
+        return vote.reply
+    _end(ctx, transaction_id)  # first, as SCAN and SORT look for locks themselves
+    branches = [branch for at, branch in enumerate(vote.branches) if at not in left_out]
+    reply = _execute_branches(ctx, branches, vote.clock_ms, execute)
+    committed = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out, reply=reply)
+    transactions.set(transaction_id, committed)
+    transactions.commits += 1
+    return reply
+
+
+def _ask(ctx: Context, transaction_id: TransactionId) -> bytes:
+    """Return the vote, which is no if there was none."""
+    transactions = ctx.keyspace.transactions
+    vote = transactions.votes.get(transaction_id)
+    if vote is not None and vote.phase in {Phase.PREPARED, Phase.COMMITTED}:
+        return _yes(vote)
+    _end(ctx, transaction_id)
+    if not transactions.has_ended(transaction_id.origin, transaction_id.incarnation):
+        transactions.set(transaction_id, Vote(Phase.REFUSED))
+    return NO
+
+
+def _abort(ctx: Context, transaction_id: TransactionId) -> bytes:
+    """Forget all of a transaction but a no."""
+    transactions = ctx.keyspace.transactions
+    if transactions.claims.pop(transaction_id, None) is not None:
+        transactions.releases += 1
+    vote = transactions.votes.get(transaction_id)
+    if vote is not None and vote.phase is not Phase.REFUSED:
+        # If it was committed, others have forgotten it already, and so all have executed it.
+        _end(ctx, transaction_id)
+    return OK
+
+
+# ---- what they have in common ----
+
+
+def _may_lock(
+    ctx: Context, transaction_id: TransactionId, slots: list[int], keys: list[bytes] | None
+) -> bool:
+    keyspace = ctx.keyspace
+    return not (
+        (keyspace.foreign and not keyspace.foreign.isdisjoint(slots))
+        or keyspace.transactions.locks(slots, keys)
+        or keyspace.transactions.has_to_wait(transaction_id, slots, keys, ctx.now_ms)
+    )
+
+
+def _is_reserved(ctx: Context, keys: Iterable[bytes]) -> bool:
+    return not ctx.has_priority and ctx.keyspace.is_reserved(keys)
+
+
+def _refusal(
+    ctx: Context,
+    transaction_id: TransactionId,
+    branches: list[Branch],
+    locks: tuple[list[int], list[bytes] | None],
+    shared: SharedLocks | None = None,
+) -> bytes | None:
+    """Return why branches can't have their locks now."""
+    if not _may_lock(ctx, transaction_id, *locks):
+        slots, keys = locks
+        is_free = ctx.semantics >= semantics.RELEASE_0_3 and not ctx.keyspace.transactions.locks(slots, keys)
+        if is_free and _is_reserved(ctx, keys or ()):
+            return RESERVED  # its place in the queue would keep the woken client from its element
+        if shared is None or keys is None or not _may_lock(ctx, transaction_id, slots, []):
+            return REFUSED
+        if ctx.keyspace.transactions.has_to_wait(transaction_id, slots, keys, ctx.now_ms) or not all(
+            map(shared.admit, branches)
+        ):
+            return REFUSED
+    return RESERVED if _is_reserved(ctx, (key for branch in branches for key in branch.keys)) else None
+
+
+def _check(ctx: Context, branches: Sequence[Branch]) -> bytes | None:
+    """Return why branches can't be executed; nobody has locked their keys."""
+    for branch in branches:
+        if branch.watched and transaction.has_changed(ctx, branch.watched):
+            return CHANGED
+        if branch.absent and any(ctx.keyspace.find(key_slot(key), key) is not None for key in branch.absent):
+            return UNMET
+    return None
+
+
+def _keep_locked(ctx: Context, transaction_id: TransactionId, vote: Vote) -> None:
+    ctx.keyspace.transactions.set(transaction_id, vote)
+    ctx.keyspace.keys_locked(vote.slots)
+
+
+def _end(ctx: Context, transaction_id: TransactionId) -> None:
+    """Forget a transaction, and unlock its keys."""
+    vote = ctx.keyspace.transactions.votes.get(transaction_id)
+    if vote is not None:
+        ctx.keyspace.transactions.remove(transaction_id)
+        if vote.phase is not Phase.COMMITTED:
+            ctx.keyspace.keys_unlocked(vote.slots)
+
+
+def _execute_branches(ctx: Context, branches: Sequence[Branch], clock_ms: int, execute: Execute) -> bytes:
+    """Execute branches as of the vote, which has decided: nothing else in this entry may make them fail."""
+    keyspace, budget = ctx.keyspace, ctx.keyspace.budget
+    of_entry = ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left
+    ctx.now_ms, ctx.deny_oom, ctx.is_decided = clock_ms, False, True
+    ctx.reply_bytes_left, budget.steps_left = transaction.replies_bytes_max(ctx), REQUEST_STEPS_MAX
+    replies: list[bytes] = []
+    try:
+        for proto, requests in _runs(branches):
+            replies += execute(ctx, b"".join(requests), [(len(requests), proto)])
+    finally:
+        budget.shorten_batch(REQUEST_STEPS_MAX - budget.steps_left)
+        ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left = of_entry
+        keyspace.now_ms, ctx.is_decided = ctx.now_ms, False
+    return bulk(msgspec.msgpack.encode(replies))
+
+
+def _runs(branches: Sequence[Branch]) -> list[tuple[int, list[bytes]]]:
+    """Return the branches' requests in order, those together whose replies have the same protocol."""
+    requests: list[bytes] = []
+    resp3: set[int] = set()
+    for branch in branches:
+        if branch.resp3:
+            resp3.update(len(requests) + at for at in branch.resp3)
+        requests += branch.requests
+    if not resp3:
+        return [(2, requests)] if requests else []
+    marked = [(3 if at in resp3 else 2, request) for at, request in enumerate(requests)]
+    return [(proto, [request for _, request in run]) for proto, run in groupby(marked, itemgetter(0))]

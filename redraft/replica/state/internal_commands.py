@@ -1,0 +1,89 @@
+"""Commands that only nodes send to groups.  Clients cannot: a node executes their REDRAFT commands itself.
+
+These commands are not in the command table, so COMMAND does not list them and MULTI does not queue them.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from redraft.commands import semantics
+from redraft.commands.blocking import reserved_keys
+from redraft.commands.command import Command, make_command
+from redraft.commands.costs import PLAIN
+from redraft.commands.generic import keyspace_commands
+from redraft.commands.strings import uploads
+from redraft.replica.state import stored_reads, write_sets
+from redraft.replica.state.migration import migration_commands
+
+_internal = partial(make_command, cost=PLAIN, group="server", since="7.0.0")
+
+INTERNAL: Final[dict[bytes, Command]] = {
+    b"MOVE": _internal(
+        "redraft|move",
+        -4,
+        "readonly",
+        summary="A step of a slot migration",
+        handler=migration_commands.migrate,
+    ),
+    b"UPLOAD": _internal(
+        "redraft|upload",
+        6,
+        "write denyoom",
+        summary="A part of a long argument",
+        handler=uploads.upload,
+    ),
+    b"UPLOADED": _internal(
+        "redraft|uploaded",
+        -4,
+        "write",
+        summary="A command with long arguments, which were uploaded before",
+    ),
+    b"TRANSACTION": _internal(
+        "redraft|transaction",
+        4,
+        "write",
+        semantics=semantics.RELEASE_0_2,
+        summary="A step of a transaction over several groups",
+    ),
+    b"LOOKUP": _internal(
+        "redraft|lookup",
+        5,
+        "readonly",
+        summary="The keys that one group has of reads over several groups",
+    ),
+    stored_reads.NAME: _internal(
+        "redraft|fetch",
+        4,
+        "readonly",
+        summary="Records and members that a script reads",
+        handler=stored_reads.fetch,
+    ),
+    write_sets.NAME: _internal(
+        "redraft|writeset",
+        -5,
+        "write",
+        semantics=semantics.RELEASE_0_2,
+        summary="What scripts have written",
+        handler=write_sets.write_set,
+    ),
+    reserved_keys.PRIORITY: _internal(
+        "redraft|overtake",
+        4,
+        "readonly",
+        semantics=semantics.RELEASE_0_2,
+        summary="Lets the next requests use keys that are reserved for blocked clients",
+        handler=reserved_keys.priority,
+    ),
+    b"SLOTS": _internal(
+        "redraft|slots",
+        -4,
+        "readonly",
+        summary="A command on the whole keyspace, restricted to some slots",
+        handler=keyspace_commands.slots,
+    ),
+}
+"""By the word after REDRAFT, upper case.  They may run as reads: their handlers check that reads change
+nothing.
+"""

@@ -1,0 +1,56 @@
+"""The events of keyspace notifications, derived from a command's row and the keys that it has written.
+
+Handlers name only those that do not show in a key's record (`Keyspace.notify`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from redraft.base.changes import KeyEvent
+from redraft.base.databases import database_of
+from redraft.commands.generic.data_types import CLASS_OF
+from redraft.commands.table.all_commands import ROWS
+from redraft.storage.engine.value_record import deadline_of
+
+Written = tuple[bytes | None, bytes | None]
+"""The record of a key before a command, and after it."""
+
+_EVENT_OF: Final = {
+    name: own if row.event is None and (own := name.replace(b"|", b"-")) in CLASS_OF else row.event
+    for name, row in ROWS.items()
+}
+_KEEPS_EXPIRY: Final = {name: row.keeps_expiry for name, row in ROWS.items() if row.keeps_expiry}
+_REPLACING: Final = frozenset((b"del", b"expire", b"incrby", b"incrbyfloat", b"set"))
+"""If these or a ...store leave no key, there is only `del`."""
+_ADDING: Final = frozenset((b"copy_to", b"restore"))
+"""These make a new key even in place of another."""
+
+
+def events_of(name: bytes, words: Sequence[bytes], written: Mapping[bytes, Written]) -> Iterator[KeyEvent]:
+    """Yield the events of a command in Redis's order; `name` is as in the command table."""
+    written = {key: records for key, records in written.items() if any(records)}
+    main = _EVENT_OF.get(name)
+    if not written or not main:
+        return
+    if main == b"rename":
+        verb = b"rename" if database_of(words[1]) == database_of(words[2]) else b"move"
+        yield from ((b"new", words[2]), (verb + b"_from", words[1]), (verb + b"_to", words[2]))
+        return
+    keeps_expiry = name in _KEEPS_EXPIRY and _KEEPS_EXPIRY[name](words)
+    for event, key in main(words, written) if callable(main) else [(main, key) for key in written]:
+        if key not in written:
+            continue
+        old, new = written[key]
+        if new is None:
+            if event not in _REPLACING and not event.endswith(b"store"):
+                yield event, key
+            yield b"del", key
+            continue
+        if old is None or event in _ADDING:
+            yield b"new", key
+        expires = deadline_of(new) is not None
+        yield b"persist" if event == b"expire" and not expires else event, key
+        if event == b"set" and expires and not keeps_expiry:
+            yield b"expire", key

@@ -1,0 +1,209 @@
+"""Keys that a slot migration has imported, until the group accepts or refuses the slots.
+
+An import is a list of operations, executed in order:
+
+    ["k", slot, key, record]             set a key's record
+    ["n", slot, [key..], [record..]]     store keys that the slot does not have; since release 0.3
+    ["d", slot, key]                     delete a key
+    ["m", slot, id, [name..], [value..]] set members of a collection
+    ["r", slot, id, [name..]]            delete members of a collection
+    ["x", slot, id]                      delete a collection
+    ["e", slot]                          delete everything in a slot
+
+Deadlines in an import are Unix times, as the clocks of the two groups may have different offsets.
+
+The record of a collection and its members may come in different imports; they are consistent when the copy is
+complete.  Imported keys count in `Keyspace.data_bytes` only.  Their deadlines are in the expiry queue, but
+paused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final
+
+import msgspec
+
+from redraft.base.databases import database_of
+from redraft.commands.semantics import RELEASE_0_3
+from redraft.storage.engine.value_record import (
+    BODY_AT,
+    EXPIRING,
+    STRINGS,
+    has_expiring_fields,
+    memory_bytes,
+    shifted,
+)
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import IncomingMigration
+
+Operation = Sequence[Any]
+
+_ARGUMENTS: Final = {"k": 4, "n": 4, "d": 3, "m": 5, "r": 4, "x": 3, "e": 2}
+_encoder: Final = msgspec.msgpack.Encoder()
+_decoder: Final = msgspec.msgpack.Decoder(list[list[Any]])
+
+
+def encode_operations(operations: Iterable[Operation]) -> bytes:
+    """Return operations as an import contains them."""
+    return _encoder.encode(list(operations))
+
+
+def decode_operations(blob: bytes, slots: Iterable[int], version: int) -> list[list[Any]]:
+    """Read the operations of an import; raises ValueError if one is invalid or for a slot not in `slots`."""
+    operations = _decoder.decode(blob)  # raises a ValueError
+    allowed = frozenset(slots)
+    for operation in operations:
+        if (
+            len(operation) < 2
+            or _ARGUMENTS.get(operation[0]) != len(operation)
+            or operation[1] not in allowed
+            or (operation[0] == "n" and (version < RELEASE_0_3 or len(operation[2]) != len(operation[3])))
+        ):
+            raise ValueError(operation)
+    return operations
+
+
+def replaced_keys(blob: bytes) -> list[bytes]:
+    """Return the keys whose old records an import looks up."""
+    return [each[2] for each in _decoder.decode(blob) if each[0] in {"k", "d"}]
+
+
+def shift_deadlines(operations: Iterable[Operation], by_ms: int) -> Iterable[Operation]:
+    """Return the operations with other deadlines: from a group's time to Unix time, or back."""
+    return map(partial(_shift_deadline, by_ms), operations) if by_ms else operations
+
+
+def _shift_deadline(by_ms: int, operation: Operation) -> Operation:
+    if operation[0] == "k":
+        return (*operation[:3], shifted(operation[3], by_ms))
+    if operation[0] == "n":
+        return (*operation[:3], [shifted(record, by_ms) for record in operation[3]])
+    return operation
+
+
+def key_by_key(operations: Iterable[Operation]) -> Iterator[Operation]:
+    """Yield operations that do the same, and that release 0.2 knows."""
+    for operation in operations:
+        if operation[0] == "n":
+            yield from (("k", operation[1], *each) for each in zip(operation[2], operation[3], strict=True))
+        else:
+            yield operation
+
+
+def item_count(operation: Operation) -> int:
+    """Return the number of keys or members in an operation."""
+    return len(operation[-1]) if operation[0] in {"n", "m", "r"} else 1
+
+
+def apply_operations(
+    keyspace: Keyspace, incoming: IncomingMigration, operations: Iterable[Operation]
+) -> None:
+    """Execute the operations of an import."""
+    for kind, run in groupby(operations, itemgetter(0)):
+        if kind == "e":
+            _empty(keyspace, incoming, sorted({each[1] for each in run}))
+        else:
+            for operation in run:
+                _apply(keyspace, incoming.counts.setdefault(operation[1], [0, 0]), operation)
+
+
+def _apply(keyspace: Keyspace, counts: list[int], operation: Operation) -> None:
+    engine, kind, slot = keyspace.engine, operation[0], operation[1]
+    if kind == "n":
+        _insert(keyspace, counts, slot, operation[2], operation[3])
+    elif kind == "k":
+        _put(keyspace, counts, slot, operation[2], operation[3])
+    elif kind == "d":
+        old = engine.delete(slot, operation[2])
+        if old is not None:
+            _uncount(keyspace, counts, slot, operation[2], old)
+    elif kind == "m":
+        engine.members(slot, operation[2]).store_many(operation[3], operation[4])
+    elif kind == "r":
+        delete = engine.members(slot, operation[2]).write
+        for name in operation[3]:
+            delete(name, None)
+    else:
+        engine.drop_members(slot, operation[2])
+
+
+def drop_imported(keyspace: Keyspace, incoming: IncomingMigration) -> None:
+    """Delete all imported keys of a migration."""
+    _empty(keyspace, incoming, sorted(incoming.counts))
+
+
+def imported_counts(keyspace: Keyspace, incoming: IncomingMigration) -> tuple[int, int, int]:
+    """Return the number of imported keys, of those with a deadline, and their bytes."""
+    counts = incoming.counts
+    keys = sum(map(keyspace.engine.slot_size, counts))
+    expiring, size = map(sum, zip(*counts.values(), strict=True)) if counts else (0, 0)
+    return keys, expiring, size
+
+
+def adopt_keys(keyspace: Keyspace, incoming: IncomingMigration) -> tuple[int, int, int]:
+    """Count the imported keys as the group's own; return what `imported_counts` does."""
+    keys, expiring, size = imported_counts(keyspace, incoming)
+    keyspace.key_count += keys
+    keyspace.expiring_count += expiring
+    return keys, expiring, size
+
+
+def _insert(
+    keyspace: Keyspace, counts: list[int], slot: int, keys: list[bytes], records: list[bytes]
+) -> None:
+    keyspace.engine.insert(slot, keys, records)
+    if STRINGS.issuperset(map(itemgetter(0), records)) and not any(map(database_of, keys)):
+        size = sum(map(len, keys)) + sum(map(len, records))
+        counts[1] += size
+        keyspace.data_bytes += size
+        keyspace.weights.add(slot, 0, size)
+    else:
+        for key, record in zip(keys, records, strict=True):
+            _count(keyspace, counts, slot, key, record)
+
+
+def _put(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, record: bytes) -> None:
+    old = keyspace.engine.put(slot, key, record)
+    if old is not None:
+        _uncount(keyspace, counts, slot, key, old)
+    _count(keyspace, counts, slot, key, record)
+
+
+def _count(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, record: bytes) -> None:
+    size = len(key) + memory_bytes(record)
+    keyspace.databases.add(slot, key, 1, record[0] == EXPIRING)
+    counts[1] += size
+    keyspace.data_bytes += size
+    keyspace.weights.add(slot, record[0] == EXPIRING, size)
+    if record[0] == EXPIRING:
+        counts[0] += 1
+        if has_expiring_fields(record):
+            keyspace.databases.add_hash(slot, key, record, 1)
+        keyspace.expiry_queue.add(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
+
+
+def _uncount(keyspace: Keyspace, counts: list[int], slot: int, key: bytes, old: bytes) -> None:
+    """Remove a replaced or deleted record from the counts."""
+    size = len(key) + memory_bytes(old)
+    keyspace.databases.add(slot, key, -1, -(old[0] == EXPIRING))
+    counts[1] -= size
+    keyspace.data_bytes -= size
+    keyspace.weights.add(slot, -(old[0] == EXPIRING), -size)
+    if old[0] == EXPIRING:
+        counts[0] -= 1
+        if has_expiring_fields(old):
+            keyspace.databases.add_hash(slot, key, old, -1)
+        keyspace.expiry_queue.discard(int.from_bytes(old[1:BODY_AT], "big"), slot, key)
+
+
+def _empty(keyspace: Keyspace, incoming: IncomingMigration, slots: Sequence[int]) -> None:
+    """Delete the imported keys of slots."""
+    keyspace.data_bytes -= sum([incoming.counts.pop(slot, (0, 0))[1] for slot in slots])
+    keyspace.expiry_queue.drop_slots(slots)
+    keyspace.databases.drop_slots(slots)
+    keyspace.weights.drop_slots(slots)
+    keyspace.engine.delete_slots(slots, even_if_empty=True)

@@ -1,0 +1,362 @@
+"""The commands of a slot migration.  The source group's leader sends them; clients cannot.
+
+In the log of the group that gives the slots away (the source):
+
+    REDRAFT MOVE BEGIN id slots target attempt -> OK         starts the migration; a higher attempt unfreezes
+    REDRAFT MOVE FREEZE id attempt -> clock | LOCKED         the slots are not served any more
+    REDRAFT MOVE RELEASE id [keys expiring bytes] -> OK      after acceptance: the slots are given up
+    REDRAFT MOVE UNFREEZE id -> OK                           after refusal: the slots are served again
+
+In the log of the group that gets the slots (the target):
+
+    REDRAFT MOVE IMPORT id slots attempt number operations [progress] -> OK
+                                                                    number 1 of a higher attempt starts over
+    REDRAFT MOVE RESUME id attempt -> progress                      number 1 of a higher attempt that goes on
+    REDRAFT MOVE ACCEPT id attempt count blob -> ACCEPTED | REFUSED count: imports of this attempt
+    REDRAFT MOVE REFUSE id -> ACCEPTED | REFUSED
+    REDRAFT MOVE FORGET id -> OK                                    nobody needs the decision any more
+
+In both:
+
+    REDRAFT MOVE OVER id -> OK                               all migrations with lower ids are over
+    REDRAFT MOVE STATUS id -> the group's view, as msgpack   a read
+
+Only `redraft recover` writes these, with the semantics of release 0.4:
+
+    REDRAFT MOVE DROP 0 slots -> OK                          another group has a newer copy of the slots
+    REDRAFT MOVE TAKE 0 slots -> OK                          no group has the slots: they begin empty here
+
+Repeating a command has no effect and returns the same reply.  A command that does not fit the state changes
+nothing and returns one of the `-MOVE` errors below.  Numbers are decimal.  The blob of ACCEPT is a msgpack
+array with the source's clock and its `collections_made`, both as of its FREEZE or later.
+
+RESUME and `progress` need the semantics of release 0.3.  The target keeps the `progress` of the last import
+(`redraft.replica.state.migration.slot_copy`).  Without one, RESUME starts over and returns an empty string.
+
+Why two groups never serve the same slot:
+
+- The target's log decides once: the first entry that accepts or refuses counts.
+- The target accepts only a complete copy of the current attempt, and the source is frozen before it is asked
+  to.
+- The source unfreezes only after the target's refusal, or for a new attempt.  A new attempt has claimed the
+  target first, by an import or RESUME, so the old attempt's imports and ACCEPT do not fit any more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from redraft.base.resp import CommandError
+from redraft.commands.context import Context
+from redraft.commands.errors import OVER_MEMORY
+from redraft.commands.reply import OK, bulk, integer, simple
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
+from redraft.replica.state.migration.imported_keys import (
+    adopt_keys,
+    apply_operations,
+    decode_operations,
+    drop_imported,
+    imported_counts,
+    shift_deadlines,
+)
+from redraft.storage.keyspace.group_votes import CLAIM_MS, Phase
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import (
+    ImportDecision,
+    IncomingMigration,
+    OutgoingMigration,
+    SlotOwnership,
+)
+from redraft.topology.slots import decode_slots
+
+ACCEPTED: Final = simple(b"ACCEPTED")
+REFUSED: Final = simple(b"REFUSED")
+
+LOCKED: Final = simple(b"LOCKED")
+"""To FREEZE: a transaction over several groups concerns the slots; the next try may succeed."""
+
+GAP: Final = b"MOVE gap"
+"""Out of order: another attempt or import number is expected, or another step has to come first."""
+DECIDED: Final = b"MOVE decided"
+"""The target has already decided about the migration, or it is over."""
+UNFIT: Final = b"MOVE refused: the slots are not this group's, or are on another way"
+MALFORMED: Final = b"MOVE malformed"
+
+
+class SourceState(msgspec.Struct, array_like=True, frozen=True):
+    """What the source sends with an ACCEPT."""
+
+    clock_ms: int
+    collections_made: int
+
+
+class MigrationStatus(msgspec.Struct, frozen=True):
+    """What a group knows about a migration."""
+
+    phase: str
+    """Source: copying, frozen; target: importing, accepted, refused; both: closed, unknown."""
+    attempt: int = 0
+    number: int = 0
+    keys: int = 0
+    expiring: int = 0
+    bytes: int = 0
+    """Counts of the imported keys, at the target; RELEASE needs them."""
+
+
+def migrate(ctx: Context, args: list[bytes]) -> bytes:
+    """REDRAFT MOVE subcommand id [argument ...]."""
+    words_min, words_max, handler = _SUBCOMMANDS.get(args[2], (0, 0, None))
+    if handler is None or not words_min <= len(args) <= words_max:
+        raise CommandError(MALFORMED)
+    assert ctx.write or handler is _status, "only entries may change a migration"
+    try:
+        number = int(args[3])
+        return handler(ctx, number, args[4:])
+    except ValueError:  # handlers parse their arguments before they write
+        raise CommandError(MALFORMED) from None
+
+
+def _begin(ctx: Context, number: int, args: list[bytes]) -> bytes:
+    slots, target, attempt = list(decode_slots(args[0])), int(args[1]), int(args[2])
+    keyspace = ctx.keyspace
+    ownership = _ownership(keyspace)
+    known = ownership.outgoing.get(number)
+    if known is None:
+        busy = {slot for other in ownership.outgoing.values() for slot in other.slots}
+        if ownership.is_closed(number) or not set(slots) <= set(ownership.owned) - busy:
+            raise CommandError(UNFIT)
+        ownership.outgoing[number] = OutgoingMigration(slots, target, attempt, keyspace.index)
+        keyspace.set_ownership(ownership)
+        return OK
+    if known.slots != slots or known.target != target:
+        raise CommandError(UNFIT)
+    if attempt < known.attempt:
+        raise CommandError(GAP)
+    if attempt > known.attempt:
+        known.attempt, known.frozen = attempt, False
+        keyspace.set_ownership(ownership)
+    return OK
+
+
+def _freeze(ctx: Context, number: int, args: list[bytes]) -> bytes:
+    keyspace = ctx.keyspace
+    attempt = int(args[0])
+    ownership = _ownership(keyspace)
+    known = ownership.outgoing.get(number)
+    if known is None or known.attempt != attempt or known.index == keyspace.index:
+        raise CommandError(GAP)
+    if keyspace.transactions.concern(known.slots):
+        keyspace.transactions.keep_free(known.slots, ctx.now_ms + CLAIM_MS)
+        return LOCKED
+    if not known.frozen:
+        known.frozen = True
+        keyspace.set_ownership(ownership)
+    return integer(ctx.to_unix(ctx.now_ms))
+
+
+def _release(ctx: Context, number: int, args: list[bytes]) -> bytes:
+    keyspace = ctx.keyspace
+    counts = tuple(map(int, args))
+    ownership = _ownership(keyspace)
+    known = ownership.outgoing.get(number)
+    if known is None:
+        return OK
+    if not known.frozen or len(counts) not in {0, 3}:
+        raise CommandError(GAP)
+    keyspace.drop_slots(known.slots, counts)
+    del ownership.outgoing[number]
+    ownership.close(number)
+    gone = set(known.slots)
+    ownership.owned = [slot for slot in ownership.owned if slot not in gone]
+    keyspace.set_ownership(ownership)
+    return OK
+
+
+def _unfreeze(ctx: Context, number: int, _args: list[bytes]) -> bytes:
+    keyspace = ctx.keyspace
+    ownership = _ownership(keyspace)
+    ownership.outgoing.pop(number, None)
+    ownership.close(number)
+    keyspace.set_ownership(ownership)
+    return OK
+
+
+def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
+    slots, attempt, count = list(decode_slots(args[0])), int(args[1]), int(args[2])
+    operations, progress = decode_operations(args[3], slots, ctx.semantics), b"".join(args[4:])
+    if len(args) > 4 and ctx.semantics < RELEASE_0_3:
+        raise CommandError(MALFORMED)
+    if ctx.deny_oom and operations:  # an empty one frees memory
+        raise CommandError(OVER_MEMORY)
+    keyspace = ctx.keyspace
+    ownership = _ownership(keyspace)
+    known = ownership.incoming.get(number)
+    if known is None:
+        if number in ownership.decided or ownership.is_closed(number):
+            raise CommandError(DECIDED)
+        if not ownership.importing.union(ownership.owned).isdisjoint(slots):
+            raise CommandError(UNFIT)
+        if count != 1:
+            raise CommandError(GAP)
+        known = ownership.incoming[number] = IncomingMigration(slots, attempt, keyspace.index)
+        keyspace.set_ownership(ownership)
+    elif known.slots != slots:
+        raise CommandError(UNFIT)
+    elif attempt > known.attempt and count == 1:
+        drop_imported(keyspace, known)
+        known.attempt, known.number = attempt, 0
+    elif attempt != known.attempt or count > known.number + 1:
+        raise CommandError(GAP)
+    elif count == 1 and known.progress:
+        raise CommandError(GAP)  # another leader has taken this attempt, and kept the keys
+    if count == known.number + 1:
+        apply_operations(keyspace, known, shift_deadlines(operations, ctx.clock_offset_ms))
+        known.number, known.progress = count, progress
+    return OK
+
+
+def _resume(ctx: Context, number: int, args: list[bytes]) -> bytes:
+    attempt = int(args[0])
+    if ctx.semantics < RELEASE_0_3:
+        raise CommandError(MALFORMED)
+    known = _ownership(ctx.keyspace).incoming.get(number)
+    if known is None or (attempt, 1) < (known.attempt, known.number):
+        raise CommandError(GAP)
+    if not known.progress:
+        drop_imported(ctx.keyspace, known)
+    known.attempt, known.number = attempt, 1
+    return bulk(known.progress)
+
+
+def _accept(ctx: Context, number: int, args: list[bytes]) -> bytes:
+    keyspace = ctx.keyspace
+    attempt, count = int(args[0]), int(args[1])
+    source = msgspec.msgpack.decode(args[2], type=SourceState)
+    ownership = _ownership(keyspace)
+    if number in ownership.decided:
+        return ACCEPTED if ownership.decided[number].accepted else REFUSED
+    if ownership.is_closed(number):
+        raise CommandError(DECIDED)
+    known = ownership.incoming.get(number)
+    if known is None or (known.attempt, known.number) != (attempt, count) or known.index == keyspace.index:
+        raise CommandError(GAP)
+    del ownership.incoming[number]
+    ownership.decided[number] = ImportDecision(True, *adopt_keys(keyspace, known))
+    ownership.owned = sorted((*ownership.owned, *known.slots))
+    source_ms = ctx.from_unix(source.clock_ms)
+    ownership.clock_ms = max(ownership.clock_ms, source_ms)
+    ctx.now_ms = keyspace.now_ms = max(ctx.now_ms, source_ms)
+    keyspace.collections_made = max(keyspace.collections_made, source.collections_made)
+    keyspace.mark_modified(known.slots)
+    keyspace.set_ownership(ownership)
+    return ACCEPTED
+
+
+def _refuse(ctx: Context, number: int, _args: list[bytes]) -> bytes:
+    keyspace = ctx.keyspace
+    ownership = _ownership(keyspace)
+    decision = ownership.decided.get(number)
+    if decision is None:
+        if ownership.is_closed(number):
+            raise CommandError(DECIDED)
+        decision = ownership.decided[number] = ImportDecision(False)
+        known = ownership.incoming.pop(number, None)
+        if known is not None:
+            drop_imported(keyspace, known)
+        keyspace.set_ownership(ownership)
+    return ACCEPTED if decision.accepted else REFUSED
+
+
+def _forget(ctx: Context, number: int, _args: list[bytes]) -> bytes:
+    ownership = _ownership(ctx.keyspace)
+    if number in ownership.incoming:
+        raise CommandError(GAP)
+    ownership.decided.pop(number, None)
+    ownership.close(number)
+    ctx.keyspace.set_ownership(ownership)
+    return OK
+
+
+def _over(ctx: Context, below: int, _args: list[bytes]) -> bytes:
+    ownership = _ownership(ctx.keyspace)
+    if below > min((*ownership.incoming, *ownership.outgoing, *ownership.decided), default=below):
+        raise CommandError(GAP)
+    ownership.close_below(below)
+    ctx.keyspace.set_ownership(ownership)
+    return OK
+
+
+def _drop(ctx: Context, _number: int, args: list[bytes]) -> bytes:
+    keyspace, slots = ctx.keyspace, _recovered_slots(ctx, args)
+    for transaction_id, vote in list(keyspace.transactions.votes.items()):
+        if vote.phase is not Phase.COMMITTED and not slots.isdisjoint(vote.slots):
+            keyspace.transactions.remove(transaction_id)  # Its COMMIT would write to another group's slot.
+            keyspace.keys_unlocked(vote.slots)
+    ownership = _ownership(keyspace)
+    keyspace.drop_slots(sorted(slots))
+    ownership.owned = sorted(set(ownership.owned) - slots)
+    keyspace.set_ownership(ownership)
+    return OK
+
+
+def _take(ctx: Context, _number: int, args: list[bytes]) -> bytes:
+    ownership = _ownership(ctx.keyspace)
+    ownership.owned = sorted(_recovered_slots(ctx, args).union(ownership.owned))
+    ctx.keyspace.set_ownership(ownership)
+    return OK
+
+
+def _recovered_slots(ctx: Context, args: list[bytes]) -> set[int]:
+    if ctx.semantics < RELEASE_0_4:
+        raise CommandError(MALFORMED)
+    return set(decode_slots(args[0]))
+
+
+def _status(ctx: Context, number: int, _args: list[bytes]) -> bytes:
+    return bulk(msgspec.msgpack.encode(migration_status(ctx.keyspace, number)))
+
+
+def migration_status(keyspace: Keyspace, number: int) -> MigrationStatus:
+    """Return what a group knows about a migration."""
+    ownership = keyspace.ownership
+    if ownership is None:
+        return MigrationStatus("unknown")
+    if number in ownership.outgoing:
+        outgoing = ownership.outgoing[number]
+        return MigrationStatus("frozen" if outgoing.frozen else "copying", outgoing.attempt)
+    if number in ownership.incoming:
+        incoming = ownership.incoming[number]
+        return MigrationStatus(
+            "importing", incoming.attempt, incoming.number, *imported_counts(keyspace, incoming)
+        )
+    if number in ownership.decided:
+        decision = ownership.decided[number]
+        phase = "accepted" if decision.accepted else "refused"
+        return MigrationStatus(phase, keys=decision.keys, expiring=decision.expiring, bytes=decision.bytes)
+    return MigrationStatus("closed" if ownership.is_closed(number) else "unknown")
+
+
+def _ownership(keyspace: Keyspace) -> SlotOwnership:
+    """Return the state to change; for a group without migrations so far a new one, which is not set yet."""
+    return keyspace.ownership if keyspace.ownership is not None else SlotOwnership(keyspace.slots)
+
+
+_SUBCOMMANDS: Final[dict[bytes, tuple[int, int, Callable[[Context, int, list[bytes]], bytes] | None]]] = {
+    b"BEGIN": (7, 7, _begin),
+    b"FREEZE": (5, 5, _freeze),
+    b"RELEASE": (4, 7, _release),
+    b"UNFREEZE": (4, 4, _unfreeze),
+    b"IMPORT": (8, 9, _import),
+    b"RESUME": (5, 5, _resume),
+    b"ACCEPT": (7, 7, _accept),
+    b"REFUSE": (4, 4, _refuse),
+    b"FORGET": (4, 4, _forget),
+    b"OVER": (4, 4, _over),
+    b"DROP": (5, 5, _drop),
+    b"TAKE": (5, 5, _take),
+    b"STATUS": (4, 4, _status),
+}
+"""Minimum and maximum number of words, and the handler, by name."""

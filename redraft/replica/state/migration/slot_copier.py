@@ -1,0 +1,213 @@
+"""Copies the keys of migrating slots in bounded steps, while commands continue.
+
+Every key and member that exists from the start of the copy to its end is copied.  The tracker records what is
+written meanwhile: it tracks a slot from the moment the copier starts with it.  What was written before that
+the copier finds itself.
+
+Invariants: nothing that was read is kept from one step to the next, so the `Cursor` is all the state, and any
+replica can go on from it, whatever its engine.  No key at or after the cursor has been sent, by the copier or
+by the tracker: the target stores the copier's keys without looking for old ones.
+
+Each step takes a short time, however much there is to copy.  It does not wait for a disk: it ends at a read
+that would, and names what threads should fetch for the next steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from typing import Final, TypeVar
+
+import msgspec
+
+from redraft.replica.state.migration.imported_keys import Operation
+from redraft.replica.state.migration.write_tracker import Budget, WriteTracker, copy_members, scan_name
+from redraft.storage.engine.interface import POSITION_END, DurableEngine, Engine, is_durable
+from redraft.storage.engine.memtable import POSITION_BYTES, pack_position
+from redraft.storage.engine.store_reader import PAGE_ROWS_MAX, NotCachedError
+from redraft.storage.engine.value_record import STRINGS, collection_id
+from redraft.storage.keyspace.keyspace import Keyspace
+
+READ_KEYS_MIN: Final = 16
+READ_KEYS_MAX: Final = 500
+"""Keys read at once.  Those that a step does not use are read again, so fewer are read after that."""
+STEP_SLOTS_MAX: Final = 1024
+"""Slots, which may all be empty, that one step starts."""
+AHEAD_BYTES: Final = 4 << 20
+AHEAD_SLOTS: Final = 256
+"""After a miss, the keys of the next slots are fetched with it, up to these limits."""
+
+T = TypeVar("T")
+_Page = tuple[list[tuple[bytes, bytes]], bytes | None]
+
+
+class Cursor(msgspec.Struct, array_like=True):
+    """Where a pass through the slots is."""
+
+    waiting: list[tuple[int, int]]
+    """The ranges of slots that are not started yet."""
+    slot: int = -1
+    low: bytes | None = None
+    """The `scan_name` from which on the keys of `slot` are not copied yet; None if all are."""
+    collection: tuple[bytes, int, bytes] | None = None
+    """(key, id, name): the collection being copied, and the member name to continue from."""
+
+
+class SlotCopier:
+    """One pass through the slots of a migration."""
+
+    __slots__ = ("_keyspace", "_may_wait", "_read_keys", "_tracker", "cursor", "missed")
+
+    def __init__(self, keyspace: Keyspace, tracker: WriteTracker, cursor: Cursor) -> None:
+        self._keyspace = keyspace
+        self._tracker = tracker
+        self.cursor = cursor
+        self._may_wait = True
+        self.missed: NotCachedError | None = None
+        """What the last step has lacked, and more that the next ones will read."""
+        self._read_keys = READ_KEYS_MAX
+        tracker.skip_from(cursor.slot, cursor.low)
+
+    @property
+    def finished(self) -> bool:
+        """Whether everything has been copied."""
+        cursor = self.cursor
+        return not cursor.waiting and cursor.low is None and cursor.collection is None
+
+    def step(self, keys_max: int, bytes_max: int, *, may_wait: bool = True) -> list[Operation]:
+        """Return operations for the next keys and members.
+
+        They contain at most `keys_max` keys and members and about `bytes_max` bytes.  There may be none
+        although the copy is not finished.
+        """
+        self._tracker.note_read()
+        self.missed, self._may_wait = None, may_wait
+        budget, cursor = Budget(keys_max, bytes_max), self.cursor
+        operations: list[Operation] = []
+        slots_left = STEP_SLOTS_MAX
+        while not budget.spent and not self.finished:
+            if cursor.collection is not None:
+                self._continue_collection(operations, budget)
+            elif cursor.low is not None:
+                self._copy_keys(cursor.low, operations, budget)
+            elif slots_left:
+                self._start_slot()
+                slots_left -= 1
+            else:
+                break
+        self._tracker.skip_from(cursor.slot, cursor.low)
+        return operations
+
+    def _start_slot(self) -> None:
+        cursor = self.cursor
+        cursor.slot, last = cursor.waiting[0]
+        cursor.waiting[:1] = [(cursor.slot + 1, last)] if cursor.slot < last else []
+        self._tracker.slots.add(cursor.slot)
+        if self._keyspace.engine.slot_size(cursor.slot):
+            cursor.low = b""
+
+    def _copy_keys(self, low: bytes, operations: list[Operation], budget: Budget) -> None:
+        """Copy keys up to the first collection that does not fit, which stays open."""
+        cursor = self.cursor
+        keys_max = min(self._read_keys, budget.keys)
+        read = partial(_read, self._keyspace.engine, cursor.slot, low, keys_max, budget.bytes)
+        found, cursor.low = self._try(read, budget) or ([], low)
+        if not found:
+            if cursor.low is not None:
+                budget.end()
+            return
+        keys, records = zip(*found, strict=True)
+        if STRINGS.issuperset([record[0] for record in records]):
+            count = len(keys)
+            budget.take(sum(map(len, keys)) + sum(map(len, records)), count)
+        else:
+            count = self._take_with_members(found, operations, budget)
+        operations.append(("n", cursor.slot, keys[:count], records[:count]))
+        if count < len(keys):
+            cursor.low = scan_name(keys[count])
+            self._read_keys = max(READ_KEYS_MIN, self._read_keys // 2)
+        else:
+            self._read_keys = min(READ_KEYS_MAX, 2 * self._read_keys)
+
+    def _take_with_members(
+        self, found: list[tuple[bytes, bytes]], operations: list[Operation], budget: Budget
+    ) -> int:
+        """Add operations for the members of the first keys; return how many of the keys fit."""
+        for count, (key, record) in enumerate(found, start=1):
+            budget.take(len(key) + len(record))
+            if number := collection_id(record):
+                self.cursor.collection = key, number, b""
+                if not budget.spent:
+                    self._copy_members(operations, budget)
+            if budget.spent:
+                return count
+        return len(found)
+
+    def _continue_collection(self, operations: list[Operation], budget: Budget) -> None:
+        """Continue with a collection, unless its key has changed: then the tracker knows."""
+        cursor = self.cursor
+        assert cursor.collection is not None
+        key, number, _low = cursor.collection
+        record = self._try(partial(self._keyspace.engine.get, cursor.slot, key), budget)
+        if self.missed is not None:
+            return
+        if record is None or collection_id(record) != number:
+            cursor.collection = None
+        else:
+            self._copy_members(operations, budget)
+
+    def _copy_members(self, operations: list[Operation], budget: Budget) -> None:
+        cursor = self.cursor
+        assert cursor.collection is not None
+        key, number, low = cursor.collection
+        members = self._keyspace.engine.members(cursor.slot, number)
+        if copied := self._try(partial(copy_members, members, low, operations, budget), budget):
+            cursor.collection = (key, number, copied[1]) if copied[1] is not None else None
+
+    def _try(self, read: Callable[[], T], budget: Budget) -> T | None:
+        """Make a read; None, and the end of the step, if it would have to wait."""
+        engine = self._keyspace.engine
+        if not is_durable(engine):
+            return read()
+        engine.reader.in_bulk = True
+        try:
+            return read() if self._may_wait else engine.reader.read_now(read)
+        except NotCachedError as missed:
+            self.missed = missed
+            self._read_ahead(engine, missed)
+            budget.end()
+            return None
+        finally:
+            engine.reader.in_bulk = False
+
+    def _read_ahead(self, engine: DurableEngine, missed: NotCachedError) -> None:
+        missed.pages = [page._replace(rows_max=PAGE_ROWS_MAX) for page in missed.pages]
+        if self.cursor.collection is not None:
+            return
+        keyspace, left = self._keyspace, AHEAD_BYTES
+        mean = keyspace.stored_bytes // max(1, keyspace.key_count)
+        waiting = (slot for first, last in self.cursor.waiting for slot in range(first, last + 1))
+        for slot in filter(engine.slot_size, islice(waiting, AHEAD_SLOTS)):
+            missed.pages.append(engine.page_of_records(slot, b"", PAGE_ROWS_MAX))
+            left -= max(keyspace.weights.of((slot,))[1], engine.slot_size(slot) * mean)
+            if left <= 0:
+                return
+
+
+def _read(engine: Engine, slot: int, low: bytes, keys_max: int, bytes_max: int) -> _Page:
+    """Do what `DurableEngine.scan_records` does, on any engine."""
+    if is_durable(engine):
+        return engine.scan_records(slot, low, keys_max, bytes_max)
+    keys, position = engine.scan(slot, int.from_bytes(low[:POSITION_BYTES], "big"), keys_max)
+    while keys and scan_name(keys[0]) < low:
+        del keys[0]
+    found: list[tuple[bytes, bytes]] = []
+    for key in keys:
+        if bytes_max <= 0 or len(found) == keys_max:
+            return found, scan_name(key)
+        record = engine.get(slot, key)
+        assert record is not None
+        found.append((key, record))
+        bytes_max -= len(key) + len(record)
+    return found, pack_position(position) if position != POSITION_END else None

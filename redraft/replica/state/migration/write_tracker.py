@@ -1,0 +1,287 @@
+"""Records writes to migrating slots, so that they are copied again.
+
+The copier (`redraft.replica.state.migration.slot_copier`) copies a slot in pieces while commands continue.
+From the moment it starts with a slot, the tracker records which keys and members are written there.  `take`
+returns them as operations (`redraft.replica.state.migration.imported_keys`) with their current values.
+Applying the operations of both in order gives the current contents, once the copier has finished and the
+tracker is empty.
+
+The tracker is memory of the copying leader, not replicated state.  It hears of writes from the replica's
+history (`redraft.replica.state.migration.write_history`), each with the index of its entry.  `remaining` is 0
+if and only if nothing is left to take.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Final
+
+from redraft.replica.state.migration.imported_keys import Operation
+from redraft.storage.engine.interface import MemberMap, scan_position
+from redraft.storage.engine.memtable import pack_position
+from redraft.storage.keyspace.keyspace import Keyspace
+
+MEMBER_BATCH_MAX: Final = 64
+"""Written members that are read at once, if they are small."""
+COLLECTION_COST: Final = 4
+"""Cost of opening a collection, in keys: a disk engine searches for it."""
+
+
+def scan_name(key: bytes) -> bytes:
+    """Return what orders the keys of a slot on every engine."""
+    return pack_position(scan_position(key)) + key
+
+
+class Budget:
+    """Limits the keys, members and bytes that one step may take; a step takes at least one."""
+
+    __slots__ = ("bytes", "keys")
+
+    def __init__(self, keys: int, size: int) -> None:
+        self.keys = keys
+        self.bytes = size
+
+    @property
+    def spent(self) -> bool:
+        """Whether the limit is reached."""
+        return self.keys <= 0 or self.bytes <= 0
+
+    def take(self, size: int, keys: int = 1) -> None:
+        """Count what was taken."""
+        self.keys -= keys
+        self.bytes -= size
+
+    def end(self) -> None:
+        """End the step."""
+        self.keys = 0
+
+
+class _FullCopy:
+    """A collection that has to be copied completely."""
+
+    __slots__ = ("left", "low")
+
+    def __init__(self, left: int) -> None:
+        self.low = b""
+        """The member name to continue from."""
+        self.left = left
+        """The estimated number of members left."""
+
+
+class _SlotChanges:
+    """What was written in one slot."""
+
+    __slots__ = ("dropped", "emptied", "full_copies", "index", "keys", "members")
+
+    def __init__(self, index: int, *, emptied: bool = False) -> None:
+        self.index = index
+        """The entry that made the first of these changes, or an earlier one."""
+        self.emptied = emptied
+        self.dropped: list[int] = []
+        self.keys: dict[bytes, None] = {}
+        self.members: dict[int, dict[bytes, None]] = {}
+        self.full_copies: dict[int, _FullCopy] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self.emptied or self.dropped or self.keys or self.members or self.full_copies)
+
+    def __len__(self) -> int:
+        members = sum(map(len, self.members.values()))
+        full_copies = sum(full.left for full in self.full_copies.values())
+        return self.emptied + len(self.dropped) + len(self.keys) + members + full_copies
+
+
+class WriteTracker:
+    """What one copy has to send again."""
+
+    __slots__ = ("_changes", "_keyspace", "_last_copied_id", "_unread", "remaining", "slots")
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self.slots: set[int] = set()
+        """Those in which writes are recorded."""
+        self._changes: OrderedDict[int, _SlotChanges] = OrderedDict()
+        """By slot, in the order of their `index`."""
+        self._last_copied_id = keyspace.collections_made
+        """The highest collection id of which anything can have been copied."""
+        self._unread = (-1, b"")
+        self.remaining = 0
+        """The estimated number of keys and members to copy again."""
+
+    def note_read(self) -> None:
+        """Record that keys are read for copying now."""
+        self._last_copied_id = self._keyspace.collections_made
+
+    def skip_from(self, slot: int, low: bytes | None) -> None:
+        """Leave the keys of a slot from a `scan_name` on to the copier; None: no keys."""
+        self._unread = (slot, low) if low is not None else (-1, b"")
+
+    @property
+    def sent_index(self) -> int:
+        """The last entry of which, and of all before it, every change has been taken."""
+        return next(iter(self._changes.values())).index - 1 if self.remaining else self._keyspace.index
+
+    # ---- recording ----
+
+    def key_written(self, index: int, slot: int, key: bytes) -> None:
+        """A key was stored or deleted."""
+        if slot in self.slots:
+            keys = self._changes_of(index, slot).keys
+            self.remaining += key not in keys
+            keys[key] = None
+
+    def members_written(self, index: int, slot: int, number: int, names: Iterable[bytes]) -> None:
+        """Members were stored or deleted."""
+        if slot in self.slots:
+            written = self._changes_of(index, slot).members.setdefault(number, {})
+            before = len(written)
+            written.update(dict.fromkeys(names))
+            self.remaining += len(written) - before
+
+    def collection_replaced(self, index: int, slot: int, number: int, size: int) -> None:
+        """A collection has new contents, of `size` members."""
+        if slot in self.slots:
+            changes = self._changes_of(index, slot)
+            self._drop_full_copy(changes, number)
+            changes.full_copies[number] = _FullCopy(max(1, size))
+            self.remaining += max(1, size)
+
+    def collection_dropped(self, index: int, slot: int, number: int) -> None:
+        """A collection was deleted."""
+        if slot in self.slots:
+            changes = self._changes_of(index, slot)
+            self.remaining -= len(changes.members.pop(number, ()))
+            self._drop_full_copy(changes, number)
+            if number <= self._last_copied_id:
+                changes.dropped.append(number)
+                self.remaining += 1
+
+    def slot_emptied(self, index: int, slot: int) -> None:
+        """All keys of a slot were deleted."""
+        if slot in self.slots:
+            changes = self._changes_of(index, slot)
+            self.remaining += 1 - len(changes)
+            self._changes[slot] = _SlotChanges(changes.index, emptied=True)
+
+    def _changes_of(self, index: int, slot: int) -> _SlotChanges:
+        changes = self._changes.get(slot)
+        if changes is None:
+            changes = self._changes[slot] = _SlotChanges(index)
+        return changes
+
+    def _drop_full_copy(self, changes: _SlotChanges, number: int) -> None:
+        full = changes.full_copies.pop(number, None)
+        if full is not None:
+            self.remaining -= full.left
+
+    # ---- copying again ----
+
+    def take(self, keys_max: int, bytes_max: int) -> list[Operation]:
+        """Return operations for some of the recorded writes, and forget these.
+
+        They contain at most `keys_max` keys and members and about `bytes_max` bytes.  There may be none
+        although some writes are left.
+        """
+        self.note_read()
+        budget = Budget(keys_max, bytes_max)
+        operations: list[Operation] = []
+        while self._changes and not budget.spent:
+            slot, changes = next(iter(self._changes.items()))
+            self._take_slot(slot, changes, operations, budget)
+            if not changes:
+                del self._changes[slot]
+        return operations
+
+    def _take_slot(
+        self, slot: int, changes: _SlotChanges, operations: list[Operation], budget: Budget
+    ) -> None:
+        """Add the operations of one slot: deletions first, then what replaces the deleted keys."""
+        if changes.emptied:
+            changes.emptied = False
+            operations.append(("e", slot))
+            budget.take(0)
+            self.remaining -= 1
+        while changes.dropped and not budget.spent:
+            operations.append(("x", slot, changes.dropped.pop()))
+            budget.take(0)
+            self.remaining -= 1
+        engine = self._keyspace.engine
+        while changes.members and not budget.spent:
+            number, names = next(iter(changes.members.items()))
+            self._take_members(engine.members(slot, number), names, operations, budget)
+            if not names:
+                del changes.members[number]
+        while changes.full_copies and not budget.spent:
+            number, full = next(iter(changes.full_copies.items()))
+            self._take_full_copy(engine.members(slot, number), changes, full, operations, budget)
+        while changes.keys and not budget.spent:
+            key, _ = changes.keys.popitem()
+            self.remaining -= 1
+            if slot == self._unread[0] and scan_name(key) >= self._unread[1]:
+                budget.take(0)
+                continue
+            record = engine.get(slot, key)
+            operations.append(("k", slot, key, record) if record is not None else ("d", slot, key))
+            budget.take(len(key) + len(record or b""))
+
+    def _take_members(
+        self, members: MemberMap, names: dict[bytes, None], operations: list[Operation], budget: Budget
+    ) -> None:
+        puts: tuple[list[bytes], list[bytes]] = ([], [])
+        deleted: list[bytes] = []
+        batch_size = 1
+        while names and not budget.spent:
+            batch = [names.popitem()[0] for _ in range(min(len(names), batch_size, budget.keys))]
+            for name, value in zip(batch, members.get_many(batch), strict=True):
+                if budget.bytes <= 0:
+                    names[name] = None  # over the limit: left for the next step
+                    continue
+                budget.take(len(name) + len(value or b""))
+                self.remaining -= 1
+                if value is None:
+                    deleted.append(name)
+                else:
+                    puts[0].append(name)
+                    puts[1].append(value)
+            batch_size = min(2 * batch_size, MEMBER_BATCH_MAX)
+        budget.take(0, COLLECTION_COST)
+        if puts[0]:
+            operations.append(("m", members.slot, members.id, *puts))
+        if deleted:
+            operations.append(("r", members.slot, members.id, deleted))
+
+    def _take_full_copy(
+        self,
+        members: MemberMap,
+        changes: _SlotChanges,
+        full: _FullCopy,
+        operations: list[Operation],
+        budget: Budget,
+    ) -> None:
+        copied, next_low = copy_members(members, full.low, operations, budget)
+        if next_low is None:
+            self._drop_full_copy(changes, members.id)
+            return
+        full.low = next_low
+        before, full.left = full.left, max(1, full.left - copied)
+        self.remaining -= before - full.left
+
+
+def copy_members(
+    members: MemberMap, low: bytes, operations: list[Operation], budget: Budget
+) -> tuple[int, bytes | None]:
+    """Add an operation for the members from `low` on.
+
+    Returns their number and the name to continue from, None after the last one.
+    """
+    items, next_low = members.scan(low, budget.keys, budget.bytes)
+    for name, value in items:
+        budget.take(len(name) + len(value))
+    budget.take(0, COLLECTION_COST)
+    if items:
+        names, values = zip(*items, strict=True)
+        operations.append(("m", members.slot, members.id, names, values))
+    if next_low is not None:
+        budget.end()
+    return len(items), next_low

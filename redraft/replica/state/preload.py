@@ -1,0 +1,242 @@
+"""Brings what requests will read into the caches of an engine on disk, before they are executed.
+
+The keys follow from the command table.  The members that a command reads of an uncached collection, and the
+keys that a pattern leads to, depend on the data.  They are found by a *dry run*: the handler runs on an
+overlay, whose writes are dropped.
+
+Nothing here changes a keyspace, and nothing has to be exact: what was overlooked is read when it is needed.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, NoReturn, cast
+
+from redraft.accel.scan import LOOSE, key_slot
+from redraft.accel.words import slots_of_keys
+from redraft.base.errors import RedraftError
+from redraft.base.limits import LONG_READ_MEMBERS, REQUEST_MEMORY_BYTES_MIN
+from redraft.base.resp import CommandError, encode_request
+from redraft.commands.collections.key_reader import has_many_keys
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
+from redraft.commands.transaction import segments_of, watched_keys
+from redraft.replica.state import group_transactions, write_sets
+from redraft.replica.state.execute import execute_served
+from redraft.replica.state.migration.imported_keys import replaced_keys
+from redraft.replica.state.rehearsal import StoredKeys, overlay_context
+from redraft.replica.state.request_slots import has_patterns
+from redraft.replica.state.slot_guard import requests_of
+from redraft.storage.engine.overlay import Member, OverlayEngine
+from redraft.storage.engine.store_reader import AT_ONCE_KEYS_MAX, AT_ONCE_WRITTEN_KEYS_MAX, NotCachedError
+from redraft.storage.engine.value_record import HASH, collection_id, due_of, has_expiring_fields
+from redraft.storage.keyspace.keyspace import Keyspace
+
+if TYPE_CHECKING:
+    from redraft.storage.engine.interface import Bounds, DurableEngine
+
+ALL_KEYS: Final = 1 << 62
+UNTRIED_MAX: Final = 8
+"""A dry run doubles the cost of a command, so it is for cold stores.  But if an entry has more than
+UNTRIED_MAX commands on uncached collections, two are run to find out whether the store is."""
+UNREAD_HASH_FIELDS: Final = 8
+"""The expired fields that a hash is taken to have until its deadlines are fetched."""
+
+log = logging.getLogger("redraft.replica")
+
+_EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
+
+
+def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_max: int = ALL_KEYS) -> None:
+    """Load what requests need, or raise NotCachedError with all that is known to be missing.
+
+    `seed` is that of their entry; None for reads.  It stops after the request that has `keys_max` uncached
+    keys reached.  The engine's reader must refuse waits, and `trim_cache` must follow their execution.
+    """
+    engine = cast("DurableEngine", keyspace.engine)
+    if seed is not None:
+        engine.reader.at_once_keys_max = AT_ONCE_WRITTEN_KEYS_MAX
+    try:
+        if others := engine.load_keys_of(requests, keys_max, seed is not None and _runs_in_c(keyspace)):
+            survey = _Survey(keyspace, engine)
+            survey.add(others, may_be_long=seed is None)
+            survey.load_keys()
+            if not survey.missed.keys:
+                survey.load_members(seed)
+            survey.missed.raise_if_any()
+    except (NotCachedError, MemoryError, RedraftError, OSError):
+        raise
+    except Exception:  # as in `redraft.replica.state.execute`, a bug must not stop every replica
+        log.exception("internal error while preloading the keys of requests:")
+    finally:
+        engine.reader.at_once_keys_max = AT_ONCE_KEYS_MAX
+
+
+def preload_expiry(keyspace: Keyspace, cutoff_ms: int, limit: int) -> bool:
+    """Do what `preload` does for an entry that removes expired keys and fields; False: call it again."""
+    engine = cast("DurableEngine", keyspace.engine)
+    loaded = engine.load_expiring(cutoff_ms, limit)
+    if loaded is None or not keyspace.databases.with_fields:
+        return loaded is not None
+    missed = NotCachedError()
+    for slot, key in zip(*loaded, strict=True):
+        record = engine.get(slot, key)
+        if record is None or not has_expiring_fields(record) or (due_of(record) or 0) > cutoff_ms:
+            continue
+        found = Keyspace.open_expiring_hash(keyspace, slot, key, HASH, record)
+        try:
+            limit -= 1 + found.load_expired(cutoff_ms, limit)
+        except NotCachedError as error:
+            missed.add(error)
+            limit -= UNREAD_HASH_FIELDS
+        if limit <= 0:
+            break
+    missed.raise_if_any()
+    return True
+
+
+def _runs_in_c(keyspace: Keyspace) -> bool:
+    """Whether nobody observes the writes; otherwise they may go to handlers, which read the old records."""
+    return keyspace.tracker is None and keyspace.changes is None and not keyspace.readers
+
+
+class _Survey:
+    """What is needed by requests that the engine does not know."""
+
+    __slots__ = ("_commands", "_engine", "_keys", "_keyspace", "_written", "missed")
+
+    def __init__(self, keyspace: Keyspace, engine: DurableEngine) -> None:
+        self._keyspace = keyspace
+        self._engine = engine
+        self._keys: list[bytes] = []
+        self._commands: list[tuple[list[bytes], list[bytes]]] = []
+        """The words and the keys of each."""
+        self._written: list[write_sets.KeyWrite] = []
+        self.missed = NotCachedError()
+
+    def add(self, requests: bytes, *, may_be_long: bool = False) -> None:
+        """With `may_be_long`, reads of many keys are left out: they load them in slices."""
+        for request in requests_of(requests):
+            number, words = request.number & (LOOSE - 1), request.words
+            if request.number < 0:
+                continue
+            if number == _EXEC and len(words) > 1:
+                self._keys += watched_keys(words)
+                self._add_nested(b"".join([segment[2] for segment in segments_of(words)]))
+            elif number == _REDRAFT and len(words) > 3:
+                self._add_internal(words)
+            elif (command := COMMANDS[number].resolve(words)).accepts(len(words)):
+                if may_be_long and command.per_key and has_many_keys(words):
+                    continue
+                keys = [words[at] for at in command.key_positions(words)]
+                self._keys += keys
+                self._commands.append((words, keys))
+
+    def _add_internal(self, words: list[bytes]) -> None:
+        if words[1] == write_sets.NAME:
+            writes = write_sets.writes_of(words)
+            self._keys += [write.key for write in writes]
+            self._written += [write for write in writes if write.names and not write.is_new]
+        elif words[1] == group_transactions.NAME:
+            branches = group_transactions.branches_of_step(self._keyspace.transactions, words)
+            self._keys += [key for branch in branches for key in branch.keys]
+            self._add_nested(b"".join([request for branch in branches for request in branch.requests]))
+        elif words[1] == b"UPLOADED":
+            self._keys += words[5 + 3 * int(words[3]) :][:1]
+        elif words[1:3] == [b"MOVE", b"IMPORT"] and len(words) > 7:
+            self._keys += replaced_keys(words[7])
+
+    def _add_nested(self, requests: bytes) -> None:
+        try:
+            self.add(self._engine.load_keys_of(requests, ALL_KEYS))
+        except NotCachedError as missed:
+            self.missed.add(missed)
+
+    def load_keys(self) -> None:
+        try:
+            self._engine.load_keys(slots_of_keys(self._keys), self._keys)
+        except NotCachedError as missed:
+            self.missed.add(missed)
+
+    def load_members(self, seed: int | None) -> None:
+        engine = self._engine
+        source = _Source(engine, self.missed)
+        for write in self._written:
+            if self._lacks_members(write.key):
+                source.values(write.key, write.names)
+        is_cold = engine.reader.is_cold
+        if not is_cold and (seed is None or len(self._commands) <= UNTRIED_MAX):
+            return
+        commands = [
+            words
+            for words, keys in self._commands
+            if any(map(self._lacks_members, keys)) or has_patterns(words)
+        ]
+        if not is_cold and len(commands) > UNTRIED_MAX:
+            self._dry_run(source, [commands[0], commands[-1]], seed)
+        if commands and engine.reader.is_cold:
+            self._dry_run(source, commands, seed)
+
+    def _lacks_members(self, key: bytes) -> bool:
+        record = self._engine.get(slot := key_slot(key), key)
+        number = collection_id(record) if record is not None else 0
+        return number != 0 and not self._engine.is_cached(slot, number)
+
+    def _dry_run(self, source: _Source, commands: list[list[bytes]], seed: int | None) -> None:
+        stored = self._keyspace
+        context = overlay_context(stored, OverlayEngine(source))
+        context.begin(
+            now_ms=stored.now_ms, write=True, seed=seed or 0, memory_bytes_max=REQUEST_MEMORY_BYTES_MIN
+        )
+        context.keyspace.budget.begin_batch()
+        context.reply_bytes_left = REQUEST_MEMORY_BYTES_MIN
+        execute_served(context, b"".join(map(encode_request, commands)), [(len(commands), 2)])
+
+
+class _Source(StoredKeys):
+    """The stored keys for a dry run, which notes what is missing.
+
+    A missing name is taken for absent, so that the command goes on to its other names.  A missing range ends
+    the command, and so does a long one.
+    """
+
+    def __init__(self, engine: DurableEngine, missed: NotCachedError) -> None:
+        super().__init__(engine)
+        self._missed = missed
+
+    def record(self, slot: int, key: bytes) -> bytes | None:
+        try:
+            return super().record(slot, key)
+        except NotCachedError as missed:
+            self._missed.add(missed)
+            return None
+
+    def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
+        slot = key_slot(key)
+        if key not in self._numbers:
+            self.record(slot, key)
+        try:
+            return super().values(key, names)
+        except NotCachedError as missed:
+            self._missed.add(missed)
+            return [None] * len(names)
+
+    def range(
+        self, key: bytes, bounds: Bounds, offset: int, limit: int | None, reverse: bool
+    ) -> list[Member]:
+        if offset > LONG_READ_MEMBERS:
+            _give_up()
+        limit = LONG_READ_MEMBERS if limit is None else min(limit, LONG_READ_MEMBERS)
+        try:
+            found = super().range(key, bounds, offset, limit, reverse)
+        except NotCachedError as missed:
+            self._missed.add(missed)
+            _give_up()
+        return found if len(found) < LONG_READ_MEMBERS else _give_up()
+
+    def count(self, key: bytes, bounds: Bounds) -> int:
+        return len(self.range(key, bounds, 0, None, False))
+
+
+def _give_up() -> NoReturn:
+    raise CommandError(b"ERR The dry run ends here")

@@ -1,0 +1,194 @@
+"""Finds the slots that a request concerns: those of its keys, and those that it names.
+
+    EXEC segments ...        the slots of all queued commands and watched keys; all slots with FLUSHALL
+    SCAN cursor              the cursor's slot
+    CLUSTER ...INSLOT slot   that slot
+    REDRAFT SLOTS ranges     those slots
+    REDRAFT UPLOAD slot      that slot, also with UPLOADED
+    anything else            the slots of its keys
+
+Any group can execute a request without slots.  An invalid request has no slots, or those of the words that
+look like keys; the group that gets it replies with the error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Iterator, Sequence
+
+from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
+from redraft.base.resp import CommandError
+from redraft.commands.generic.keyspace_commands import COMMITS, parse_cursor
+from redraft.commands.generic.sort import patterns_leave_slot
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, MOVABLE_KEY_COMMANDS
+from redraft.commands.transaction import segments_of, watched_keys
+from redraft.replica.state import group_transactions, write_sets
+from redraft.topology.slots import SLOTS, decode_ranges, slots_in
+
+_CLUSTER, _EXEC, _REDRAFT, _SCAN = (COMMAND_IDS[name] for name in (b"cluster", b"exec", b"redraft", b"scan"))
+_PUSHES = frozenset(at for at, row in enumerate(COMMANDS) if row.only_adds and row.denied_on_oom)
+_WITH_PATTERNS = frozenset(command.name for command in COMMANDS if command.has_patterns)
+
+
+def has_patterns(words: Sequence[bytes]) -> bool:
+    """Whether a request is a SORT that may read keys which it does not name."""
+    return words[0].lower() in _WITH_PATTERNS and any(b"*" in word for word in words[2:])
+
+
+def reads_other_slots(words: Sequence[bytes]) -> bool:
+    """Whether a request has patterns that may lead to keys of other slots than its first key's."""
+    return words[0].lower() in _WITH_PATTERNS and patterns_leave_slot(words)
+
+
+def slots_of_request(number: int, slot: int, words: Sequence[bytes]) -> Collection[int]:
+    """Return the slots of one request; `number` and `slot` are what `scan_args` returned for it."""
+    if slot >= 0:
+        return (slot,)
+    if number < 0:
+        return ()
+    number &= LOOSE - 1
+    if slot == SEVERAL or number in MOVABLE_KEY_COMMANDS:
+        command = COMMANDS[number]
+        if not command.accepts(len(words)):
+            return ()
+        return {key_slot(words[at]) for at in command.key_positions(words)}
+    if number == _EXEC and len(words) > 1:
+        return {
+            *(each for _, _, requests in segments_of(words) for each in slots_of_requests(requests)),
+            *map(key_slot, watched_keys(words)),
+        }
+    if number == _SCAN:
+        return _slot_of_cursor(words)
+    if number == _CLUSTER and len(words) > 2:
+        return (int(words[2]),) if words[2].isdigit() and int(words[2]) < SLOTS else ()
+    if number == _REDRAFT and len(words) > 3:
+        if words[1].lower() == b"slots":
+            return slots_in(decode_ranges(words[2]))
+        if words[1] in {b"UPLOAD", b"UPLOADED"}:
+            return (int(words[2]),)
+    return ()
+
+
+def keys_of_request(number: int, words: Sequence[bytes]) -> Collection[bytes] | None:
+    """Return the keys of a request that has some; None if it concerns all keys of its slots."""
+    if number < 0:
+        return ()
+    number &= LOOSE - 1
+    if number == _EXEC:
+        return keys_of_exec(words)
+    if number == _REDRAFT and words[1] == b"SLOTS" and words[3] == COMMITS:
+        return ()
+    command = COMMANDS[number]
+    if number in {_CLUSTER, _REDRAFT, _SCAN} or command.all_groups or has_patterns(words):
+        return None
+    return [words[at] for at in command.key_positions(words)] if command.accepts(len(words)) else ()
+
+
+def keys_of_exec(words: Sequence[bytes]) -> Collection[bytes] | None:
+    """Return the keys of an EXEC for a group, with the watched ones."""
+    found = set(watched_keys(words))
+    for _count, _proto, requests in segments_of(words):
+        keys = keys_of_requests(requests)
+        if keys is None:
+            return None
+        found.update(keys)
+    return found
+
+
+def keys_of_requests(requests: bytes) -> list[bytes] | None:
+    """Return the keys of several requests together; None if one concerns all keys of its slots."""
+    commands, spans = scan_args(requests)
+    found: list[bytes] = []
+    at = 0
+    for number, argc in zip(commands[0::3], commands[2::3], strict=True):
+        following = at + 2 * argc
+        keys = keys_of_request(number, [requests[spans[i] : spans[i + 1]] for i in range(at, following, 2)])
+        if keys is None:
+            return None
+        found += keys
+        at = following
+    return found
+
+
+def slots_of_requests(requests: bytes) -> set[int]:
+    """Return the slots of several requests together."""
+    commands, spans = scan_args(requests)
+    found: set[int] = set()
+    at = 0
+    for number, slot, argc in zip(commands[0::3], commands[1::3], commands[2::3], strict=True):
+        following = at + 2 * argc
+        if slot >= 0:
+            found.add(slot)
+        elif number >= 0 and COMMANDS[number & (LOOSE - 1)].all_groups:
+            found.update(range(SLOTS))  # only REDRAFT SLOTS restricts such a command to some slots
+        else:
+            words = [requests[spans[i] : spans[i + 1]] for i in range(at, following, 2)]
+            found.update(slots_of_request(number, slot, words))
+        at = following
+    return found
+
+
+def named_keys(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, bytes]]:
+    """Yield the keys in a client's requests, each with its command; those outside `slots` may be left out."""
+    for number, _slot, words in _requests_in(requests, slots):
+        command = COMMANDS[number]
+        if command.accepts(len(words)):
+            yield from ((number, words[at]) for at in command.key_positions(words))
+
+
+def _requests_in(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, int, list[bytes]]]:
+    """Yield the id, the slot and the words of the known commands that may concern these slots."""
+    commands, spans = scan_args(requests)
+    named = commands[1::3]
+    if min(named, default=0) >= 0 and not any(map(slots.__contains__, named)):
+        return
+    at = 0
+    for number, slot, argc in zip(commands[0::3], named, commands[2::3], strict=True):
+        first, at = at, at + 2 * argc
+        if number >= 0 and (slot < 0 or slot in slots):
+            yield number & (LOOSE - 1), slot, [requests[spans[i] : spans[i + 1]] for i in range(first, at, 2)]
+
+
+def keys_in_batch(requests: bytes, slots: Container[int]) -> tuple[list[bytes], list[int]]:
+    """Return the keys that a request batch may write or lock, and the slots of which that may be any key.
+
+    Those outside `slots` may be left out.
+    """
+    found: list[bytes] = []
+    whole_slots: list[int] = []
+    for number, slot, words in _requests_in(requests, slots):
+        keys: Collection[bytes] | None
+        if slot >= 0 and COMMANDS[number].keys == (1, 1, 1):
+            found.append(words[1])  # as most are
+        elif number == _REDRAFT and words[1] == group_transactions.NAME:
+            locked, keys = group_transactions.locks_of_step(words)
+            found += keys or ()
+            whole_slots += locked if keys is None else ()
+        elif number == _REDRAFT and words[1] == write_sets.NAME:
+            found += write_sets.keys_of_write_set(words)
+        elif (keys := keys_of_request(number, words)) is not None:
+            found += sorted(keys)  # this decides who is woken first, which must not depend on hashes
+        else:
+            whole_slots += slots_of_request(number, slot, words)
+    return found, whole_slots
+
+
+def pushed_keys(requests: bytes, slots: Container[int]) -> list[bytes]:
+    """Return the key of each request that is likely to add an element; others than in `slots` may lack."""
+    found: list[bytes] = []
+    for number, _slot, words in _requests_in(requests, slots):
+        if number in _PUSHES:
+            found += words[1:2]
+        elif number == _EXEC and len(words) > 1:
+            for _count, _proto, segment in segments_of(words):
+                found += pushed_keys(segment, slots)
+        elif number == _REDRAFT and words[1] == write_sets.NAME:
+            found += write_sets.keys_of_write_set(words)
+    return found
+
+
+def _slot_of_cursor(words: Sequence[bytes]) -> Collection[int]:
+    try:
+        slot, _position = parse_cursor(words[1])
+    except (CommandError, IndexError):
+        return ()
+    return (slot,) if slot < SLOTS else ()

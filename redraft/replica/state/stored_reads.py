@@ -1,0 +1,247 @@
+"""Reads of records and members as a group stores them, for workspaces (`redraft.transactions.read_set`).
+
+    REDRAFT FETCH index query    -> a bulk string with an `Answer`, or CHANGED
+
+Both are MessagePack.  The answer is the state as of `index` (NOW: the current one).  It is CHANGED if that is
+not known any more, or a transaction has locked a key.  A node with a replica calls `Query.read` itself.  The
+request is never part of an entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from redraft.accel.scan import key_slot
+from redraft.accel.words import slots_of_keys, split_request
+from redraft.base.databases import prefix_of, split_database
+from redraft.base.limits import SCRIPT_BATCH_BYTES
+from redraft.base.resp import CommandError, encode_request
+from redraft.commands.context import Context, Usage
+from redraft.commands.reply import NIL, bulk, bulk_array, integer
+from redraft.commands.table.all_commands import COMMANDS
+from redraft.replica.state.group_transactions import CHANGED
+from redraft.storage.engine.interface import Bounds, MemberMap
+from redraft.storage.engine.value_record import collection_id, payload
+from redraft.storage.keyspace.group_votes import GroupVotes
+from redraft.storage.keyspace.keyspace import Keyspace
+
+NAME: Final = b"FETCH"
+NOW: Final = -1
+ALL_KEYS: Final = b"allkeys"
+"""Like DBSIZE, for all databases."""
+
+
+class ConflictError(Exception):
+    """A key has changed, is locked by another transaction or reserved, or is not served any more."""
+
+
+def check_key(keyspace: Keyspace, slot: int, key: bytes, index: int) -> None:
+    """Raise ConflictError unless a key is as it was at `index`, and free."""
+    if keyspace.has_changed(slot, key, index) or (keyspace.guarded and keyspace.is_withheld(slot, key)):
+        raise ConflictError
+
+
+def check_reserved_key(keyspace: Keyspace, slot: int, key: bytes, index: int) -> None:
+    """Do what `check_key` does for a woken client, which may read what is reserved."""
+    if keyspace.has_changed(slot, key, index) or slot in keyspace.foreign:
+        raise ConflictError
+    if keyspace.transactions.locks((slot,), (key,)):
+        raise ConflictError
+
+
+def check_keys(keyspace: Keyspace, slots: Sequence[int], keys: Sequence[bytes], index: int) -> None:
+    """Do what `check_key` does for many keys, of whose slots most have not changed at all."""
+    modified, guarded = keyspace.modified, keyspace.guarded or ()
+    for slot, key in zip(slots, keys, strict=True):
+        if slot in guarded or (modified is not None and modified[slot] > index):
+            check_key(keyspace, slot, key, index)
+
+
+class Query(msgspec.Struct, array_like=True, tag=True):
+    """A question to a group; the names of the subclasses are part of the format."""
+
+    def read(self, keyspace: Keyspace, index: int) -> Any:
+        """Return the answer; raises ConflictError."""
+        raise NotImplementedError
+
+    def execute(self, ctx: Context, index: int) -> Any:
+        """Return the answer to a request.  A query that needs more than the keyspace has only this method."""
+        return self.read(ctx.keyspace, index)
+
+
+class Records(Query):
+    """The records of `keys`, also expired ones, on the condition that `checked` pass `check_key`.
+
+    Of large records only the first are returned.
+    """
+
+    keys: Sequence[bytes]
+    checked: Sequence[bytes]
+
+    def read(self, keyspace: Keyspace, index: int) -> list[bytes | None]:
+        check_keys(keyspace, slots_of_keys(self.checked), self.checked, index)
+        keyspace.load_keys(self.keys)
+        records, size = [], 0
+        for record in map(keyspace.engine.get, slots_of_keys(self.keys), self.keys):
+            records.append(record)
+            if record is not None and (size := size + len(record)) > SCRIPT_BATCH_BYTES:
+                break
+        return records
+
+
+class HasChanged(Query):
+    """Whether a key has changed since a client's WATCH."""
+
+    key: bytes
+    since: int
+
+    def read(self, keyspace: Keyspace, _index: int) -> bool:
+        return keyspace.has_changed(key_slot(self.key), self.key, self.since)
+
+
+class KeyUse(Query):
+    """The idle time and the frequency of a key; nodes know this query from `RELEASE_0_4` on."""
+
+    key: bytes
+
+    def execute(self, ctx: Context, _index: int) -> tuple[int | None, int | None]:
+        return self.look_up(ctx.usage) if ctx.usage is not None else (0, None)
+
+    def look_up(self, usage: Usage) -> tuple[int | None, int | None]:
+        """Return what a node knows."""
+        return usage.idle_seconds(self.key), usage.frequency(self.key)
+
+
+class _MemberQuery(Query):
+    key: bytes
+    record: bytes
+    is_own: bool
+    """Whether the reader has locked the key.  If it has lost the lock, it can't commit."""
+
+    def members(self, keyspace: Keyspace, index: int) -> MemberMap:
+        slot = key_slot(self.key)
+        if not self.is_own:
+            check_key(keyspace, slot, self.key, index)
+        if keyspace.engine.get(slot, self.key) != self.record:
+            raise ConflictError
+        return keyspace.engine.members(slot, collection_id(self.record))
+
+
+class MemberValues(_MemberQuery):
+    """`MemberMap.get_many`."""
+
+    names: Sequence[bytes]
+
+    def read(self, keyspace: Keyspace, index: int) -> list[bytes | None]:
+        return self.members(keyspace, index).get_many(self.names)
+
+
+class MemberRange(_MemberQuery):
+    """`MemberMap.range`."""
+
+    bounds: Bounds
+    offset: int
+    limit: int | None
+    reverse: bool
+
+    def read(self, keyspace: Keyspace, index: int) -> list[tuple[bytes, bytes]]:
+        members = self.members(keyspace, index)
+        return members.range(*self.bounds, offset=self.offset, limit=self.limit, reverse=self.reverse)
+
+
+class MemberCount(_MemberQuery):
+    """`MemberMap.count`."""
+
+    bounds: Bounds
+
+    def read(self, keyspace: Keyspace, index: int) -> int:
+        return self.members(keyspace, index).count(*self.bounds)
+
+
+class WholeKeyspace(Query):
+    """The reply to DBSIZE, KEYS, RANDOMKEY or SCAN, for a reader that has locked all keys."""
+
+    words: list[bytes]
+    clock_ms: int
+    """The reader's time, or NOW."""
+
+    def execute(self, ctx: Context, _index: int) -> bytes:
+        """Return the reply; it needs a clock, so only a request can ask for it."""
+        keyspace = ctx.keyspace
+        votes, keyspace.transactions = keyspace.transactions, GroupVotes()  # or SCAN stops at the own locks
+        now_ms, name = ctx.now_ms, self.words[0].lower()
+        prefix = prefix_of(split_database(self.words)[0])
+        if self.clock_ms != NOW:
+            ctx.now_ms = self.clock_ms
+        try:
+            with ctx.whole_replies():
+                reply = _ON_WHOLE_KEYSPACE[name](ctx, self.words)
+            if name == b"keys" and keyspace.expiring_count:  # expiry is paused while keys are locked
+                return bulk_array([key for key in split_request(reply) if _is_alive(ctx, prefix + key)])
+            if name == b"randomkey" and reply not in NIL and not _is_alive(ctx, prefix + payload(reply)):
+                return NIL[ctx.proto]
+            return reply
+        except CommandError as refused:
+            return refused.reply
+        finally:
+            keyspace.transactions, ctx.now_ms = votes, now_ms
+
+
+def _is_alive(ctx: Context, key: bytes) -> bool:
+    record = ctx.keyspace.engine.get(slot := key_slot(key), key)
+    return record is not None and ctx.keyspace.is_alive(slot, key, record, ctx.now_ms)
+
+
+_ON_WHOLE_KEYSPACE: Final[dict[bytes, Callable[[Context, list[bytes]], bytes]]] = {
+    ALL_KEYS: lambda ctx, _words: integer(ctx.keyspace.key_count),
+    **{
+        row.name: row.handler
+        for row in COMMANDS
+        if row.all_groups and row.handler and "readonly" in row.flags
+    },
+}
+
+
+class Answer(msgspec.Struct, array_like=True):
+    """What a group has found as of `index`, and its time."""
+
+    index: int
+    clock_ms: int
+    clock_offset_ms: int
+    found: Any
+
+
+_decode_query: Final = msgspec.msgpack.Decoder(
+    Records | HasChanged | KeyUse | MemberValues | MemberRange | MemberCount | WholeKeyspace
+).decode
+_decode_answer: Final = msgspec.msgpack.Decoder(Answer).decode
+
+
+def encode_fetch(index: int, query: Query) -> bytes:
+    """Return the request."""
+    return encode_request([b"REDRAFT", NAME, b"%d" % index, msgspec.msgpack.encode(query)])
+
+
+INDEX_REQUEST: Final = encode_fetch(NOW, Records((), ()))
+"""Asks for nothing but `Answer.index`."""
+
+
+def decode_answer(reply: bytes) -> Answer:
+    """Read the reply."""
+    return _decode_answer(memoryview(reply)[reply.index(b"\n") + 1 : -2])
+
+
+def fetch(ctx: Context, words: list[bytes]) -> bytes:
+    """Execute the request."""
+    assert not ctx.write, "the answer is not the same on every replica"
+    index, query = int(words[2]), _decode_query(words[3])
+    if index == NOW:
+        index = ctx.keyspace.index
+    try:
+        found = query.execute(ctx, index)
+    except ConflictError:
+        return CHANGED
+    return bulk(msgspec.msgpack.encode(Answer(index, ctx.now_ms, ctx.clock_offset_ms, found)))

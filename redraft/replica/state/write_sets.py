@@ -1,0 +1,120 @@
+"""Write sets: what scripts have changed in one group, as records and members.
+
+    REDRAFT WRITESET index[:time] keys writes [events [expired]]   -> OK; or CHANGED, and nothing is written
+
+`keys`, `writes` and `events` are lists in MessagePack.  The keys are all that the scripts have read or
+written: none may have changed after `index`.  In a transaction over several groups there are none, as its
+vote has checked them.  No replica runs Lua, so replicas can't differ by their interpreters.  `expired` is
+the number of expired hash fields that the scripts have removed.
+
+From release 0.3 on, scripts that began without a read round add a `time`: the entry's may not be later.
+
+The usual case has a version in C (`native/engine/write_sets.c`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, cast
+
+import msgspec
+
+from redraft.base.changes import KeyEvent
+from redraft.base.resp import encode_request
+from redraft.commands.context import Context
+from redraft.commands.reply import OK
+from redraft.replica.state.group_transactions import CHANGED
+from redraft.replica.state.stored_reads import ConflictError, check_keys
+from redraft.storage.engine.value_record import collection_id, collection_size, deadline_of, with_id
+from redraft.storage.keyspace.keyspace import Keyspace
+
+NAME: Final = b"WRITESET"
+
+
+class KeyWrite(msgspec.Struct, array_like=True, gc=False):
+    """The new state of a key."""
+
+    key: bytes
+    record: bytes | None
+    """None: it is deleted."""
+    names: Sequence[bytes] = ()
+    values: Sequence[bytes | None] = ()
+    """The changed members of its collection; None: deleted."""
+    is_new: bool = False
+    """Whether these are all members of a new collection, to which the group gives an id."""
+
+
+_decode_keys: Final = msgspec.msgpack.Decoder(list[bytes]).decode
+_decode_writes: Final = msgspec.msgpack.Decoder(list[KeyWrite]).decode
+
+
+def encode_write_set(
+    index: int,
+    keys: Sequence[bytes],
+    writes: Sequence[KeyWrite],
+    events: Sequence[KeyEvent] = (),
+    latest_ms: int | None = None,
+    *,
+    expired_fields: int = 0,
+) -> bytes:
+    """Return the request."""
+    encode = msgspec.msgpack.encode
+    lists = (keys, writes, events, expired_fields)[: 4 if expired_fields else 3 if events else 2]
+    condition = b"%d" % index if latest_ms is None else b"%d:%d" % (index, latest_ms)
+    return encode_request([b"REDRAFT", NAME, condition, *map(encode, lists)])
+
+
+def keys_of_write_set(words: Sequence[bytes]) -> list[bytes]:
+    """Return the keys that the request checks."""
+    return _decode_keys(words[3])
+
+
+def writes_of(words: Sequence[bytes]) -> list[KeyWrite]:
+    """Return what the request writes."""
+    return _decode_writes(words[4])
+
+
+def write_set(ctx: Context, words: list[bytes]) -> bytes:
+    """Execute the request."""
+    keyspace, (index, _, latest_ms) = ctx.keyspace, words[2].partition(b":")
+    if latest_ms and ctx.now_ms > int(latest_ms):
+        return CHANGED
+    keys, writes = _decode_keys(words[3]), _decode_writes(words[4])
+    try:
+        check_keys(keyspace, ctx.slots_of(keys), keys, int(index))
+    except ConflictError:
+        return CHANGED
+    for slot, write in zip(ctx.slots_of([write.key for write in writes]), writes, strict=True):
+        if write.record is None:
+            keyspace.remove(slot, write.key)
+        elif write.names or write.is_new:
+            _write_collection(keyspace, slot, write, write.record)
+        else:
+            keyspace.put(slot, write.key, write.record)
+    for event, key in msgspec.msgpack.decode(words[5]) if len(words) > 5 else ():
+        keyspace.notify(event, key)
+    keyspace.expired_fields += msgspec.msgpack.decode(words[6]) if len(words) > 6 else 0
+    return OK
+
+
+def _write_collection(keyspace: Keyspace, slot: int, write: KeyWrite, record: bytes) -> None:
+    deadline_ms = deadline_of(record)
+    if deadline_ms is not None and deadline_ms <= keyspace.now_ms:  # no record would refer to new members
+        keyspace.remove(slot, write.key)
+        return
+    if write.is_new:
+        members = keyspace.engine.members(slot, keyspace.new_collection())
+        members.store_many(write.names, cast("Sequence[bytes]", write.values))
+        keyspace.filled(members, collection_size(record)[0])
+        record = with_id(record, members.id)
+    else:
+        stored = keyspace.engine.get(slot, write.key)
+        assert stored is not None, "the key is as the scripts have read it"
+        assert collection_id(stored) == collection_id(record)
+        members = keyspace.engine.members(slot, collection_id(record))
+        for name, value, old in zip(write.names, write.values, members.get_many(write.names), strict=True):
+            if value != old:
+                members.write(name, value)
+                keyspace.journal.append((members, name, old))
+    keyspace.open_collections.pop(write.key, None)
+    keyspace.put(slot, write.key, record)

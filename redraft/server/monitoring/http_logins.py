@@ -1,0 +1,123 @@
+"""Who may use the HTTP port: basic authentication, by the rules of the client port's logins.
+
+As there, only a connection's first login needs a quorum, so monitoring goes on when that is lost.  Each
+request is checked against this node's newest users.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import ipaddress
+import os
+import re
+import socket
+from collections.abc import Mapping, Sequence
+from http import HTTPStatus
+from typing import TYPE_CHECKING
+
+import trio
+
+from redraft.base.address import Audience
+from redraft.base.limits import TICK_MS
+from redraft.base.local_login import LOCAL_USER
+from redraft.base.resp import CommandError
+from redraft.commands.errors import NOT_CURRENT
+from redraft.server.access.logins import LOGIN_FAILED, NO_LOGIN
+from redraft.server.monitoring.http_server import HttpClient, HttpError
+from redraft.server.monitoring.observer import Visitor
+from redraft.topology.users import DEFAULT_USER
+
+if TYPE_CHECKING:
+    from redraft.commands.acl.permissions import User
+    from redraft.server.sessions.services import Services
+
+
+async def authorize(
+    front: Services, client: HttpClient, headers: Mapping[bytes, bytes], command: Sequence[bytes]
+) -> None:
+    """Raise HttpError unless the client's user may execute a command."""
+    logins = front.logins
+    audience = Audience.TLS if client.tls else Audience.ANNOUNCED
+    visitor = Visitor(front, front.client_port, audience, client.address, client.local_address)
+    given = headers.get(b"authorization", b"")
+    name, password = _credentials(given) if given else (DEFAULT_USER, b"")
+    login = hashlib.sha256(given).digest()
+    if client.login != login and (given or not logins.needs_password):
+        await _confirm_users(front, name)
+    _check_protected_mode(visitor, headers.get(b"host", b"localhost"))
+    if not given and logins.needs_password:
+        raise _unauthorized(NO_LOGIN)
+    user = logins.users.get(name)
+    if user is None or (given and not (client.login == login and user.accepts(password))):
+        client.login = None
+        user = await _log_in(visitor, name, password)
+    client.login = login
+    if denial := user.check(command):
+        _record(visitor, "command", denial.subject, name)
+        raise HttpError(HTTPStatus.FORBIDDEN, denial.error(name).decode(errors="replace"))
+
+
+def _credentials(header: bytes) -> tuple[bytes, bytes]:
+    scheme, _, encoded = header.partition(b" ")
+    try:
+        name, colon, password = base64.b64decode(encoded.strip(), validate=True).partition(b":")
+    except ValueError:
+        colon = b""
+    if scheme.lower() != b"basic" or not colon:
+        raise _unauthorized("Log in by basic authentication, with a user and a password.")
+    return name or DEFAULT_USER, password
+
+
+async def _confirm_users(front: Services, name: bytes) -> None:
+    users = front.node.users
+    if name != LOCAL_USER and not users.is_current(name):
+        answered = trio.Event()
+        users.confirm(name, answered.set)
+        front.reactor.wake()
+        await answered.wait()
+        if not users.is_current(name):
+            raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, NOT_CURRENT)
+
+
+async def _log_in(visitor: Visitor, name: bytes, password: bytes) -> User:
+    front = visitor.front
+    while True:
+        await _confirm_users(front, name)
+        if (wait_ms := front.logins.next_try_ms(visitor, name) - front.now_ms) <= 0:
+            break
+        await trio.sleep(max(wait_ms, TICK_MS) / 1000)
+    try:
+        user = front.logins.authenticate(visitor, name, password)
+    except CommandError:  # the confirmation has run out this instant
+        raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, NOT_CURRENT) from None
+    if user is None:
+        _record(visitor, "auth", b"AUTH", name)
+        raise _unauthorized(LOGIN_FAILED)
+    return user
+
+
+def _check_protected_mode(visitor: Visitor, host: bytes) -> None:
+    """A foreign web site may point its own name at this machine, and so use a browser that runs here."""
+    logins, config = visitor.front.logins, visitor.front.config
+    if logins.shuts_out(visitor):
+        raise HttpError(HTTPStatus.FORBIDDEN, logins.denial.decode())
+    name = re.sub(r":\d*$", "", os.fsdecode(host)).strip("[]").lower()
+    own = ("localhost", config.host, config.own_address.host, socket.gethostname())
+    if logins.is_protected and not logins.needs_password and name not in map(str.lower, own):
+        try:
+            ipaddress.ip_address(name)
+        except ValueError:
+            sentence = "DENIED In protected mode, use the node's own name or address, or set a password."
+            raise HttpError(HTTPStatus.FORBIDDEN, sentence) from None
+
+
+def _record(visitor: Visitor, reason: str, subject: bytes, name: bytes) -> None:
+    client = f"addr={visitor.address} laddr={visitor.local_address} name=http"
+    visitor.front.logins.record(client, reason, subject, name, "toplevel")
+
+
+def _unauthorized(sentence: str) -> HttpError:
+    return HttpError(
+        HTTPStatus.UNAUTHORIZED, sentence, ("WWW-Authenticate", 'Basic realm="redraft", charset="UTF-8"')
+    )

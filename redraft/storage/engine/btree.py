@@ -1,0 +1,424 @@
+"""The engine `btree`: LMDB, a copy-on-write B+ tree.  A crash leaves the old tree or the new one.
+
+LMDB does not check what it reads, so every value has a checksum of its key and itself.  LMDB's keys are short
+(511 bytes).  A longer key is stored as its first bytes and a digest, and the whole key precedes the value;
+keys with the same first bytes are sorted when they are read.
+
+    value         = crc u32 (of key and value), value
+    of a long key = crc u32 (of key and the rest), key length u32, key, value
+
+LMDB maps the whole tree, and a tree can't outgrow its map.  Addresses are scarce on small machines and with
+many groups, so the map grows with the tree: between writes, while there are no views (`BTreeStore.recover`).
+"""
+
+from __future__ import annotations
+
+import errno
+import shutil
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
+from hashlib import blake2b
+from itertools import islice
+from pathlib import Path
+from typing import Any, BinaryIO, Final
+from zlib import crc32
+
+import lmdb
+
+from redraft.base.errors import StorageFailedError
+from redraft.base.read_gate import ReadGate
+from redraft.storage.engine.disk_store import (
+    KeyRange,
+    Page,
+    PageRequest,
+    Write,
+    allocate_file,
+    fsync_path,
+    new_directory,
+    note_damage,
+    read_failure,
+    take_page,
+)
+
+PLAIN_BYTES_MAX: Final = 480
+"""The length of the longest key that is stored as it is."""
+_DIGEST_BYTES: Final = 16
+_CRC: Final = struct.Struct(">I")
+_LENGTH: Final = struct.Struct(">I")
+MAP_BYTES_MIN: Final = 64 << 20
+"""The size of the smallest map."""
+MAP_FACTOR: Final = 8
+"""A new map is this many times as large as the tree.  One write may copy all pages; while there is a view, no
+page is used again, and the map can't grow."""
+READERS_MAX: Final = 64
+"""Read transactions at once: of the node's thread, of views, and of the threads that prefetch."""
+DELETED_KEYS_MAX: Final = 20_000
+"""Keys deleted by one `delete_ranges`."""
+
+DATA: Final = "data.mdb"
+NEW: Final = "new.mdb"
+"""A new tree that is not durable yet, or a compact copy that is not in use yet."""
+LOCK: Final = "lock.mdb"
+LOCK_BYTES: Final = 128 + 64 * READERS_MAX
+"""LMDB's table of readers: a header, and a cache line for each."""
+SPARE_BYTES: Final = 16 << 20
+"""What a compact copy must leave free on the disk."""
+UNSYNCED: Final = "unsynced"
+"""A file that exists while a tree is loaded without syncs."""
+
+
+class BTreeStore:
+    """Implements `redraft.storage.engine.disk_store.DiskStore`."""
+
+    __slots__ = ("_env", "_gate", "_is_full", "_path", "_read", "_synced")
+
+    needs_refresh = True
+    tells_waits = False
+    copies_by_links = False
+    wants_heads = False
+    file_format = ""
+
+    def __init__(self, path: Path) -> None:
+        """Open the tree in a directory, or create it; raises StoreCorruptionError and OSError."""
+        path.mkdir(parents=True, exist_ok=True)
+        self._path = path
+        self._synced = True
+        self._is_full = False
+        """Whether the last write needed a larger map."""
+        if (path / UNSYNCED).exists() or not (path / DATA).exists():
+            self._create()
+        self.discard_copy()
+        # LMDB would map a sparse file and write to it: on a full disk that is SIGBUS.
+        allocate_file(self._path / LOCK, LOCK_BYTES)
+        self._open()
+
+    def _create(self) -> None:
+        """Create an empty tree, in the place of one whose load was interrupted, if there is one.
+
+        LMDB does not sync a new tree, so the tree gets its name once it is durable.
+        """
+        new = self._path / NEW
+        new.unlink(missing_ok=True)
+        with _errors(self._path):
+            lmdb.open(str(new), subdir=False, lock=False, map_size=MAP_BYTES_MIN).close()
+        fsync_path(new)
+        new.rename(self._path / DATA)
+        fsync_path(self._path)
+        if (self._path / UNSYNCED).exists():
+            (self._path / UNSYNCED).unlink()
+            fsync_path(self._path)
+
+    def _open(self, room_bytes: int = 0) -> None:
+        """Open the tree; its map has room for so many more bytes, and for more while there are addresses."""
+        least = (self._path / DATA).stat().st_size + room_bytes
+        map_bytes = max(MAP_BYTES_MIN, MAP_FACTOR * least)
+        with _errors(self._path):
+            while True:
+                try:
+                    self._env = lmdb.open(
+                        str(self._path),
+                        map_size=map_bytes,
+                        meminit=False,
+                        readahead=False,
+                        max_readers=READERS_MAX,
+                        sync=self._synced,
+                    )
+                    break
+                except lmdb.MemoryError:
+                    if map_bytes <= least:
+                        raise
+                    map_bytes = max(map_bytes // 2, least)
+            self._read = self._env.begin()
+        self._is_full = False
+        self._gate = ReadGate()
+
+    def _is_tight(self, room_bytes: int) -> bool:
+        """Whether the next write may not find enough room in the map."""
+        return self._is_full or self._env.info()["map_size"] < MAP_FACTOR // 2 * (
+            self.file_bytes + room_bytes
+        )
+
+    def get(self, key: bytes) -> bytes | None:
+        """See `DiskStore.get`."""
+        try:
+            with_crc = self._read.get(key if len(key) <= PLAIN_BYTES_MAX else _stored_key(key))
+        except lmdb.Error as error:
+            known = _translated(error, self._path)
+            raise (read_failure(self._path, known) if isinstance(known, OSError) else known) from error
+        if with_crc is None:
+            return None
+        return self._checked(key, with_crc)[1]
+
+    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """See `DiskStore.range`."""
+        try:
+            yield from _range(self._read, self._path, low, high, self._checked, reverse=reverse)
+        except OSError as error:
+            raise read_failure(self._path, error) from error
+
+    def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:  # noqa: ARG002
+        """See `DiskStore.get_many`: py-lmdb touches the pages of a value without the interpreter's lock."""
+        with self._gate, _errors(self._path), self._env.begin() as txn:
+            found = [txn.get(key if len(key) <= PLAIN_BYTES_MAX else _stored_key(key)) for key in keys]
+        checked = self._checked
+        return [
+            None if each is None else checked(key, each)[1] for key, each in zip(keys, found, strict=True)
+        ]
+
+    def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:  # noqa: ARG002
+        """See `DiskStore.read_page`."""
+        low, high, reverse, rows_max, _is_bulk = request
+        with self._gate, _errors(self._path), self._env.begin() as txn:
+            return take_page(_range(txn, self._path, low, high, self._checked, reverse=reverse), rows_max, [])
+
+    def write(self, batch: Iterable[Write]) -> None:
+        """See `DiskStore.write`."""
+        try:
+            with _errors(self._path), self._env.begin(write=True) as txn:
+                _write(txn, batch)
+        except OSError as error:
+            self._is_full = isinstance(error.__cause__, lmdb.MapFullError)
+            raise
+
+    def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
+        """See `DiskStore.delete_ranges`: LMDB deletes key by key."""
+        keys: list[bytes] = []
+        done = 0
+        with closing(self.view()) as view:
+            for low, high in ranges[:DELETED_KEYS_MAX]:
+                keys += (key for key, _ in islice(view.range(low, high), DELETED_KEYS_MAX - len(keys)))
+                if len(keys) == DELETED_KEYS_MAX:
+                    break
+                done += 1
+        self.write((key, None) for key in keys)
+        return done
+
+    def reclaim(self, *, anew: bool) -> bool:  # noqa: ARG002
+        """See `DiskStore.reclaim`: LMDB reuses free pages, and only `write_copy` shrinks its file."""
+        return True
+
+    def copy_to(self, path: Path) -> None:
+        """See `DiskStore.copy_to`: LMDB changes its file in place, so all pages in use are copied."""
+        with new_directory(path) as partial:
+            partial.mkdir()
+            self._copy_pages(partial / DATA)
+
+    def recover(self, room_bytes: int = 0) -> None:
+        """See `DiskStore.recover`: after a failed write of its root LMDB refuses any further transaction."""
+        try:
+            self._env.begin().abort()
+            reopen = self._is_tight(room_bytes)
+        except lmdb.PanicError:
+            reopen = True
+        if reopen:
+            self.close()
+            try:
+                self._open(room_bytes)
+            except OSError as error:
+                raise self._unusable(error) from error
+
+    def _unusable(self, error: OSError) -> StorageFailedError:
+        return StorageFailedError(f"{self._path} can't be reopened: {error}; this node stops")
+
+    @property
+    def file_bytes(self) -> int:
+        """The size of the tree, with its free pages."""
+        return (self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"]
+
+    def write_copy(self) -> None:
+        """Write a durable copy without free pages.  Runs in a worker; raises OSError."""
+        self._copy_pages(self._path / NEW)
+
+    def _copy_pages(self, target: Path) -> None:
+        with _errors(self._path):
+            pages = self._env.stat()
+        count = pages["branch_pages"] + pages["leaf_pages"] + pages["overflow_pages"]
+        needed = count * pages["psize"] + SPARE_BYTES
+        if shutil.disk_usage(self._path).free < needed:
+            raise OSError(errno.ENOSPC, f"its copy needs {needed / 1e6:.0f} MB of free space")
+        with target.open("wb") as file, _errors(self._path):
+            shutil.copymode(self._path / DATA, target)
+            self._env.copyfd(file.fileno(), compact=True)
+        fsync_path(target)
+
+    def switch_to_copy(self) -> BinaryIO:
+        """Use the copy.  There must be no views, and no write since it was begun; a crash leaves either file.
+
+        Returns the old file, for a worker to close: freeing it takes long.
+        Raises OSError if nothing has changed, else StorageFailedError.
+        """
+        old = (self._path / DATA).open("rb")
+        self.close()
+        try:
+            (self._path / NEW).replace(self._path / DATA)
+            fsync_path(self._path)
+            self._open()
+        except OSError as error:
+            old.close()
+            raise self._unusable(error) from error
+        return old
+
+    def discard_copy(self) -> None:
+        """Remove a copy that is not used, if there is one."""
+        (self._path / NEW).unlink(missing_ok=True)
+
+    def bulk_load(self, batch: Iterable[Write]) -> None:
+        """See `DiskStore.bulk_load`."""
+        if self._synced:
+            self.close()
+            (self._path / UNSYNCED).touch()
+            fsync_path(self._path)
+            self._synced = False
+            self._open()
+        writes = list(batch)
+        room_bytes = sum(len(key) + len(value or b"") for key, value in writes)
+        if self._is_tight(room_bytes):
+            self.close()
+            self._open(room_bytes)
+        self.write(writes)
+
+    def finish_bulk_load(self) -> None:
+        """See `DiskStore.finish_bulk_load`."""
+        if not self._synced:
+            with _errors(self._path):
+                self._env.sync(True)
+            (self._path / UNSYNCED).unlink()
+            fsync_path(self._path)
+            self.close()
+            self._synced = True
+            self._open()
+
+    def refresh(self) -> None:
+        """See `DiskStore.refresh`."""
+        self._read.abort()
+        with _errors(self._path):
+            self._read = self._env.begin()
+
+    def view(self) -> BTreeView:
+        """See `DiskStore.view`."""
+        with _errors(self._path):
+            return BTreeView(self._env.begin(), self._path, self._checked)
+
+    def close(self) -> None:
+        """See `DiskStore.close`."""
+        self._gate.close()
+        self._read.abort()
+        self._env.close()
+
+    def _checked(self, key: bytes, with_crc: bytes) -> tuple[bytes, bytes]:
+        """Return the whole key and the value of a stored key; raises StoreCorruptionError."""
+        rest = with_crc[_CRC.size :]
+        if len(key) > PLAIN_BYTES_MAX:
+            (length,) = _LENGTH.unpack_from(rest) if len(rest) >= _LENGTH.size else (0,)
+            key, rest = rest[_LENGTH.size : _LENGTH.size + length], rest[_LENGTH.size + length :]
+        if len(with_crc) < _CRC.size or crc32(rest, crc32(key)) != _CRC.unpack_from(with_crc)[0]:
+            raise note_damage(self._path, f"wrong checksum of key {key[:40]!r} in data.mdb")
+        return key, rest
+
+
+class BTreeView:
+    """Implements `redraft.storage.engine.disk_store.StoreView` with a read transaction."""
+
+    __slots__ = ("_checked", "_path", "_txn")
+
+    def __init__(self, txn: Any, path: Path, checked: Any) -> None:
+        self._txn = txn
+        self._path = path
+        self._checked = checked
+
+    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """See `StoreView.range`."""
+        return _range(self._txn, self._path, low, high, self._checked, reverse=reverse)
+
+    def close(self) -> None:
+        """See `StoreView.close`."""
+        self._txn.abort()
+
+
+def _stored_key(key: bytes) -> bytes:
+    return key[:PLAIN_BYTES_MAX] + b"\xff" + blake2b(key, digest_size=_DIGEST_BYTES).digest()
+
+
+def _write(txn: Any, batch: Iterable[Write]) -> None:
+    put, delete = txn.put, txn.delete
+    for key, value in batch:
+        long = len(key) > PLAIN_BYTES_MAX
+        stored = _stored_key(key) if long else key
+        if value is None:
+            delete(stored)
+        else:
+            crc = _CRC.pack(crc32(value, crc32(key)))
+            put(stored, crc + _LENGTH.pack(len(key)) + key + value if long else crc + value)
+
+
+def _range(
+    txn: Any, path: Path, low: bytes, high: bytes, checked: Any, *, reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys in [low, high); long keys with the same first bytes are sorted here."""
+    alike: list[tuple[bytes, bytes]] = []  # long keys with the same first bytes
+    start = b""
+    for stored, with_crc in _walk(txn, path, low, high, reverse=reverse):
+        key, value = checked(stored, with_crc)
+        if alike and (len(stored) <= PLAIN_BYTES_MAX or stored[:PLAIN_BYTES_MAX] != start):
+            yield from sorted(alike, reverse=reverse)
+            alike = []
+        if len(stored) > PLAIN_BYTES_MAX:
+            if low <= key < high:
+                start = stored[:PLAIN_BYTES_MAX]
+                alike.append((key, value))
+        else:
+            yield key, value
+    yield from sorted(alike, reverse=reverse)
+
+
+def _walk(txn: Any, path: Path, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    """Yield stored keys whose whole keys may be in [low, high)."""
+    first = low[:PLAIN_BYTES_MAX]
+    end = high if len(high) <= PLAIN_BYTES_MAX else high[:PLAIN_BYTES_MAX] + b"\xff" * (_DIGEST_BYTES + 2)
+    with _errors(path):
+        found = _backward(txn, end) if reverse else _forward(txn, first)
+        for stored, value in found:
+            if stored < first if reverse else stored >= end:
+                return
+            if stored >= low or len(stored) > PLAIN_BYTES_MAX:
+                yield stored, value
+
+
+def _forward(txn: Any, first: bytes) -> Iterator[tuple[bytes, bytes]]:
+    cursor = txn.cursor()
+    return cursor.iternext() if cursor.set_range(first) else iter(())
+
+
+def _backward(txn: Any, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    cursor = txn.cursor()
+    found = cursor.prev() if cursor.set_range(end) else cursor.last()
+    return cursor.iterprev() if found else iter(())
+
+
+class _errors:  # noqa: N801 - reads like a keyword
+    """Translates LMDB's exceptions to those of the store interface."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if isinstance(error, lmdb.Error):
+            raise _translated(error, self._path) from error
+
+
+def _translated(error: lmdb.Error, path: Path) -> Exception:
+    if isinstance(
+        error,
+        lmdb.CorruptedError
+        | lmdb.CursorFullError
+        | lmdb.InvalidError
+        | lmdb.PageNotFoundError
+        | lmdb.VersionMismatchError,
+    ):
+        return note_damage(path, str(error))
+    full = isinstance(error, lmdb.DiskError | lmdb.MapFullError)
+    return OSError(errno.ENOSPC if full else errno.EIO, str(error), str(path))

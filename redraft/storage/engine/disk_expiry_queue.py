@@ -1,0 +1,197 @@
+"""The expiry queue of an engine on disk: the deadlines of keys, slot by slot.
+
+The deadlines are stored below a prefix of their slot, so they go when the slot is deleted.  In memory there
+is only a lower bound for each slot: no deadline of the slot comes before it.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from heapq import heapify, heappop, heappush
+from itertools import islice
+from typing import Final
+
+from redraft.storage.engine.disk_store import prefix_end
+from redraft.storage.engine.layered_store import LayeredStore
+from redraft.storage.engine.store_reader import PAGE_ROWS_MIN
+
+_DEADLINE: Final = struct.Struct(">Q")
+STALE_HEADS_MAX: Final = 1024
+"""Outdated bounds that `_heads` may have before it is rebuilt, however few slots there are."""
+
+LOADED_BOUNDS_MIN: Final = 20
+RAISED_BOUNDS_MAX: Final = 64
+"""In one step: about 4 ms."""
+
+IsCurrent = Callable[[int, int, bytes], bool]
+Entry = tuple[int, int, bytes]
+"""(deadline, slot, key)"""
+
+
+class DiskExpiryQueue:
+    """Implements `redraft.storage.engine.interface.ExpiryQueue`."""
+
+    __slots__ = ("_bounds", "_heads", "_outdated", "_paused", "_prefix_of", "_store", "is_current")
+
+    def __init__(
+        self, store: LayeredStore, prefix_of: Callable[[int], bytes], bounds: dict[int, int]
+    ) -> None:
+        """Start with the bounds from a checkpoint; `prefix_of` returns the prefix of a slot's deadlines."""
+        self._store = store
+        self._prefix_of = prefix_of
+        self.is_current: IsCurrent = lambda _deadline_ms, _slot, _key: True
+        self._bounds = {slot: (deadline_ms, slot, b"") for slot, deadline_ms in bounds.items()}
+        self._heads = sorted(self._bounds.values())
+        """Contains the bound of each slot that is not paused, and possibly outdated ones."""
+        self._paused: set[int] = set()
+        self._outdated = dict.fromkeys(bounds)
+        """The slots whose bound is from a checkpoint, or was discarded."""
+
+    @property
+    def bounds(self) -> dict[int, int]:
+        """The bound of each slot, for a checkpoint."""
+        return {slot: entry[0] for slot, entry in self._bounds.items()}
+
+    def add(self, deadline_ms: int, slot: int, key: bytes) -> None:
+        """See `ExpiryQueue.add`."""
+        self._store.memtable.put(self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key, b"")
+        self._lower_bound((deadline_ms, slot, key))
+
+    def discard(self, deadline_ms: int, slot: int, key: bytes) -> None:
+        """See `ExpiryQueue.discard`."""
+        self._store.memtable.put(self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key, None)
+        if self._bounds.get(slot) == (deadline_ms, slot, key):
+            self._outdated[slot] = None
+
+    def load(self, deadlines: list[Entry]) -> None:
+        """See `ExpiryQueue.load`."""
+        self._store.bulk_load(
+            (self._prefix_of(slot) + _DEADLINE.pack(deadline_ms) + key, b"")
+            for deadline_ms, slot, key in deadlines
+        )
+        for entry in deadlines:
+            self._lower_bound(entry)
+
+    def first(self, until_ms: int | None = None, /) -> Entry | None:
+        """See `ExpiryQueue.first`."""
+        heads = self._heads
+        while heads and (until_ms is None or heads[0][0] <= until_ms):
+            entry = heads[0]
+            if self._bounds.get(entry[1]) != entry or entry[1] in self._paused:
+                heappop(heads)
+            elif self.is_current(*entry):
+                return entry
+            else:
+                self.advance_bound(entry)
+        return None
+
+    def due_bounds(self, cutoff_ms: int, limit: int) -> list[Entry]:
+        """Return the first bounds of slots that are not paused, up to a time."""
+        heads, found = self._heads, dict[Entry, None]()
+        while heads and heads[0][0] <= cutoff_ms and len(found) < limit:
+            if self._bounds.get((entry := heappop(heads))[1]) == entry and entry[1] not in self._paused:
+                found[entry] = None
+        for entry in found:
+            heappush(heads, entry)
+        return list(found)
+
+    def outdated_bounds(self, cutoff_ms: int) -> list[Entry]:
+        """Return some bounds up to a time that may be no current deadline; `first` would raise them all."""
+        bounds = (self._bounds.get(slot) for slot in self._outdated if slot not in self._paused)
+        return list(islice((each for each in bounds if each and each[0] <= cutoff_ms), RAISED_BOUNDS_MAX))
+
+    def keys_to_read(self, due: list[Entry], cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]]:
+        """Return the slots and keys that are looked at to raise these bounds, and to remove `limit` keys."""
+        rows_max = max(PAGE_ROWS_MIN, 2 * limit // max(1, len(due)))
+        loaded = 0  # of the bounds, which are reached in their order; few may be enough
+        rests: dict[int, Iterator[Entry]] = {}
+        due.sort()
+        heads, seen = due.copy(), list[Entry]()
+        while heads and len(seen) - len(rests) < limit:
+            slot = (head := heappop(heads))[1]
+            if slot not in rests:  # a bound, which comes before or at the slot's first deadline
+                if len(rests) == loaded:
+                    loaded = 4 * loaded + LOADED_BOUNDS_MIN
+                    self._store.reader.load_ranges(map(self._range_from, due[len(rests) : loaded]), rows_max)
+                rests[slot] = self._entries_from(head)
+            if (entry := next(rests[slot], None)) is not None:
+                seen.append(entry)
+                if entry[0] <= cutoff_ms:
+                    heappush(heads, entry)
+        return [entry[1] for entry in seen], [entry[2] for entry in seen]
+
+    def _range_from(self, bound: Entry) -> tuple[bytes, bytes]:
+        prefix = self._prefix_of(bound[1])
+        return prefix + _DEADLINE.pack(bound[0]) + bound[2], prefix_end(prefix)
+
+    def _entries_from(self, bound: Entry) -> Iterator[Entry]:
+        deadline_ms, slot, key = bound
+        for name, _ in self._store.iterate(self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key, None):
+            yield _DEADLINE.unpack_from(name)[0], slot, name[_DEADLINE.size :]
+
+    def pause_slots(self, slots: Iterable[int]) -> None:
+        """See `ExpiryQueue.pause_slots`."""
+        paused = set(slots)
+        self.resume(self._paused - paused)
+        self._paused = paused
+
+    def pause(self, slots: Iterable[int]) -> None:
+        """See `ExpiryQueue.pause`."""
+        self._paused.update(slots)
+
+    def resume(self, slots: Iterable[int]) -> None:
+        """See `ExpiryQueue.resume`."""
+        for slot in slots:
+            self._paused.discard(slot)
+            bound = self._bounds.get(slot)
+            if bound is not None:
+                heappush(self._heads, bound)
+
+    def drop_slots(self, slots: Iterable[int]) -> None:
+        """See `ExpiryQueue.drop_slots`."""
+        bounds = self._bounds
+        if bounds:
+            for slot in slots:
+                bounds.pop(slot, None)
+                self._outdated.pop(slot, None)
+            if not bounds:
+                self._heads.clear()
+
+    def lazy_free(self) -> bool:
+        """See `ExpiryQueue.lazy_free`."""
+        return False
+
+    def _lower_bound(self, entry: Entry) -> None:
+        """Lower the bound of a slot if a new deadline comes before it."""
+        slot = entry[1]
+        bound = self._bounds.get(slot)
+        if bound is None or entry < bound:
+            self._bounds[slot] = entry
+            if slot not in self._paused:
+                heappush(self._heads, entry)
+                if len(self._heads) > 2 * len(self._bounds) + STALE_HEADS_MAX:
+                    self._rebuild_heads()
+
+    def _rebuild_heads(self) -> None:
+        self._heads[:] = [entry for slot, entry in self._bounds.items() if slot not in self._paused]
+        heapify(self._heads)
+
+    def advance_bound(self, bound: Entry) -> None:
+        """Raise the bound of a slot to its first current deadline.
+
+        Its reads come first, as they may raise NotCachedError.
+        """
+        slot, following = bound[1], None
+        stale: list[Entry] = []
+        for entry in self._entries_from(bound):
+            if self.is_current(*entry):
+                following = entry
+                break
+            stale.append(entry)
+        del self._bounds[slot]
+        self._outdated.pop(slot, None)
+        if following is not None:
+            self._lower_bound(following)
+        for entry in stale:
+            self.discard(*entry)

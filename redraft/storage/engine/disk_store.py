@@ -1,0 +1,253 @@
+"""The interface of a key-value store on disk: ordered keys, from which `DiskEngine` makes an engine.
+
+One thread at a time writes to a store, a batch at once.  Another one may read meanwhile, and sees the state
+as of the last `refresh` or a newer one.  After a crash the store has every batch whose `write` returned, and
+all or nothing of the next.  The directory exists durably before the store is opened; its files are the
+store's own.  A store reports damage as `StoreCorruptionError` and never returns damaged data.  `get` and
+`range` raise StorageFailedError if they can't read; everything else raises OSError.
+
+Any number of further threads may call `get_many` and `read_page` at any time, also while the store is closed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol
+
+from redraft.base.errors import CorruptionError, StorageFailedError
+
+Write = tuple[bytes, bytes | None]
+"""A key and its new value; None deletes it."""
+KeyRange = tuple[bytes, bytes]
+"""The keys in [low, high)."""
+
+
+class PageRequest(NamedTuple):
+    """The first keys of [low, high) from one end: so many, or fewer if they have `PAGE_BYTES_MAX`."""
+
+    low: bytes
+    high: bytes
+    reverse: bool
+    rows_max: int
+    is_bulk: bool = False
+    """They are read once, and must not displace what a store has cached."""
+
+
+Page = tuple[list[tuple[bytes, bytes]], bool]
+"""Keys with their values, and whether the range has no more."""
+PAGE_BYTES_MAX: Final = 1 << 20
+
+
+def take_page(rows: Iterable[tuple[bytes, bytes]], rows_max: int, taken: list[tuple[bytes, bytes]]) -> Page:
+    """Add rows to those that a page has so far, until it is full."""
+    size = sum(len(key) + len(value) for key, value in taken)
+    for row in rows:
+        taken.append(row)
+        size += len(row[0]) + len(row[1])
+        if len(taken) >= rows_max or size >= PAGE_BYTES_MAX:
+            return taken, False
+    return taken, True
+
+
+class StoreCorruptionError(CorruptionError):
+    """The data on disk differs from what was written.  The message names the place."""
+
+
+PARTIAL_SUFFIX: Final = ".partial"
+"""Suffix of the directory in which a copy of a store is made."""
+IMMUTABLE_SUFFIXES: Final = (".sst", ".blob")
+"""Of files that never change, and whose names an open store never uses again."""
+DAMAGE_NOTE: Final = "damaged"
+"""A file in a store's directory that describes its damage; such a store must not be opened again."""
+
+
+def note_damage(path: Path, why: str) -> StoreCorruptionError:
+    """Write a note of the damage to the store's directory, and return the error to raise."""
+    error = StoreCorruptionError(f"{path} is damaged: {why}.")
+    with contextlib.suppress(OSError):
+        (path / DAMAGE_NOTE).write_text(f"{error}\n", encoding="utf-8")
+    return error
+
+
+def damage_note(path: Path) -> str:
+    """Return the note of the damage in a store's directory, or ""."""
+    try:
+        return (path / DAMAGE_NOTE).read_text(encoding="utf-8").strip()
+    except FileNotFoundError:
+        return ""
+
+
+def read_failure(path: Path, error: OSError) -> StorageFailedError:
+    """Return the error to raise when a store can't read what an entry needs: the node can't go on."""
+    return StorageFailedError(f"Reading {path} failed: {error.strerror or error}; this node stops.")
+
+
+@contextlib.contextmanager
+def new_directory(path: Path) -> Iterator[Path]:
+    """Yield the path at which to create a directory and sync its files; then rename it durably to `path`."""
+    beside = path.with_name(path.name + PARTIAL_SUFFIX)
+    shutil.rmtree(beside, ignore_errors=True)
+    beside.mkdir()
+    try:
+        partial = beside / path.name
+        yield partial
+        fsync_path(partial)
+        partial.rename(path)
+        fsync_path(path.parent)
+    finally:
+        shutil.rmtree(beside, ignore_errors=True)
+
+
+def allocate_file(path: Path, bytes_min: int) -> None:
+    """Create a file if it is missing, and give it disk space for its size, at least `bytes_min`."""
+    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    try:
+        os.posix_fallocate(fd, 0, max(bytes_min, os.fstat(fd).st_size))
+    finally:
+        os.close(fd)
+
+
+def fsync_path(path: Path) -> None:
+    """Make a file's data or a directory's entries durable."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+class StoreView(Protocol):
+    """A consistent view of a store.
+
+    Any thread may use it, but only one at a time, for one range at a time.
+    """
+
+    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys in [low, high) and their values, in order."""
+
+    def close(self) -> None:
+        """Release the view."""
+
+
+class DiskStore(Protocol):
+    """A key-value store with ordered keys, in a directory of its own."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key, or None."""
+
+    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys in [low, high) and their values, in order."""
+
+    @property
+    def tells_waits(self) -> bool:
+        """Whether reads without `wait` raise BlockingIOError instead of waiting for the disk."""
+
+    def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:
+        """Return the values of keys as of the last `write`; other threads run while it waits for the disk."""
+
+    def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:
+        """Do the same for the first keys of a range."""
+
+    def write(self, batch: Iterable[Write]) -> None:
+        """Write a batch, whose keys are in order, atomically and durably.
+
+        Takes long, so it runs in a worker.  Raises OSError; then nothing was written, and the caller may
+        retry.
+        """
+
+    def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
+        """Delete ranges of keys durably, as a write; return how many of them, from the first on, are gone.
+
+        The time of a call is bounded: a store that deletes key by key stops early, and the caller repeats the
+        call with the rest.  Runs in a worker.  After an OSError or a crash any of the keys may be left, or
+        go later, so nothing may be written to the ranges before a call has succeeded.
+        """
+
+    def reclaim(self, *, anew: bool) -> bool:
+        """Give back the disk space of deleted keys in the background; return whether that has ended.
+
+        `anew` includes all that was deleted until now; without it the call only asks.  Raises OSError if the
+        attempt has failed; the next call makes another.  The store forgets all this when it is closed.
+        """
+
+    @property
+    def file_format(self) -> str:
+        """Stores with the same format open the files of each other's copies; "" if these are not sent."""
+
+    @property
+    def wants_heads(self) -> bool:
+        """Whether a second key for each long record costs little to write (`storage.engine.record_heads`)."""
+
+    @property
+    def copies_by_links(self) -> bool:
+        """Whether `copy_to` shares the files by hard links, so that it needs neither time nor space."""
+
+    def copy_to(self, path: Path) -> None:
+        """Make a durable store with every written batch in a new directory of the same file system.
+
+        The directory must not exist, but its parent must.  The two stores are independent from then on.  Runs
+        in a worker, between writes.  Raises OSError.  A crash or an error leaves all of the directory or
+        none; a crash may also leave one with `PARTIAL_SUFFIX`, which the next attempt removes.
+        """
+
+    def recover(self, room_bytes: int = 0) -> None:
+        """Before a `write` of so many bytes: make the store usable, if it is not.  There must be no views.
+
+        An earlier write may have failed, or the store has no room for this one.  Raises StorageFailedError if
+        the store can't be opened any more.
+        """
+
+    def bulk_load(self, batch: Iterable[Write]) -> None:
+        """Write to a store that is not in use yet, in any order.
+
+        `finish_bulk_load` makes all of it durable.
+        """
+
+    def finish_bulk_load(self) -> None:
+        """Make the loaded data durable: the store is used from now on.
+
+        Runs in a worker, while nobody else uses the store.
+        """
+
+    @property
+    def needs_refresh(self) -> bool:
+        """Whether `get` and `range` never show a write before `refresh`."""
+
+    def refresh(self) -> None:
+        """Make new writes visible to reads."""
+
+    def view(self) -> StoreView:
+        """Return a view of the current state."""
+
+    def close(self) -> None:
+        """Close the store."""
+
+
+class SentStore(DiskStore, Protocol):
+    """A store with a `file_format`."""
+
+    def pause_compactions(self) -> None:
+        """A copy is about to be sent, and would keep the files that are replaced: avoid that for a while.
+
+        Runs in a worker, between writes.  The store ends the pause by itself before it falls behind.
+        """
+
+    def resume_compactions(self) -> None:
+        """Follows each `pause_compactions`, in the same way; the store may be closed by then."""
+
+    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
+        """Read all keys and values of a closed store of this format; yield the bytes of each short step.
+
+        Runs in a worker, and changes none of its files.  Raises StoreCorruptionError and OSError.  With
+        `is_own` the copy is of this store: only damage to the files that they share counts, as this store's.
+        """
+
+
+def prefix_end(prefix: bytes) -> bytes:
+    """Return the first key after all that begin with a prefix."""
+    cut = prefix.rstrip(b"\xff")
+    return cut[:-1] + bytes((cut[-1] + 1,)) if cut else prefix + b"\xff" * 16

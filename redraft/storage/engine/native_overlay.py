@@ -1,0 +1,141 @@
+"""The engine of a workspace on a table in C, so that commands run there; `OverlayEngine` is its twin.
+
+The table is a cache (`native/engine/cache.h`) that is never written back, so its memtable has all changes.  A
+collection shares the tree of a replica on this node, which is copied on write.  Without such a tree its
+members are `OverlayMembers`, and its commands go to their handlers.
+
+Tables are large, so they are used again.  Invariant: they have nothing outside the slots in `_slots`.
+"""
+
+from __future__ import annotations
+
+import weakref
+from typing import Any, Final
+
+from redraft.accel.table import Overlay, Table
+from redraft.storage.engine.native_hash_engine import NativeMemberMap
+from redraft.storage.engine.overlay import WRITE_BYTES, Changes, OverlayEngine, OverlayMembers, Source
+from redraft.storage.engine.value_record import collection_id, collection_size
+
+IDLE_TABLES_MAX: Final = 4
+"""Each takes up to 1.2 MB."""
+_KEYS: Final = 0
+_ALL: Final = 1 << 62
+
+
+class _Tables:
+    """A cache and its memtable, and what the cache calls."""
+
+    __slots__ = ("__weakref__", "cache", "item_bytes", "memtable", "read_key")
+
+    def __init__(self, item_bytes: int) -> None:
+        self.item_bytes = item_bytes
+        self.cache, self.memtable = Table(), Table()
+        self.read_key: Any = None
+        self.cache.become_cache(weakref.proxy(self), None, self.memtable, item_bytes, _ALL)
+
+    def _ignore(self, *_arguments: object) -> None:
+        """Keys expire only when a command meets them, and members are dropped with the workspace."""
+
+    on_deadline_changed = on_members_missed = on_collection_made = drop_members = _ignore
+
+
+_idle: Final[list[_Tables]] = []
+
+
+class NativeOverlay(OverlayEngine):
+    """For the methods see `OverlayEngine`."""
+
+    def __init__(self, source: Source, member_bytes: int = WRITE_BYTES) -> None:
+        super().__init__(source, member_bytes)
+        tables = next((each for each in _idle if each.item_bytes == member_bytes), None)
+        if tables is not None:
+            _idle.remove(tables)
+        self._tables = tables or _Tables(member_bytes)
+        self._tables.read_key = self._read_key
+        self.table = self._tables.cache
+        self._slots: dict[int, None] = {}
+        self._shared: dict[tuple[int, int], bytes] = {}
+        """The keys of the stored collections that are in the table."""
+
+    def _read_key(self, slot: int, key: bytes) -> bytes | None:
+        """Called for each use of a key that the table lacks, unless it was deleted."""
+        if key in self.stored:
+            return None
+        self._slots[slot] = None
+        record = self.stored[key] = None if self.is_cleared else self.source.record(slot, key)
+        if record is not None and (number := collection_id(record)):
+            table = self.source.table_with(slot, key)
+            is_shared = table is not None and Overlay.share_members(self.table, table, slot, number)
+            if is_shared or not collection_size(record)[0]:
+                self._shared[slot, number] = key
+            else:
+                self._collections[slot, number] = OverlayMembers(self, slot, number, key)
+        return record
+
+    def clear(self) -> None:
+        super().clear()
+        self._reset()
+
+    def _reset(self) -> None:
+        Overlay.reset(self.table, list(self._slots))
+        self._slots, self._shared = {}, {}
+
+    def close(self) -> None:
+        self._reset()
+        self._tables.read_key = None
+        _idle.append(self._tables)
+        del _idle[:-IDLE_TABLES_MAX], self._tables, self.table
+
+    @property
+    def written_bytes(self) -> int:
+        return self.counted_bytes + self.table.cache_bytes()[0]
+
+    def written(self) -> dict[bytes, bytes | None]:
+        memtable = self._tables.memtable
+        shared = {key: self.stored[key] for place, key in self._shared.items() if memtable.rank(*place, None)}
+        return shared | super().written() | Overlay.written_records(self.table, list(self._slots))
+
+    def is_written(self, slot: int, key: bytes) -> bool:
+        memtable, record = self._tables.memtable, self.stored.get(key)
+        return (
+            memtable.read(slot, _KEYS, (at := memtable.rank(slot, _KEYS, key)), at + 1, _ALL, False, False)[0]
+            == [key]
+            or bool(record and (number := collection_id(record)) and memtable.rank(slot, number, None))
+            or super().is_written(slot, key)
+        )
+
+    def member_changes(self, slot: int, number: int) -> Changes:
+        if (slot, number) in self._collections:
+            return super().member_changes(slot, number)
+        return self._tables.memtable.read(slot, number, 0, _ALL, _ALL, False, True)  # type: ignore[return-value]
+
+    def get(self, slot: int, key: bytes) -> bytes | None:
+        return self.table.get(slot, key)
+
+    def put(self, slot: int, key: bytes, record: bytes) -> bytes | None:
+        return self.table.put(slot, key, record)
+
+    replace = put
+
+    def delete(self, slot: int, key: bytes) -> bytes | None:
+        return self.table.delete(slot, key)
+
+    def members(self, slot: int, number: int) -> Any:
+        self._slots[slot] = None
+        return self._collections.get((slot, number)) or _Members(self.table, slot, number)
+
+    def move_members(self, slot: int, number: int, to_slot: int, to_number: int) -> None:
+        self._slots[to_slot] = None
+        if (slot, number) in self._collections:
+            super().move_members(slot, number, to_slot, to_number)
+        else:
+            self.table.copy_members(slot, number, to_slot, to_number)
+
+
+class _Members(NativeMemberMap):
+    __slots__ = ()
+
+    def copy_from(self, source: Any) -> None:
+        """The source may be of either kind, and a copy counts as written."""
+        self.store_many(*source.columns())

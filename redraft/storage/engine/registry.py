@@ -1,0 +1,45 @@
+"""The engines on disk, by the name that the setting `engine` has for them.
+
+To add one: implement `redraft.storage.engine.disk_store.DiskStore` in a module beside `btree`, add a row
+here, and add the name to the choices of the setting.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from redraft.storage.engine.btree import BTreeStore
+from redraft.storage.engine.disk_store import DiskStore
+
+Pause = Callable[[], None]
+"""Releases the interpreter's lock for a moment.
+
+Called between the steps of libraries that hold it for long.
+"""
+
+
+def _no_pause() -> None:
+    pass
+
+
+def _btree(_pause: Pause) -> Callable[[Path], DiskStore]:
+    return BTreeStore
+
+
+def _rocksdb(pause: Pause) -> Callable[[Path], DiskStore]:
+    from redraft.storage.engine.rocksdb import RocksDBStore  # noqa: PLC0415 - other engines start sooner without it
+
+    return lambda path: RocksDBStore(path, pause)
+
+
+STORES: Final = {"btree": _btree, "rocksdb": _rocksdb}
+
+
+def opener(kind: str, pause: Pause = _no_pause) -> Callable[[Path], DiskStore]:
+    """Load an engine's library, and return a function that opens a store of this kind in a directory.
+
+    That function raises StoreCorruptionError and OSError.
+    """
+    return STORES[kind](pause)

@@ -1,0 +1,533 @@
+"""The engine `rocksdb`: RocksDB, by way of rocksdict.
+
+It runs without a write-ahead log: what is not in a checkpoint is still in the group's Raft log.  A batch is
+written to an SST file, which RocksDB then ingests.  That is atomic whatever fails meanwhile, and ten times as
+fast as writing through RocksDB's memtable.  RocksDB verifies the checksums of all it reads.
+
+rocksdict keeps the interpreter's lock while it finishes and ingests a file, so the syncs in there are made to
+release it (`redraft.accel.library_syncs`).  RocksDB holds none of the mutexes that reads need during them.
+Its iterators keep the lock too, so they only take what the page cache has (`redraft.accel.library_reads`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+import importlib
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from rocksdict import (
+    AccessType,
+    BlockBasedIndexType,
+    BlockBasedOptions,
+    Cache,
+    Checkpoint,
+    DbClosedError,
+    IngestExternalFileOptions,
+    Options,
+    Rdict,
+    ReadOptions,
+    SstFileWriter,
+    WriteBatch,
+    WriteOptions,
+)
+
+from redraft.accel import library_reads
+from redraft.accel.library_syncs import redirect_syncs, unlocked_syncs
+from redraft.base.read_gate import ReadGate
+from redraft.storage.engine.disk_store import (
+    PAGE_BYTES_MAX,
+    KeyRange,
+    Page,
+    PageRequest,
+    StoreCorruptionError,
+    Write,
+    fsync_path,
+    new_directory,
+    note_damage,
+    read_failure,
+    take_page,
+)
+from redraft.storage.engine.file_allowance import OPEN_FILES, STORE_FILES_MIN
+from redraft.storage.engine.rocksdb_compaction import Compactions, set_compaction_options
+
+SLICE: Final = 500
+"""Keys written at once: about half a millisecond, during which rocksdict holds the interpreter's lock."""
+FILL_BYTES: Final = 8 << 20
+"""A bulk load flushes RocksDB's memtable each time it has written this much; four may wait."""
+BUFFER_BYTES: Final = 64 << 20
+"""After a full disk RocksDB continues by itself once this much is free."""
+FILTER_BITS: Final = 10
+"""Bits per key of the Bloom filter.
+
+It avoids reading most files: a new key costs 5.7 us, without it 12.2.
+"""
+CACHE_BYTES: Final = 64 << 20
+"""The size of the block cache until a node's budget sets it."""
+SYNC_BYTES: Final = 1 << 20
+"""Files are written back in steps of this size: dirty pages count against a container's limit."""
+INFO_LOG_BYTES_MAX: Final = 1 << 20
+"""RocksDB's own log of messages; it keeps two."""
+MANIFEST_BYTES_MAX: Final = 1 << 20
+"""RocksDB begins a new manifest at this size.  It is the one file that `copy_to` does not link."""
+RANGES_MAX: Final = 16384
+"""Ranges deleted by one `delete_ranges`."""
+LAYOUT: Final = 1
+"""Rises when an earlier release could not use a store: for its options, or the keys of `disk_engine`."""
+READAHEAD_BYTES: Final = 256 << 10
+"""Of a view: files that are not in the page cache are read three times as fast."""
+BATCH: Final = "batch.new"
+"""The file of a batch that is being written."""
+
+REFUSALS_MAX: Final = 256
+"""Of the reads for one page; then it is read with the interpreter's lock, however long that takes."""
+AHEAD_BYTES_PER_ROW: Final = 128
+"""What is read ahead for a page, after a refused read."""
+VERIFIED_ROWS: Final = 1000
+"""In one step of `verify_copy`: about a millisecond with the interpreter's lock."""
+VERIFIED_CACHE_BYTES: Final = 1 << 20
+"""`verify_copy` has its own cache: in the shared one a block of the original stands in for the copy's."""
+VERIFIED_AHEAD_BYTES: Final = 1 << 20
+"""What `verify_copy` reads ahead in a file, so that the disk works while it verifies."""
+_IO_ERRORS: Final = ("IO error", "Shutdown in progress", "(os error ")
+"""In RocksDB's messages, and in those of rocksdict about the file that it writes itself."""
+
+T = TypeVar("T")
+
+_LIBRARY: Final = importlib.import_module("rocksdict.rocksdict")
+redirect_syncs(_LIBRARY)
+_READS_ARE_REDIRECTED: Final = library_reads.redirect_reads(_LIBRARY)
+
+
+class BlockCache:
+    """The blocks of all stores of a process: data, indexes and filters."""
+
+    def __init__(self) -> None:
+        self.cache = Cache(CACHE_BYTES)
+
+    @property
+    def bytes(self) -> int:
+        """The memory in use."""
+        return self.cache.get_usage()
+
+    def limit(self, bytes_max: int) -> None:
+        """Set the capacity."""
+        self.cache.set_capacity(bytes_max)
+
+
+BLOCK_CACHE: Final = BlockCache()
+
+
+@functools.cache
+def _library_version() -> str:
+    from importlib.metadata import version  # noqa: PLC0415 - a node starts sooner without it
+
+    return version("rocksdict")
+
+
+def _options(files_max: int = STORE_FILES_MIN, cache: Cache = BLOCK_CACHE.cache) -> Options:
+    options = Options(raw_mode=True)
+    options.set_max_open_files(files_max)
+    options.set_table_cache_num_shard_bits(0)  # each of more shards would keep a file open beyond that
+    options.set_write_buffer_size(BUFFER_BYTES)
+    options.set_max_write_buffer_number(4)
+    options.set_avoid_unnecessary_blocking_io(True)
+    options.set_bytes_per_sync(SYNC_BYTES)
+    options.set_paranoid_checks(True)
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MAX)
+    options.set_manifest_preallocation_size(0)  # 4 MiB of disk for each store by default
+    options.set_keep_log_file_num(2)
+    options.set_max_log_file_size(INFO_LOG_BYTES_MAX)
+    options.set_stats_dump_period_sec(0)
+    options.set_stats_persist_period_sec(0)
+    set_compaction_options(options)
+    tables = BlockBasedOptions()
+    tables.set_bloom_filter(FILTER_BITS, False)
+    tables.set_block_cache(cache)
+    # Indexes and filters grow with the data.  In parts of 4 KiB they are cached and evicted like data.
+    tables.set_cache_index_and_filter_blocks(True)
+    tables.set_index_type(BlockBasedIndexType.two_level_index_search())
+    tables.set_partition_filters(True)
+    tables.set_pin_top_level_index_and_filter(True)
+    options.set_block_based_table_factory(tables)
+    return options
+
+
+class RocksDBStore:
+    """Implements `redraft.storage.engine.disk_store.DiskStore`."""
+
+    __slots__ = (
+        "_compactions",
+        "_db",
+        "_filled",
+        "_gate",
+        "_path",
+        "_pause",
+        "_write_options",
+        "tells_waits",
+    )
+
+    needs_refresh = False
+    copies_by_links = True
+    wants_heads = True
+
+    def __init__(self, path: Path, pause: Callable[[], None] = lambda: None) -> None:
+        """Open the database in a directory, or create it; raises StoreCorruptionError and OSError.
+
+        `pause` is called between slices to release the interpreter's lock.
+        """
+        self._pause = pause
+        path.mkdir(parents=True, exist_ok=True)
+        (path / BATCH).unlink(missing_ok=True)
+        self._path = path
+        self._filled = 0
+        self._write_options = WriteOptions()
+        vars_of: Any = self._write_options  # the type stub declares it as a method
+        vars_of.disable_wal = True
+        with _errors(path):
+            # Without options for the column family rocksdict reads them from the store, but loses some.
+            try:
+                options = _options(OPEN_FILES.take(path))
+                self._db = Rdict(str(path), options, column_families={"default": _options()})
+            except BaseException:
+                OPEN_FILES.release(path)
+                raise
+            self.tells_waits = _READS_ARE_REDIRECTED and library_reads.tells_waits(path / "CURRENT")
+        self._gate = ReadGate()
+        self._compactions = Compactions(self._db, path)
+
+    @property
+    def file_format(self) -> str:
+        """See `DiskStore.file_format`.  Another RocksDB may lack a feature that these files use."""
+        return f"rocksdict {_library_version()}, layout {LAYOUT}"
+
+    def get(self, key: bytes) -> bytes | None:
+        """See `DiskStore.get`."""
+        try:
+            with _errors(self._path):
+                value: bytes | None = self._db.get(key)
+        except OSError as error:
+            raise read_failure(self._path, error) from error
+        return value
+
+    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """See `DiskStore.range`."""
+        try:
+            yield from _range(self._db.iter, self._path, low, high, reverse=reverse)
+        except OSError as error:
+            raise read_failure(self._path, error) from error
+
+    def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:
+        """See `DiskStore.get_many`: rocksdict releases the interpreter's lock for a list of keys."""
+        values: list[bytes | None]
+        with self._gate, _errors(self._path):
+            get: Callable[[Any], Any] = self._db.get
+            if wait or not self.tells_waits:
+                values = get(keys)
+            elif len(keys) == 1:  # half the cost of a list
+                values = [library_reads.without_waiting(get, keys[0])]
+            else:
+                values = library_reads.without_waiting(get, keys)
+        return values
+
+    def read_page(self, request: PageRequest, *, wait: bool = True) -> Page:
+        """See `DiskStore.read_page`."""
+        with self._gate, _errors(self._path):
+            return _read_page(self._db, request, wait=wait, tells_waits=self.tells_waits)
+
+    def write(self, batch: Iterable[Write]) -> None:
+        """See `DiskStore.write`."""
+        path = self._path / BATCH
+        with _errors(self._path), unlocked_syncs():
+            self._compactions.delay_write()
+            try:
+                if self._write_sst(path, batch):
+                    size = path.stat().st_size
+                    options = IngestExternalFileOptions()
+                    options.set_move_files(True)
+                    with self._compactions.changing:
+                        self._db.ingest_external_file([str(path)], options)
+                    self._compactions.written(size)
+            finally:
+                path.unlink(missing_ok=True)
+
+    def _write_sst(self, path: Path, batch: Iterable[Write]) -> bool:
+        """Write a batch to an SST file; return False if the batch is empty."""
+        writer = SstFileWriter(_options())
+        writer.open(str(path))
+        count, first_deleted, last_deleted = 0, b"", b""
+        for count, (key, value) in enumerate(batch, start=1):
+            if value is None:
+                del writer[key]
+                first_deleted, last_deleted = first_deleted or key, key
+            else:
+                writer[key] = value
+            if not count % SLICE:
+                self._pause()
+        if not count:
+            return False
+        if last_deleted:
+            self._compactions.note_deleted(first_deleted, last_deleted)
+        writer.finish()
+        fsync_path(path)  # RocksDB only syncs its manifest
+        return True
+
+    def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
+        """See `DiskStore.delete_ranges`: rocksdict can't put them into a file, so RocksDB flushes them."""
+        taken = ranges[:RANGES_MAX]
+        with _errors(self._path):
+            self._compactions.delay_write()
+            for start in range(0, len(taken), SLICE):
+                batch = WriteBatch(raw_mode=True)
+                for low, high in taken[start : start + SLICE]:
+                    batch.delete_range(low, high)
+                with self._compactions.changing:
+                    self._db.write(batch, self._write_options)
+                self._pause()
+            self._db.flush(True)
+        if taken:
+            self._compactions.note_deleted(min(taken)[0], max(high for _, high in taken))
+        return len(taken)
+
+    def reclaim(self, *, anew: bool) -> bool:
+        """See `DiskStore.reclaim`."""
+        return self._compactions.reclaim(anew=anew)
+
+    def copy_to(self, path: Path) -> None:
+        """See `DiskStore.copy_to`."""
+        with (
+            new_directory(path) as partial,
+            _errors(self._path),
+            self._compactions.changing,
+            unlocked_syncs(),
+        ):
+            Checkpoint(self._db).create_checkpoint(str(partial))
+
+    def pause_compactions(self) -> None:
+        """See `SentStore.pause_compactions`."""
+        with _errors(self._path):
+            self._compactions.pause()
+
+    def resume_compactions(self) -> None:
+        """See `SentStore.resume_compactions`."""
+        self._compactions.resume()
+
+    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
+        """See `SentStore.verify_copy`.  rocksdict has no call for it, but an iterator verifies each block."""
+        blamed, access = self._path if is_own else path, AccessType.read_only()
+        cache = Cache(VERIFIED_CACHE_BYTES)
+        try:
+            with _errors(path, of_copy=True):
+                db = Rdict(str(path), _options(cache=cache), {"default": _options(cache=cache)}, access)
+        except StoreCorruptionError as error:
+            if not is_own:
+                raise
+            if ".sst" in str(error) or ".blob" in str(error):
+                raise note_damage(blamed, str(error.__cause__)) from error
+            return
+        scan = _Scan(db)
+        try:
+            is_last = False
+            while not is_last:
+                with _errors(blamed, of_copy=not is_own):
+                    is_last = _read_unlocked(scan.step, VERIFIED_AHEAD_BYTES, tells_waits=self.tells_waits)
+                yield scan.take_bytes()
+        finally:
+            scan.close()
+            with contextlib.suppress(Exception):  # it tries to flush
+                db.close()
+
+    def recover(self, room_bytes: int = 0) -> None:
+        """See `DiskStore.recover`: RocksDB continues by itself."""
+
+    def bulk_load(self, batch: Iterable[Write]) -> None:
+        """See `DiskStore.bulk_load`."""
+        with _errors(self._path):
+            self._filled += self._put(batch)
+            if self._filled > FILL_BYTES:
+                self._db.flush(False)
+                self._filled = 0
+
+    def finish_bulk_load(self) -> None:
+        """See `DiskStore.finish_bulk_load`."""
+        with _errors(self._path):
+            self._db.flush(True)
+        self._filled = 0
+
+    def refresh(self) -> None:
+        """See `DiskStore.refresh`: reads always see all writes."""
+
+    def view(self) -> RocksDBView:
+        """See `DiskStore.view`."""
+        options: Any = ReadOptions()  # its type stub lacks the argument of `fill_cache`
+        options.fill_cache(False)  # a view is read once, and would push out what clients use
+        options.set_readahead_size(READAHEAD_BYTES)
+        with _errors(self._path):
+            return RocksDBView(self._db.iter(options), self._path)
+
+    def close(self) -> None:
+        """See `DiskStore.close`: an unfinished bulk load may be lost."""
+        self._gate.close()
+        self._compactions.close()
+        with contextlib.suppress(OSError, StoreCorruptionError), _errors(self._path):
+            self._db.close()
+        OPEN_FILES.release(self._path)
+
+    def _put(self, writes: Iterable[Write]) -> int:
+        rest = iter(writes)
+        size = 0
+        while taken := list(islice(rest, SLICE)):
+            batch = WriteBatch(raw_mode=True)
+            for key, value in taken:
+                if value is None:
+                    batch.delete(key)
+                else:
+                    batch.put(key, value)
+                    size += len(key) + len(value)
+            self._db.write(batch, self._write_options)
+            self._pause()
+        return size
+
+
+class RocksDBView:
+    """Implements `redraft.storage.engine.disk_store.StoreView` with an iterator, which shows the state at its
+    creation.
+
+    rocksdict's snapshots do not help: iterators made from them show the newest state.
+    """
+
+    __slots__ = ("_iterator", "_path")
+
+    def __init__(self, iterator: Any, path: Path) -> None:
+        self._iterator = iterator
+        self._path = path
+
+    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """See `StoreView.range`."""
+        return _range(lambda: self._iterator, self._path, low, high, reverse=reverse)
+
+    def close(self) -> None:
+        """See `StoreView.close`."""
+        self._iterator = None
+
+
+class _Scan:
+    """Reads all keys and values of a store, and keeps none."""
+
+    __slots__ = ("_bytes", "_db", "_iterator", "_last")
+
+    def __init__(self, db: Rdict) -> None:
+        self._db = db
+        self._iterator: Any = None
+        self._last: bytes | None = None
+        self._bytes = 0
+
+    def step(self) -> bool:
+        """Read on; return whether that was all.  After an error it goes on with a new iterator."""
+        iterator, self._iterator = self._iterator, None
+        if iterator is None:
+            options: Any = ReadOptions()
+            options.fill_cache(False)
+            iterator = self._db.iter(options)
+            iterator.seek(b"" if self._last is None else self._last + b"\0")
+        valid, key, value, advance = iterator.valid, iterator.key, iterator.value, iterator.next
+        for _ in range(VERIFIED_ROWS):
+            if not valid() or self._bytes >= PAGE_BYTES_MAX:
+                break
+            self._last = last = key()
+            self._bytes += len(last) + len(value())
+            advance()
+        if valid():
+            self._iterator = iterator
+            return False
+        iterator.status()
+        return True
+
+    def take_bytes(self) -> int:
+        """Return how much was read since the last call."""
+        count, self._bytes = self._bytes, 0
+        return count
+
+    def close(self) -> None:
+        """Release the store."""
+        self._iterator = None
+
+
+def _read_page(db: Rdict, request: PageRequest, *, wait: bool, tells_waits: bool) -> Page:
+    fill = functools.partial(_fill_page, db, request, [])
+    if tells_waits and not wait:
+        return library_reads.without_waiting(fill)
+    return _read_unlocked(fill, request.rows_max * AHEAD_BYTES_PER_ROW, tells_waits=tells_waits)
+
+
+def _read_unlocked(read: Callable[[], T], ahead_bytes: int, *, tells_waits: bool) -> T:
+    """Call a function that goes on where it was refused; wait for the disk without the interpreter's lock."""
+    for _ in range(REFUSALS_MAX if tells_waits else 0):
+        with contextlib.suppress(BlockingIOError):
+            return library_reads.without_waiting(read, may_open=True)
+        library_reads.wait_for_refused(ahead_bytes)
+    return read()
+
+
+def _fill_page(db: Rdict, request: PageRequest, rows: list[tuple[bytes, bytes]]) -> Page:
+    """Read on after the rows that there are; an iterator that has met an error yields no more."""
+    low, high, reverse, rows_max, is_bulk = request
+    if rows:
+        low, high = (low, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", high)
+    options: Any = ReadOptions()
+    options.fill_cache(not is_bulk)
+    return take_page(_rows(db.iter(options), low, high, reverse=reverse), rows_max, rows)
+
+
+def _range(
+    create: Callable[[], Any], path: Path, low: bytes, high: bytes, *, reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    with _errors(path):
+        yield from _rows(create(), low, high, reverse=reverse)
+
+
+def _rows(iterator: Any, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys in [low, high).  Bounds are checked here: rocksdict frees its own ones too early."""
+    if reverse:
+        iterator.seek_for_prev(high)
+        if iterator.valid() and iterator.key() == high:
+            iterator.prev()
+    else:
+        iterator.seek(low)
+    step = iterator.prev if reverse else iterator.next
+    while iterator.valid():
+        key = iterator.key()
+        if not low <= key < high:
+            return
+        yield key, iterator.value()
+        step()
+    iterator.status()
+
+
+class _errors:  # noqa: N801 - reads like a keyword
+    """Translates RocksDB's exceptions to those of the store interface."""
+
+    def __init__(self, path: Path, *, of_copy: bool = False) -> None:
+        """With `of_copy` every other exception is damage too: such files must not stop the node."""
+        self._path = path
+        self._of_copy = of_copy
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if error is None or isinstance(error, OSError | StoreCorruptionError | GeneratorExit):
+            return
+        text = str(error)
+        if "Corruption" in text or "No such file" in text:
+            raise note_damage(self._path, text) from error
+        if "No space" in text:
+            raise OSError(errno.ENOSPC, text, str(self._path)) from error
+        if any(each in text for each in _IO_ERRORS) or isinstance(error, DbClosedError):
+            raise OSError(errno.EIO, text, str(self._path)) from error
+        if self._of_copy and isinstance(error, Exception):
+            raise note_damage(self._path, text) from error

@@ -1,0 +1,121 @@
+"""The budget of a request: the work that it may do, and the memory that it may need.
+
+Work is counted in *steps* of roughly 50 ns, and memory in estimated bytes.  Both follow from the request and
+the data alone, and the leader writes the memory limit into each entry.  So all replicas refuse the same
+requests, whatever their engines and machines.
+
+1. A command asks the budget before it does or builds anything large.  If it is refused, it is undone.
+2. A transaction that writes is admitted as a whole (`redraft.replica.state.rehearsal`).  After that its
+   writes are refused only if it overdraws its steps by as many again, which no rehearsed transaction does.
+3. The requests of a batch share BATCH_STEPS.  Once these are spent the others are postponed, so that every
+   request begins with all its steps, and other clients get their turn.
+4. What the requests of an entry have built is no longer available to its later ones.
+
+Commands in C count members exactly as `visit` does, and leave to their handlers whatever might be refused.
+A handler must therefore not call `spend` in a case that C executes too.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from redraft.base.limits import BATCH_STEPS, MIB, REQUEST_MEMORY_BYTES_MIN, REQUEST_STEPS_MAX
+from redraft.base.resp import CommandError
+
+UNLIMITED: Final = 1 << 62
+BYTES_PER_STEP: Final = 16
+"""Building or searching this many bytes is one step."""
+LOADED_MEMBER_BYTES: Final = 100
+"""A member that a command has read takes this much memory, besides two copies of its bytes."""
+
+EXCEEDED: Final = b"exceeds the request budget"
+TOO_MUCH_WORK: Final = b"ERR This request %b for work; not executed. Send less at a time" % EXCEEDED
+TOO_MANY_MEMBERS: Final = (
+    b"ERR The command has to visit too many members; the limit for commands that are executed together is %d"
+    % REQUEST_STEPS_MAX
+)
+
+
+def too_much_memory(bytes_max: int) -> bytes:
+    """Return the error for a request that needs more than `bytes_max` bytes."""
+    return b"OOM This request %b of %d MiB (request_memory); not executed" % (EXCEEDED, bytes_max // MIB)
+
+
+class Budget:
+    """What the current request may still use.  Its methods raise CommandError beyond that."""
+
+    __slots__ = (
+        "_bytes_max", "batch_end", "bytes_left", "counts_bytes", "is_waived", "member_steps", "refusal",
+        "steps_left",
+    )  # fmt: skip
+
+    def __init__(self, steps: int = UNLIMITED, bytes_max: int = UNLIMITED) -> None:
+        self.steps_left = steps
+        self.bytes_left = self._bytes_max = bytes_max
+        self.batch_end = -UNLIMITED
+        """No further request of the batch begins once `steps_left` is below this."""
+        self.member_steps = 1
+        """The steps that the current command takes for each member that it visits."""
+        self.counts_bytes = False
+        """Whether long members take more steps.  They don't for the commands that C may execute."""
+        self.is_waived = False
+        """Whether the current command is a write of an admitted transaction."""
+        self.refusal = b""
+        """The error of the last command that was refused."""
+
+    def begin_batch(self) -> None:
+        """Grant the steps for a batch whose last requests can be postponed."""
+        self.steps_left, self.batch_end = REQUEST_STEPS_MAX + BATCH_STEPS, REQUEST_STEPS_MAX
+
+    def shorten_batch(self, steps: int) -> None:
+        """Count steps for the batch, but not for the current request."""
+        self.batch_end += steps
+
+    def visit(self, members: int, member_bytes: int = 0, /) -> None:
+        """Count members of some average size.  A command on a single member need not call this."""
+        self.spend(members * (self.member_steps + self.counts_bytes * member_bytes // (2 * BYTES_PER_STEP)))
+
+    def spend(self, steps: int) -> None:
+        """Count steps that a command is about to take."""
+        if steps and steps > self.steps_left + self.is_waived * REQUEST_STEPS_MAX:
+            self._refuse(TOO_MUCH_WORK)
+        self.steps_left -= steps
+
+    def need(self, size: int) -> None:
+        """Check that the current command may hold `size` bytes at once."""
+        if size > self.bytes_left and not self.is_waived:
+            self._refuse(too_much_memory(self._bytes_max))
+
+    def build(self, size: int) -> None:
+        """Check the memory, and count the work, of building `size` bytes."""
+        self.need(size)
+        self.spend(size // BYTES_PER_STEP)
+
+    def keep(self, size: int) -> None:
+        """Note that a command has added `size` bytes to the data.  This is never refused."""
+        self.bytes_left -= max(0, min(size, self.bytes_left - REQUEST_MEMORY_BYTES_MIN))
+        self.steps_left -= min(size // BYTES_PER_STEP, BATCH_STEPS + 1)
+
+    def _refuse(self, error: bytes) -> None:
+        self.refusal = error
+        raise CommandError(error)
+
+
+class OlderBudget(Budget):
+    """The budget of entries before release 0.4, which limits only the members that a whole entry visits."""
+
+    __slots__ = ()
+
+    def visit(self, members: int, _member_bytes: int = 0, /) -> None:
+        if members > self.steps_left:
+            raise CommandError(TOO_MANY_MEMBERS)
+        self.steps_left -= members
+
+    def begin_batch(self) -> None:
+        pass
+
+    def spend(self, steps: int) -> None:
+        pass
+
+    def keep(self, size: int) -> None:
+        pass

@@ -1,0 +1,875 @@
+"""The keys of one group on one node, as commands see them: with expiry, undo, counts and slot ownership.
+
+Invariants:
+
+- `key_count`, `expiring_count` and `data_bytes` (keys, records and members) match the engine's contents.
+  `weights` has the last two by slot.
+- Every expiring record is in the expiry queue, at the time when it is due.  That includes the hashes with
+  fields that expire, and so does `expiring_count`.
+- `journal` holds the old values of what the current command has written.  `dropped` holds the collections
+  that no record refers to any more.  Both are empty between commands.
+- The engine holds the members of exactly those collections that its records refer to.
+- `slots` are the owned slots, ascending.  Keys that a slot migration has imported but not yet handed over
+  (`redraft.replica.state.migration.imported_keys`) count in `data_bytes` only, and no command sees them.
+- `modified` has, by slot, the index of the last entry that changed the slot, 0 for none; it is None before
+  the first write.  `recent_writes` has the same by key.  Both are replicated state, for `has_changed`.
+- `index` is the entry being applied, or the last one applied.
+
+Keys expire by entries of the log (docs/internals/rules.md, "Time").  While an entry is applied (`writing`), a
+command that meets a key whose deadline is not after the entry's clock removes it.  A read cannot remove it:
+it raises `ExpiredKeyError` and is repeated after an entry has removed the key.  The keyspace reads no clock:
+`now_ms` is set by its caller.
+
+Fields of hashes expire by the same rule.  The entry hides all that have expired, but removes only some; later
+entries remove the rest.  That is no part of the command that has met them, and is not undone with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from operator import itemgetter
+from typing import Any, ClassVar, Final, TypeVar
+
+from redraft.accel.by_slot import SlotNumbers, SlotSet
+from redraft.accel.words import slots_of_keys
+from redraft.base.databases import MARK
+from redraft.base.entry_settings import DEFAULT_SETTINGS
+from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
+from redraft.storage.engine.interface import Engine, MemberMap, is_durable
+from redraft.storage.engine.native_hash_engine import NativeHashEngine
+from redraft.storage.engine.overlay import OverlayEngine
+from redraft.storage.engine.value_record import (
+    BODY_AT,
+    EXPIRING,
+    EXPIRING_HASHES,
+    HASH,
+    MEMBER_BYTES,
+    STRING,
+    STRINGS,
+    collection_id,
+    collection_size,
+    deadline_of,
+    due_of,
+    has_expiring_fields,
+    memory_bytes,
+    next_expiry_of,
+    with_id,
+)
+from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.database_counts import DatabaseCounts, totals
+from redraft.storage.keyspace.group_votes import GroupVotes
+from redraft.storage.keyspace.observers import (
+    ChangeObserver,
+    ExpiringHash,
+    Journal,
+    MemberObserver,
+    Reservations,
+    WriteObserver,
+)
+from redraft.storage.keyspace.recent_writes import Precision, RecentWrites
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
+from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
+
+KEY_BYTES: Final = 136
+"""Memory per key besides the bytes of key and record: two bytes objects and a dict entry (measured)."""
+
+DEADLINE_BYTES: Final = 80
+"""Memory per deadline besides the bytes in the record: its entry in the expiry queue (measured)."""
+
+NAMED_KEYS_MAX: Final = 1000
+"""FLUSHALL of so many keys records a change of each; of more it counts as one of all keys in their slots."""
+
+NO_SINGLE_SLOT: Final = (-1, -2)
+"""What the native scan reports instead of a slot: no keys, or keys in different slots."""
+
+NO_SLOTS: Final = SlotSet()
+
+T = TypeVar("T")
+Counts = tuple[int, int, int]
+"""(key_count, expiring_count, data_bytes)"""
+
+
+class ExpiredKeyError(Exception):
+    """A read met an expired key: it may be repeated after an entry has removed the key.
+
+    The repeated read uses the first one's clock, or that entry's.  With a later clock it might meet another
+    expired key each time.
+    """
+
+    def __init__(self, deadline_ms: int) -> None:
+        super().__init__(f"a key expired at {deadline_ms}")
+        self.deadline_ms = deadline_ms
+
+
+class Keyspace:
+    """The keys of the slots that one group owns, stored in an engine."""
+
+    __slots__ = (
+        "_split_off_bytes",
+        "budget",
+        "changes",
+        "collections_made",
+        "counts_expired",
+        "data_bytes",
+        "databases",
+        "digest_requested",
+        "dropped",
+        "emptied",
+        "engine",
+        "expired_fields",
+        "expired_keys",
+        "expiring_count",
+        "expiry_queue",
+        "foreign",
+        "guarded",
+        "hits",
+        "importing",
+        "index",
+        "interceptor",
+        "journal",
+        "key_count",
+        "misses",
+        "modified",
+        "now_ms",
+        "open_collections",
+        "ownership",
+        "readers",
+        "recent_writes",
+        "reserved",
+        "settings",
+        "slots",
+        "tracker",
+        "transactions",
+        "weights",
+        "writing",
+    )  # fmt: skip
+
+    open_expiring_hash: ClassVar[Callable[[Keyspace, int, bytes, int, bytes], ExpiringHash]]
+    """Takes a keyspace, a slot, a key, its type and its record.  The type of hashes sets it."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        slots: Iterable[int],
+        counts: Counts | None = None,
+        weights: SlotWeights | None = None,
+    ) -> None:
+        """Count the engine's contents, unless the counts are given."""
+        self.engine = engine
+        self.slots: Sequence[int] = sorted(slots)
+        self.ownership: SlotOwnership | None = None
+        """Set by `set_ownership`; None: the group has not taken part in a slot migration."""
+        self._split_off_bytes: int | None = 0
+        """The memory that a new group shares and counts until its split ends; None: not computed yet."""
+        self.transactions = GroupVotes()
+        """Those over several groups."""
+        self.foreign = NO_SLOTS
+        """Slots that are not owned, or frozen.  Empty without `ownership`: requests are for owned slots."""
+        self.guarded: SlotSet | None = None
+        """A batch with a request for one of these slots goes through `slot_guard`: `foreign` ones, those with
+        locked or reserved keys, and `NO_SINGLE_SLOT`.  None if there are none."""
+        self.reserved: Reservations | None = None
+        """Those of the last entry with commands; set by `reserve`."""
+        self.importing: frozenset[int] = frozenset()
+        """Slots whose keys a migration is importing."""
+        self.tracker: WriteObserver | None = None
+        self.interceptor: Callable[..., bytes] | None = None
+        """Calls the handlers, beside a `tracker`; never in a node (`redraft.tools.backup.propagation`)."""
+        self.readers: list[MemberObserver] = []
+        """Long reads that are under way (`redraft.commands.collections.member_reader`)."""
+        self.emptied = 0
+        """How often keys were deleted by whole slots, which `readers` are not told."""
+        self.changes: ChangeObserver | None = None
+        self.settings = DEFAULT_SETTINGS
+        """Those of the last entry with commands."""
+        self.hits = self.misses = 0
+        """Keys that reads have found here, and not found."""
+        self.now_ms = 0
+        self.writing = False
+        self.expired_keys = 0
+        """Part of the replicated state: those removed by `expire_due`, and with `counts_expired` all."""
+        self.expired_fields = 0
+        """Part of the replicated state: the expired fields of hashes that were removed."""
+        self.counts_expired = False
+        """Whether `expired_keys` also counts the keys that commands find expired."""
+        self.budget = Budget()
+        self.index = 0
+        self.digest_requested = False
+        """The last entry requests a digest of the state: it must be started before the next entry."""
+        self.modified: SlotNumbers | None = None
+        self.recent_writes = RecentWrites()
+        self.collections_made = 0
+        """The last collection id that this group has assigned."""
+        self.journal: Journal = []
+        self.dropped: list[tuple[int, int]] = []
+        """(slot, id) of collections whose record was replaced or deleted."""
+        self.open_collections: dict[bytes, Any] = {}
+        """Cache of `commands.collections` objects by key."""
+        self.databases = DatabaseCounts()
+        self.weights = weights or SlotWeights(known=counts is None or not any(counts))
+        self.expiry_queue = engine.expiry_queue(self._is_current)
+        if counts is None:
+            self._count()
+        else:
+            self.key_count, self.expiring_count, self.data_bytes = counts
+        if not self.slots:  # a group created later: it gets all its slots by migrations
+            self.set_ownership(SlotOwnership(()))
+
+    @property
+    def counts(self) -> Counts:
+        """The counts, for a new keyspace over the same engine."""
+        return self.key_count, self.expiring_count, self.data_bytes
+
+    @property
+    def counts_by_database(self) -> dict[int, tuple[int, int]]:
+        """The keys of the owned slots, and those with a deadline."""
+        databases = self.databases
+        keys, expiring, only_fields = (
+            totals(each, self.importing)
+            for each in (databases.keys, databases.expiring, databases.only_fields)
+        )
+        keys[0], expiring[0] = self.key_count - keys.total(), self.expiring_count - expiring.total()
+        return {each: (count, expiring[each] - only_fields[each]) for each, count in keys.items()}
+
+    @property
+    def volatile_count(self) -> int:
+        """The number of keys that have a deadline of their own."""
+        return self.expiring_count - totals(self.databases.only_fields, self.importing).total()
+
+    @property
+    def used_bytes(self) -> int:
+        """The estimated memory that the keys take; for a disk engine, what is not on disk yet."""
+        if self.engine.on_disk:
+            return self.engine.dirty_bytes
+        if self._split_off_bytes is None:
+            outgoing = self.ownership.outgoing.values() if self.ownership is not None else ()
+            slots = [slot for each in outgoing if each.split is not None for slot in each.slots]
+            expiring, size = self.weights.of(slots)
+            self._split_off_bytes = size + self.count(slots) * KEY_BYTES + expiring * DEADLINE_BYTES
+        return self.stored_bytes - self._split_off_bytes
+
+    @property
+    def stored_bytes(self) -> int:
+        """The estimated size of the keys, the same on every engine."""
+        return self.data_bytes + self.key_count * KEY_BYTES + self.expiring_count * DEADLINE_BYTES
+
+    # ---- slots ----
+
+    def set_ownership(self, ownership: SlotOwnership) -> None:
+        """Set which slots the group owns and the migrations it takes part in."""
+        self.ownership, self._split_off_bytes = ownership, None
+        self.slots = ownership.owned
+        self.foreign = ownership.unserved
+        self.importing = ownership.importing
+        self.guarded = ownership.unserved
+        self.guarded.update((*self.transactions.locked, *self._reserved_slots, *NO_SINGLE_SLOT))
+        self.expiry_queue.pause_slots({*self.importing, *ownership.frozen, *self.transactions.locked})
+
+    def keys_locked(self, slots: Collection[int]) -> None:
+        """A transaction has locked keys of these slots, which are served."""
+        if self.guarded is None:
+            self.guarded = SlotSet(NO_SINGLE_SLOT)
+        self.guarded.update(slots)
+        self.expiry_queue.pause(slots)
+
+    def keys_unlocked(self, slots: Collection[int]) -> None:
+        """A transaction has unlocked keys of these slots; others may have locked keys there, too."""
+        locked = self.transactions.locked
+        free = [slot for slot in slots if slot not in locked]
+        self._stop_guarding(free)
+        self.expiry_queue.resume(free)
+
+    def reserve(self, reserved: Reservations | None) -> None:
+        """Replace the keys that are reserved for blocked clients."""
+        before, self.reserved = self._reserved_slots, reserved
+        self._stop_guarding([slot for slot in before - self.transactions.locked if slot not in self.foreign])
+        if reserved is not None:
+            if self.guarded is None:
+                self.guarded = SlotSet(NO_SINGLE_SLOT)
+            self.guarded.update(reserved.slots)
+
+    def is_reserved(self, keys: Iterable[bytes]) -> bool:
+        """Whether one of these keys has an element that is kept for a blocked client."""
+        return self.reserved is not None and self.reserved.holds_any(keys)
+
+    @property
+    def _reserved_slots(self) -> frozenset[int]:
+        return self.reserved.slots if self.reserved is not None else frozenset()
+
+    def _stop_guarding(self, slots: Collection[int]) -> None:
+        """These slots are served, and have no locked keys."""
+        if self.ownership is None and not self.transactions.locked and self.reserved is None:
+            self.guarded = None
+        elif self.guarded is not None:
+            self.guarded.difference_update(slots)
+            self.guarded.update(self._reserved_slots)
+
+    def is_withheld(self, slot: int, key: bytes) -> bool:
+        """Whether a key is not served, locked or reserved."""
+        return slot in self.foreign or self.transactions.locks((slot,), (key,)) or self.is_reserved((key,))
+
+    def serves(self, slot: int) -> bool:
+        """Whether commands on a slot may be executed, unless a transaction has locked their keys."""
+        return slot not in self.foreign
+
+    @property
+    def served(self) -> Sequence[int]:
+        """Owned slots that are not frozen."""
+        frozen = self.ownership.frozen if self.ownership is not None else None
+        return [slot for slot in self.slots if slot not in frozen] if frozen else self.slots
+
+    def count(self, slots: Iterable[int]) -> int:
+        """Return the number of keys in some slots."""
+        return sum(map(self.engine.slot_size, slots))
+
+    def drop_slots(self, slots: Sequence[int], known: Sequence[int] = ()) -> None:
+        """Delete all keys of owned slots at once; this cannot be undone.
+
+        `known` may give the number of keys, of keys with a deadline, and of bytes.  It is needed only while
+        `weights` are not known: if it is missing then, or its first number is wrong, the keys are counted.
+        """
+        size_of = self.engine.slot_size
+        sizes = {slot: size for slot in slots if (size := size_of(slot))}
+        nonempty, keys = list(sizes), sum(sizes.values())
+        if self.weights.known:
+            known = (keys, *self.weights.of(nonempty))
+        elif not known or known[0] != keys:
+            known = (keys, *self._weighed(slots, keys))
+        if keys <= NAMED_KEYS_MAX:
+            for slot in nonempty:
+                for key, _record in self.engine.items(slot):
+                    self._mark_key(slot, key)
+        else:
+            self.mark_modified(nonempty)
+        if self.tracker is not None:
+            for slot in nonempty:
+                self.tracker.on_slot_emptied(slot)
+        self.expiry_queue.drop_slots(slots)
+        self.engine.delete_slots(nonempty)
+        self.emptied += bool(nonempty)
+        self.databases.drop_slots(nonempty)
+        self.open_collections.clear()
+        self.key_count -= keys
+        self.expiring_count -= known[1]
+        self.data_bytes -= known[2]
+        self.weights.drop_slots(slots)
+        if not self.weights.known and not self.data_bytes:
+            self.weights = SlotWeights()
+
+    def _weighed(self, slots: Sequence[int], keys: int) -> Weight:
+        """Return how many keys of owned slots have a deadline, and the bytes of all their keys."""
+        if 2 * keys <= self.key_count:  # read the smaller part
+            return self._weigh(slots)
+        others = set(self.slots).difference(slots)
+        expiring, size = self._weigh(others)
+        return self.expiring_count - expiring, self.data_bytes - self._staged_bytes - size
+
+    def _weigh(self, slots: Iterable[int]) -> Weight:
+        expiring = size = 0
+        for slot in filter(self.engine.slot_size, slots):
+            for key, record in self.engine.items(slot):
+                expiring += record[0] == EXPIRING
+                size += len(key) + memory_bytes(record)
+        return expiring, size
+
+    @property
+    def _staged_bytes(self) -> int:
+        moves = self.ownership.incoming.values() if self.ownership is not None else ()
+        return sum(size for move in moves for _, size in move.counts.values())
+
+    def mark_modified(self, slots: Collection[int]) -> None:
+        """Record that the entry being applied may have changed any key of these slots."""
+        modified, index = self.open_modified(), self.index
+        for slot in slots:
+            modified[slot] = index
+        self.recent_writes.put_slots(slots, index)
+
+    def _mark_key(self, slot: int, key: bytes) -> None:
+        """Record that the entry being applied has changed a key."""
+        self.open_modified()[slot] = self.index
+        self.recent_writes.current.put(key, self.index)
+
+    # ---- keys ----
+
+    def find(self, slot: int, key: bytes) -> bytes | None:
+        """Return the record of a key, None if it does not exist; raises ExpiredKeyError in a read."""
+        record = self.engine.get(slot, key)
+        if record is None or record[0] != EXPIRING:
+            return record
+        deadline_ms = int.from_bytes(record[1:BODY_AT], "big")
+        if deadline_ms > self.now_ms or (deadline_ms := next_expiry_of(record)) > self.now_ms:
+            return record
+        if not self.writing:
+            raise ExpiredKeyError(deadline_ms)
+        if self._has_expired(record):
+            self.remove(slot, key)
+            return None
+        self.expire_fields(slot, key, record, EXPIRE_FIELDS_PER_COMMAND)
+        return self.engine.get(slot, key)
+
+    def load_keys(self, keys: Sequence[bytes]) -> None:
+        """A read is about to look up these keys: on disk, that is one batch, and one NotCachedError."""
+        engine = self.engine
+        if is_durable(engine) and engine.reader.refuses_waits:
+            engine.load_keys(slots_of_keys(keys), list(keys))
+
+    def read_slice(self, read: Callable[[], T]) -> T | None:
+        """Make the reads for a slice of a long read; None: they wait for the disk, and the slice is empty."""
+        engine = self.engine
+        return engine.reader.read_or_postpone(read) if is_durable(engine) else read()
+
+    def is_expired(self, slot: int, key: bytes, now_ms: int) -> bool:
+        """Whether a read of a key at that time needs an entry first, as it or a field has expired."""
+        record = self.engine.get(slot, key)
+        return record is not None and next_expiry_of(record) <= now_ms
+
+    def is_alive(self, slot: int, key: bytes, record: bytes, now_ms: int) -> bool:
+        """Whether a stored key lasts beyond a time; for listings, which need no entry to leave one out."""
+        if next_expiry_of(record) > now_ms:
+            return True
+        if (deadline_ms := deadline_of(record)) is not None and deadline_ms <= now_ms:
+            return False
+        return Keyspace.open_expiring_hash(self, slot, key, HASH, record).has_fields_at(now_ms)
+
+    def _has_expired(self, record: bytes) -> bool:
+        return (deadline_ms := deadline_of(record)) is not None and deadline_ms <= self.now_ms
+
+    def put(self, slot: int, key: bytes, record: bytes) -> None:
+        """Store a record; if its deadline has passed, delete the key."""
+        if record[0] == EXPIRING:
+            if int.from_bytes(record[1:BODY_AT], "big") <= self.now_ms and self._has_expired(record):
+                self.remove(slot, key)
+            else:
+                self.journal.append((slot, key, self._swap(slot, key, record)))
+            return
+        old = self.engine.put(slot, key, record)  # as `_swap`, but for records without a deadline
+        self.journal.append((slot, key, old))
+        if old is None:
+            self.key_count += 1
+            self.count_bytes(slot, len(key) + memory_bytes(record))
+            if key.startswith(MARK):
+                self.databases.add(slot, key, 1, 0)
+        else:
+            self._replaced(slot, key, old, record)
+
+    def note_members(self, slot: int, key: bytes, record: bytes) -> None:
+        """Note that members of a collection have changed, and its record has not."""
+        self.journal.append((slot, key, record))
+
+    def put_collection(self, slot: int, key: bytes, record: bytes, old: bytes, grown: int) -> None:
+        """Store the changed record of a collection that keeps its id and deadline; cheaper than `put`.
+
+        `old` is the record that it replaces, `grown` the difference in memory.
+        """
+        self.engine.replace(slot, key, record)
+        self.journal.append((slot, key, old))
+        self.count_bytes(slot, grown)
+
+    def count_bytes(self, slot: int, change: int) -> None:
+        """The keys of a slot take so many bytes more."""
+        self.data_bytes += change
+        self.weights.sizes[slot] += change
+
+    def put_all(self, slots: Iterable[int], keys: Iterable[bytes], records: Iterable[bytes]) -> None:
+        """Store strings without deadlines; cheaper than many calls of `put`."""
+        put, note = self.engine.put, self.journal.append
+        made = 0
+        for slot, key, record in zip(slots, keys, records, strict=True):
+            old = put(slot, key, record)
+            note((slot, key, old))
+            if old is None:
+                made += 1
+                self.count_bytes(slot, len(key) + len(record))
+                if key.startswith(MARK):
+                    self.databases.add(slot, key, 1, 0)
+            elif old[0] == STRING:
+                self.count_bytes(slot, len(record) - len(old))
+            else:
+                self._replaced(slot, key, old, record)
+        self.key_count += made
+
+    def remove(self, slot: int, key: bytes) -> bool:
+        """Delete a key; return whether it was stored, expired or not."""
+        old = self._drop(slot, key)
+        if old is None:
+            return False
+        self.journal.append((slot, key, old))
+        return True
+
+    def open_modified(self) -> SlotNumbers:
+        """Return `modified` for writing; it is allocated at a group's first write."""
+        if self.modified is None:
+            self.modified = SlotNumbers()
+        return self.modified
+
+    def modified_slots(self) -> dict[int, int]:
+        """Return `modified` of the slots that were changed, in their order."""
+        return self.modified.nonzero() if self.modified is not None else {}
+
+    def raise_precision(self, precision: Precision) -> None:
+        """Tell written keys apart better from now on; earlier entries may have changed any key of a slot."""
+        last = max(self.modified_slots().values(), default=0)
+        is_release_0_2 = precision is Precision.BUCKET
+        self.recent_writes = RecentWrites(precision, self.index if last and is_release_0_2 else last)
+        if precision is Precision.KEY and self.ownership is not None:
+            # `commit_unseen` has marked nothing so far, and a migration may be resumed from before now.
+            for migration in self.ownership.outgoing.values():
+                for slot in migration.slots:
+                    self.open_modified()[slot] = self.index
+
+    def has_changed(self, slot: int, key: bytes, index: int) -> bool:
+        """Whether an entry after `index` has changed a key; `recent_writes` says when a yes may be wrong."""
+        modified = self.modified
+        return (
+            modified is not None
+            and modified[slot] > index
+            and self.recent_writes.has_changed(slot, key, index)
+        )
+
+    def notify(self, event: bytes, key: bytes) -> None:
+        """Add an event to those that follow from what the command writes."""
+        if self.changes is not None:
+            self.changes.noted.append((event, key))
+
+    def notify_flush(self) -> None:
+        """Let listeners take all keys for changed."""
+        if self.changes is not None:
+            self.changes.on_flush()
+
+    def commit_command(self, name: bytes = b"", words: Sequence[bytes] = ()) -> None:
+        """End a command: keep what it has written."""
+        if self.changes is not None:
+            self.changes.on_commit(name, words)
+        if self.tracker is not None:
+            self.tracker.on_write(self.journal)
+        for reader in self.readers:
+            reader.on_write(self.journal)
+        modified, written, index = self.open_modified(), self.recent_writes.current, self.index
+        for target, key, old in self.journal:
+            if type(target) is int:  # each changed collection has such an entry for its key
+                modified[target] = index
+                written.put(key, index)
+                if old and old[0] == EXPIRING and self.counts_expired:
+                    is_due = int.from_bytes(old[1:BODY_AT], "big") <= self.now_ms
+                    self.expired_keys += is_due and self._has_expired(old)
+        self.journal.clear()
+
+    def commit_unseen(self) -> None:
+        """Keep what a command has written, which no other command can see: WATCH does not count it."""
+        if self.tracker is not None:
+            self.tracker.on_write(self.journal)
+        # A migration that is resumed must know that the slot has changed.
+        is_migrating = self.ownership is not None and self.ownership.outgoing
+        if is_migrating and self.recent_writes.precision is Precision.KEY:
+            for target, _key, _old in self.journal:
+                if type(target) is int:
+                    self.open_modified()[target] = self.index
+        self.journal.clear()
+
+    def undo_command(self) -> None:
+        """End a command: undo what it has written."""
+        if self.changes is not None:
+            self.changes.noted.clear()
+        self.dropped.clear()
+        self.open_collections.clear()
+        for target, name, old in reversed(self.journal):
+            if type(name) is list:
+                if old is None:
+                    target.delete_many(name)
+                else:
+                    target.store_many(name, old)
+            elif type(target) is not int:
+                if old is None:
+                    target.delete(name)
+                else:
+                    target.put(name, old)
+            elif old is None:
+                self._drop(target, name)
+            else:
+                self._swap(target, name, old)
+        self.journal.clear()
+        self.free_dropped()
+
+    def free_dropped(self) -> None:
+        """Delete the members of collections that no record refers to any more."""
+        for slot, number in self.dropped:
+            self.engine.drop_members(slot, number)
+            if self.tracker is not None:
+                self.tracker.on_collection_dropped(slot, number)
+        self.dropped.clear()
+
+    def clear(self, slots: Sequence[int] | None = None) -> None:
+        """Delete all keys, or those of some slots; as this cannot be undone, a command does it last."""
+        self.free_dropped()
+        self.notify_flush()
+        self.drop_slots(self.served if slots is None else slots)
+        self.journal.clear()
+
+    def new_collection(self) -> int:
+        """Return a collection id that the group has never used."""
+        self.collections_made += 1
+        return self.collections_made
+
+    def filled(self, members: MemberMap, size: int) -> None:
+        """Note that all members of a new collection were stored together.
+
+        They are not in the journal.  The record of the collection must be stored next: when that is undone,
+        its members are dropped with it.
+        """
+        if self.tracker is not None:
+            self.tracker.on_collection_replaced(members.slot, members.id, size)
+
+    def rename(self, slot: int, key: bytes, to_slot: int, to_key: bytes) -> None:
+        """Move a key and its collection to another name; this cannot be undone."""
+        record = self._drop(slot, key)
+        assert record is not None
+        self.journal.append((slot, key, record))
+        number = collection_id(record)
+        if number:
+            self.dropped.pop()
+            if to_slot != slot:  # the engine stores members by slot and id
+                new_number = self.new_collection()
+                if self._copy_lazily(slot, record, to_slot, new_number):
+                    self.engine.drop_members(slot, number)
+                else:
+                    self.engine.move_members(slot, number, to_slot, new_number)
+                record = with_id(record, new_number)
+                if self.tracker is not None:
+                    self.tracker.on_collection_dropped(slot, number)
+                number = new_number
+            if self.tracker is not None:
+                self.tracker.on_collection_replaced(to_slot, number, collection_size(record)[0])
+        self.put(to_slot, to_key, record)
+
+    def rename_all(self, slot: int, names: Mapping[bytes, bytes]) -> None:
+        """Rename keys of a slot at once, each to a name that is free then; this cannot be undone."""
+        records = {key: record for key in names if (record := self.find(slot, key)) is not None}
+        dropped = len(self.dropped)
+        for key in records:
+            self.remove(slot, key)
+        del self.dropped[dropped:]
+        for key, record in records.items():
+            if self.tracker is not None and (number := collection_id(record)):
+                self.tracker.on_collection_replaced(slot, number, collection_size(record)[0])
+            self.put(slot, names[key], record)
+
+    def release(self, slot: int, key: bytes) -> None:
+        """Delete a key whose collection another key of the same slot has now."""
+        record = self._drop(slot, key)
+        assert record is not None
+        self.journal.append((slot, key, record))
+        self.dropped.pop()
+
+    def copy(self, slot: int, key: bytes, to_slot: int, to_key: bytes) -> None:
+        """Copy a key and its collection to another name."""
+        record = self.engine.get(slot, key)
+        assert record is not None
+        number = collection_id(record)
+        if number:
+            new_number = self.new_collection()
+            self.count_copy(record)
+            target = self.engine.members(to_slot, new_number)
+            if not self._copy_lazily(slot, record, to_slot, new_number):
+                target.copy_from(self.engine.members(slot, number))
+            record = with_id(record, new_number)
+            self.filled(target, collection_size(record)[0])
+        self.put(to_slot, to_key, record)
+
+    def count_copy(self, record: bytes) -> None:
+        """Ask the budget for a copy of a collection.  Only an overlay has to read its members."""
+        self.budget.visit(collection_size(record)[0])
+        if isinstance(self.engine, OverlayEngine):
+            self.budget.build(memory_bytes(record))
+
+    def _copy_lazily(self, slot: int, record: bytes, to_slot: int, to_number: int) -> bool:
+        engine, size = self.engine, memory_bytes(record)
+        return is_durable(engine) and engine.copy_lazily(
+            slot, collection_id(record), to_slot, to_number, size
+        )
+
+    def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """Store members from a snapshot; the record of their collection counts them."""
+        self.engine.load_members(slot, number, names, values)
+
+    def lazy_free(self) -> bool:
+        """Do a part of the deferred work; return whether there is more."""
+        more = self.expiry_queue.lazy_free()
+        return self.engine.lazy_free() or more
+
+    def load(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """Store new keys from a snapshot, even if they have expired."""
+        self.engine.load(slot, keys, records)
+        is_owned = slot not in self.importing
+        self.key_count += len(keys) * is_owned
+        if STRINGS.issuperset(map(itemgetter(0), records)):  # no members and no deadlines
+            self.count_bytes(slot, sum(map(len, keys)) + sum(map(len, records)))
+            return
+        self.count_bytes(slot, sum(map(len, keys)) + sum(map(memory_bytes, records)))
+        expiring = [
+            (int.from_bytes(record[1:BODY_AT], "big"), slot, key)
+            for key, record in zip(keys, records, strict=True)
+            if record[0] == EXPIRING
+        ]
+        if expiring:
+            self.expiring_count += len(expiring) * is_owned
+            self.weights.add(slot, len(expiring), 0)
+            self.expiry_queue.load(expiring)
+
+    def expire_all(self) -> None:
+        """Remove all expired keys, before a command that looks at many keys."""
+        first = self.expiry_queue.first(self.now_ms)
+        while first is not None and first[0] <= self.now_ms:
+            if not self.writing:
+                raise ExpiredKeyError(first[0])
+            if self._expire_due_fields(first[1], first[2], EXPIRE_FIELDS_PER_COMMAND) is None:
+                self.remove(first[1], first[2])
+            first = self.expiry_queue.first(self.now_ms)
+
+    def expire_due(self, cutoff_ms: int, limit: int) -> int:
+        """Delete keys and fields whose deadline is not after `cutoff_ms`, the earliest first.
+
+        Returns the work done, at most about `limit`: one for each key, and for each hash and field.  Called
+        for an entry of its own, never while a command runs.
+        """
+        assert not self.journal
+        work = 0
+        self.now_ms = cutoff_ms
+        self.open_modified()
+        is_observed = self.tracker is not None or self.changes is not None or self.readers
+        if isinstance(self.engine, NativeHashEngine) and not is_observed:
+            work = self.engine.expire_due(self, cutoff_ms, limit, MEMBER_BYTES)
+            self.expired_keys += work
+        while work < limit:
+            first = self.expiry_queue.first(cutoff_ms)
+            if first is None or first[0] > cutoff_ms:
+                break
+            fields = self._expire_due_fields(first[1], first[2], limit - work)
+            if fields is None:
+                self.discard(first[1], first[2], b"expired")
+                self.expired_keys += 1
+            work += 1 + (fields or 0)
+        self.free_dropped()
+        return work
+
+    def _expire_due_fields(self, slot: int, key: bytes, limit: int) -> int | None:
+        """Do what `expire_fields` does for a key that is due; None: the key itself has expired."""
+        record = self.engine.get(slot, key) if self.databases.with_fields else None
+        if record is None or self._has_expired(record):
+            return None
+        return self.expire_fields(slot, key, record, limit)
+
+    def expire_fields(self, slot: int, key: bytes, record: bytes, limit: int) -> int:
+        """Hide the expired fields of a hash, which has some, and remove about `limit`; return how many.
+
+        The current command must not have written the key, and has to open the hash again.
+        """
+        of_command = self.journal, self.dropped
+        self.journal, self.dropped = [], []
+        try:
+            opened = Keyspace.open_expiring_hash(self, slot, key, HASH, record)
+            fields = opened.remove_expired(self.now_ms, limit)
+            is_deleted = self.engine.get(slot, key) is None
+            for reader in self.readers:
+                reader.on_write(self.journal)
+            if self.tracker is not None and is_deleted:
+                self.tracker.on_key_deleted(slot, key)
+            elif self.tracker is not None:
+                self.tracker.on_fields_expired(slot, key, fields, self.journal)
+            if self.changes is not None:
+                self.changes.on_fields_expired(key, is_deleted=is_deleted)
+            self._mark_key(slot, key)
+            self.free_dropped()
+        finally:
+            self.journal, self.dropped = of_command
+        return len(fields)
+
+    def discard(self, slot: int, key: bytes, event: bytes) -> None:
+        """Delete an existing key outside of any command; `free_dropped` must follow."""
+        old = self._drop(slot, key)
+        for reader in self.readers:
+            reader.on_write([(slot, key, old)])
+        if self.tracker is not None:
+            self.tracker.on_key_deleted(slot, key)
+        if self.changes is not None:
+            self.changes.on_removed(event, key)
+        self._mark_key(slot, key)
+
+    def next_deadline_ms(self) -> int | None:
+        """Return the earliest deadline, None if no key expires."""
+        first = self.expiry_queue.first()
+        return first[0] if first is not None else None
+
+    def nonempty_slots(self) -> Iterator[tuple[int, int]]:
+        """Return the owned slots that have keys, ascending, with their number of keys."""
+        size = self.engine.slot_size
+        return ((slot, count) for slot in self.slots if (count := size(slot)))
+
+    def _swap(self, slot: int, key: bytes, record: bytes) -> bytes | None:
+        old = self.engine.put(slot, key, record)
+        if old is None:
+            self.key_count += 1
+            self.count_bytes(slot, len(key) + memory_bytes(record))
+            if key.startswith(MARK):
+                self.databases.add(slot, key, 1, 0)
+        else:
+            self._replaced(slot, key, old, record)
+        if record[0] == EXPIRING:
+            self.expiring_count += 1
+            self.weights.expiring[slot] += 1
+            if key.startswith(MARK):
+                self.databases.add(slot, key, 0, 1)
+            if record[BODY_AT] in EXPIRING_HASHES:
+                self.databases.add_hash(slot, key, record, 1)
+            self.expiry_queue.add(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
+        return old
+
+    def _drop(self, slot: int, key: bytes) -> bytes | None:
+        old = self.engine.delete(slot, key)
+        if old is not None:
+            self.key_count -= 1
+            if key.startswith(MARK):
+                self.databases.add(slot, key, -1, 0)
+            self.count_bytes(slot, -len(key) - memory_bytes(old))
+            if old[0] == EXPIRING:
+                self._forget_deadline(slot, key, old)
+            number = collection_id(old)
+            if number:
+                self.dropped.append((slot, number))
+        return old
+
+    def _forget_deadline(self, slot: int, key: bytes, record: bytes) -> None:
+        self.expiring_count -= 1
+        self.weights.expiring[slot] -= 1
+        if key.startswith(MARK):
+            self.databases.add(slot, key, 0, -1)
+        if record[BODY_AT] in EXPIRING_HASHES:
+            self.databases.add_hash(slot, key, record, -1)
+        self.expiry_queue.discard(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
+
+    def _replaced(self, slot: int, key: bytes, old: bytes, record: bytes) -> None:
+        """Update the counts after a record has replaced another one."""
+        self.count_bytes(slot, memory_bytes(record) - memory_bytes(old))
+        if old[0] == EXPIRING:
+            self._forget_deadline(slot, key, old)
+        number = collection_id(old)
+        if number and number != collection_id(record):
+            self.dropped.append((slot, number))
+
+    def _is_current(self, deadline_ms: int, slot: int, key: bytes) -> bool:
+        record = self.engine.get(slot, key)
+        return record is not None and due_of(record) == deadline_ms
+
+    def _count(self) -> None:
+        self.key_count = self.expiring_count = self.data_bytes = 0
+        for slot in self.slots:
+            for key, record in self.engine.items(slot):
+                self.key_count += 1
+                self.count_bytes(slot, len(key) + memory_bytes(record))
+                deadline_ms = due_of(record)
+                self.databases.add(slot, key, 1, deadline_ms is not None)
+                if has_expiring_fields(record):
+                    self.databases.add_hash(slot, key, record, 1)
+                if deadline_ms is not None:
+                    self.expiring_count += 1
+                    self.weights.add(slot, 1, 0)
+                    self.expiry_queue.add(deadline_ms, slot, key)

@@ -1,0 +1,100 @@
+"""The file system interface of the engines' directories, which the simulator replaces.
+
+It widens that of the log by what concerns whole directories, and by access that leaves the page cache to the
+clients.  All methods raise OSError.
+"""
+
+from __future__ import annotations
+
+import errno
+import mmap
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Protocol
+
+from redraft.storage.wal.file_system import FileSystem, OsFileSystem
+
+BLOCK_BYTES: Final = 4096
+"""O_DIRECT wants offsets and lengths that are multiples of this."""
+
+
+class FileTree(FileSystem, Protocol):
+    """A file system with directories in directories."""
+
+    def children(self, directory: Path) -> list[str]:
+        """Return the names of the files and directories in a directory, sorted; none if it is missing."""
+
+    def make_tree(self, directory: Path) -> None:
+        """Create a directory and its parents where they are missing, not durably."""
+
+    def move_tree(self, old: Path, new: Path) -> None:
+        """Rename a directory atomically; it is durable when the new parent is synced."""
+
+    def remove_tree(self, directory: Path) -> None:
+        """Remove a directory with all in it, if it exists; not atomically."""
+
+    def read_uncached(self, path: Path, length: int, offset: int) -> bytes:
+        """Read from a file, adding nothing to the page cache.  For one thread at a time."""
+
+    def uncache(self, fd: int) -> None:
+        """Drop the synced pages of a file from the page cache."""
+
+
+class OsFileTree(OsFileSystem):
+    """The operating system's.  Implements `FileTree`."""
+
+    _buffer: mmap.mmap | None = None
+    """Aligned, as O_DIRECT needs it."""
+
+    def children(self, directory: Path) -> list[str]:
+        """See `FileTree.children`."""
+        try:
+            return self.names(directory)
+        except FileNotFoundError:
+            return []
+
+    def make_tree(self, directory: Path) -> None:
+        """See `FileTree.make_tree`."""
+        directory.mkdir(parents=True, exist_ok=True)
+
+    def move_tree(self, old: Path, new: Path) -> None:
+        """See `FileTree.move_tree`."""
+        old.rename(new)
+
+    def remove_tree(self, directory: Path) -> None:
+        """See `FileTree.remove_tree`."""
+        with suppress(FileNotFoundError):
+            shutil.rmtree(directory)
+
+    def read_uncached(self, path: Path, length: int, offset: int) -> bytes:
+        """See `FileTree.read_uncached`.  O_DIRECT also leaves the pages that clients use where they are."""
+        try:
+            return self._read_direct(path, length, offset)
+        except OSError as error:
+            if error.errno != errno.EINVAL:  # of a file system without O_DIRECT
+                raise
+        fd = self.open(path)
+        try:
+            data = self.read(fd, length, offset)
+            os.posix_fadvise(fd, offset, length, os.POSIX_FADV_DONTNEED)
+        finally:
+            os.close(fd)
+        return data
+
+    def _read_direct(self, path: Path, length: int, offset: int) -> bytes:
+        skipped = offset % BLOCK_BYTES
+        room = -(-(skipped + length) // BLOCK_BYTES) * BLOCK_BYTES
+        if self._buffer is None or len(self._buffer) < room:
+            self._buffer = mmap.mmap(-1, room, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+        fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
+        try:
+            count = os.preadv(fd, [memoryview(self._buffer)[:room]], offset - skipped)
+        finally:
+            os.close(fd)
+        return self._buffer[skipped : min(count, skipped + length)]
+
+    def uncache(self, fd: int) -> None:
+        """See `FileTree.uncache`."""
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)

@@ -1,0 +1,8 @@
+"""The write-ahead log of a node, shared by all its groups: segments, recovery and garbage collection."""
+
+from redraft.storage.wal.file_system import FileSystem, OsFileSystem
+from redraft.storage.wal.group_log import GroupLog
+from redraft.storage.wal.options import WalOptions
+from redraft.storage.wal.write_ahead_log import WriteAheadLog
+
+__all__ = ["FileSystem", "GroupLog", "OsFileSystem", "WalOptions", "WriteAheadLog"]

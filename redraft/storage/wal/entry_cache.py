@@ -1,0 +1,99 @@
+"""Limits the memory for cached log entries, across all groups.
+
+The oldest entries are evicted first, whatever group they belong to.  An entry can be evicted only when it is
+durable, because until then it cannot be read from disk.  So entries in flight may exceed the limit; their
+number is limited elsewhere.
+
+A compaction may discard a hundred thousand entries at once.  Freeing them all would cause a noticeable pause,
+so they are kept here and freed gradually (`free_discarded`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+from redraft.raft.entry import Entry
+
+if TYPE_CHECKING:
+    from redraft.storage.wal.group_log import GroupLog
+
+ENTRY_OVERHEAD_BYTES = 200
+"""Memory for an entry in addition to its data: the struct, its numbers, the header of the bytes object."""
+
+
+APPENDS_MAX = 1 << 15
+"""Limit of recorded appends.  Above it the oldest entries are evicted, however few bytes are cached.
+
+Most of these appends may be compacted already: they are recorded until the oldest one, perhaps of an idle
+group, is evicted.
+"""
+
+
+class EntryCache:
+    """Counts the cached entries of all groups and tells the groups what to evict.
+
+    Appends are recorded in three parallel queues instead of one with objects, because Python's garbage
+    collector scans every object that can refer to others, and stops the process meanwhile.
+    """
+
+    __slots__ = ("_discarded", "_last_indexes", "_limit", "_logs", "_sequences", "bytes", "next_sequence")
+
+    def __init__(self, limit: int, next_sequence: int) -> None:
+        self.bytes = 0
+        self.next_sequence = next_sequence  # of the pending batch
+        self._limit = limit
+        self._logs: deque[GroupLog] = deque()
+        self._last_indexes: deque[int] = deque()
+        """Index of the last entry of each append."""
+        self._sequences: deque[int] = deque()
+        """Sequence of the batch that contains each append."""
+        self._discarded: list[list[Entry]] = []
+
+    def limit(self, bytes_max: int) -> None:
+        """Set the limit for the next `evict`."""
+        self._limit = bytes_max
+
+    @staticmethod
+    def cost(count: int, data_bytes: int) -> int:
+        """Memory for `count` entries with `data_bytes` of data."""
+        return data_bytes + count * ENTRY_OVERHEAD_BYTES
+
+    def appended(self, log: GroupLog, index: int, count: int, data_bytes: int) -> None:
+        """Record appended entries, the last one at `index`."""
+        self.bytes += data_bytes + count * ENTRY_OVERHEAD_BYTES
+        self._logs.append(log)
+        self._last_indexes.append(index)
+        self._sequences.append(self.next_sequence)
+
+    def truncated(self, log: GroupLog, index: int, count: int, data_bytes: int) -> None:
+        """Subtract entries truncated from `index` on.  New ones at these indexes are durable later."""
+        self.bytes -= self.cost(count, data_bytes)
+        appends = zip(self._logs, self._last_indexes, strict=True)
+        self._last_indexes = deque(
+            [index - 1 if of is log and last >= index else last for of, last in appends]
+        )
+
+    def discard(self, entries: list[Entry], count: int, data_bytes: int) -> None:
+        """Subtract `count` entries that a compaction discards, and keep them for `free_discarded`."""
+        self.bytes -= self.cost(count, data_bytes)
+        self._discarded.append(entries)
+
+    def free_discarded(self, count: int) -> None:
+        """Free up to `count` discarded entries."""
+        discarded = self._discarded
+        while discarded and count > 0:
+            taken = min(count, len(discarded[-1]))
+            del discarded[-1][-taken:]
+            count -= taken
+            if not discarded[-1]:
+                discarded.pop()
+
+    def evict(self, durable: int) -> None:
+        """Evict the oldest durable entries while the limits are exceeded."""
+        logs, sequences = self._logs, self._sequences
+        while logs and (self.bytes > self._limit or len(logs) > APPENDS_MAX):
+            if sequences[0] > durable:
+                break
+            sequences.popleft()
+            self.bytes -= logs.popleft().evict(self._last_indexes.popleft())

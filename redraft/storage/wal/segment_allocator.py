@@ -1,0 +1,200 @@
+"""Creates the next segment and removes old ones in the background, so that no write waits for it.
+
+There is at most one spare segment.  While there is no space for it, or too few open files or memory, `full`
+is set, and creation is retried every `retry_s`, and after space was freed.  Any other error is final
+(`failure`).  The eventfd signals each result.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from redraft.storage.wal.file_system import EXHAUSTED, FileSystem
+from redraft.storage.wal.segment_format import (
+    DATA_START,
+    SegmentHeader,
+    create_segment,
+    fill_segment,
+    publish_segment,
+)
+
+log = logging.getLogger("redraft.wal")
+
+UNFILLED_FREE_SEGMENTS_MIN = 16
+"""With less free space every segment is filled: the first write to a block may need room for metadata."""
+
+
+class Spare(NamedTuple):
+    """A segment that is ready for use: open, all zeros and durable."""
+
+    header: SegmentHeader
+    fd: int
+    size: int
+    is_filled: bool
+
+
+class SegmentAllocator:
+    """Call `request`, wait until `spare` is set, then call `take`.  Use it from one thread."""
+
+    def __init__(
+        self, files: FileSystem, directory: Path, event_fd: int, *, retry_s: float, threaded: bool
+    ) -> None:
+        self.spare: Spare | None = None
+        self.full = False
+        self.failure: OSError | None = None
+        self._files = files
+        self._directory = directory
+        self._event_fd = event_fd
+        self._retry_s = retry_s
+        self._requested: tuple[SegmentHeader, int, bool] | None = None
+        self._to_fill: Spare | None = None
+        self._removals: deque[Callable[[], None]] = deque()
+        self._changed = threading.Condition()
+        self._stopping = False
+        self._delayed = False  # a removal failed and is to be tried again
+        self._thread = (
+            threading.Thread(target=self._run, name="redraft-segment", daemon=True) if threaded else None
+        )
+        if self._thread is not None:
+            self._thread.start()
+
+    def request(self, header: SegmentHeader, size: int, *, fill: bool) -> None:
+        """Request the next segment; `header.number` follows the last one taken."""
+        assert self.spare is None
+        assert self._requested is None
+        with self._changed:
+            self._requested = (header, size, fill)
+            self._changed.notify()
+
+    def fill_spare(self) -> None:
+        """Fill the spare segment after all; `spare` is None until that is done."""
+        with self._changed:
+            self._to_fill = self.take()
+            self._changed.notify()
+
+    def enlarge_spare(self, size: int, *, leave: int = 0) -> bool:
+        """Preallocate the spare segment up to `size` at once, if `leave` bytes of the disk remain free."""
+        spare, size = self.spare, size + -size % 4096
+        assert spare is not None
+        try:
+            if self._files.free_bytes(self._directory) < size - spare.size + leave:
+                return False
+            self._files.reserve(spare.fd, size)
+        except OSError:  # of a failing disk the writer will say more
+            return False
+        self.spare = spare._replace(size=size, is_filled=False)
+        return True
+
+    def replace_spare(self, size: int) -> None:
+        """Create the spare segment again with another size; `spare` is None until that is done."""
+        spare = self.take()
+        assert spare is not None
+        self._files.close(spare.fd)
+        self.request(spare.header, size, fill=True)
+
+    def remove(self, path: Path) -> None:
+        """Remove a segment that the log no longer needs."""
+        self._free(lambda: self._files.remove(path))
+
+    def truncate(self, path: Path, size: int) -> None:
+        """Truncate a full segment to its used size."""
+        self._free(lambda: self._files.truncate(path, size))
+
+    def take(self) -> Spare | None:
+        """Return the spare segment if it is ready.  The caller then owns it."""
+        spare, self.spare = self.spare, None
+        return spare
+
+    def step(self) -> None:
+        """Do all pending removals, and try once to create the requested segment."""
+        self._delayed = False
+        while self._removals and self.failure is None:
+            try:
+                self._removals[0]()
+            except OSError as error:
+                if error.errno in EXHAUSTED:
+                    self._delayed = True
+                    break
+                self.failure = error
+                os.eventfd_write(self._event_fd, 1)
+            else:
+                self._removals.popleft()
+        if self._to_fill is not None and self.failure is None:
+            self._fill(self._to_fill)
+        requested = self._requested
+        if requested is None or self.failure is not None:
+            return
+        try:
+            spare = self._create(*requested)
+        except OSError as error:
+            if error.errno in EXHAUSTED:
+                if not self.full:
+                    log.warning("the next log segment can't be created yet: %s", error.strerror)
+                self.full = True
+            else:
+                self.failure = error
+        else:
+            self.full = False
+            self._requested = None
+            self.spare = spare
+        os.eventfd_write(self._event_fd, 1)
+
+    def _create(self, header: SegmentHeader, size: int, fill: bool) -> Spare:
+        fill = fill or self._files.free_bytes(self._directory) < UNFILLED_FREE_SEGMENTS_MIN * size
+        fd = create_segment(self._files, self._directory, header, size, fill=fill)
+        try:
+            publish_segment(self._files, self._directory, header.number)
+        except OSError:
+            self._files.close(fd)
+            raise
+        return Spare(header, fd, size, fill)
+
+    def _fill(self, spare: Spare) -> None:
+        try:
+            fill_segment(self._files, spare.fd, DATA_START, spare.size)
+        except OSError as error:
+            if error.errno not in EXHAUSTED:  # else it is still all zeros, and only slower
+                self.failure = error
+        if self.failure is None:
+            self._to_fill = None
+            self.spare = spare._replace(is_filled=True)
+        os.eventfd_write(self._event_fd, 1)
+
+    def stop(self) -> None:
+        """Stop the thread and close an unused spare segment, which the next recovery removes."""
+        with self._changed:
+            self._stopping = True
+            self._changed.notify()
+        if self._thread is not None:
+            self._thread.join()
+        spare = self.take() or self._to_fill
+        if spare is not None:
+            self._files.close(spare.fd)
+
+    def _free(self, job: Callable[[], None]) -> None:
+        with self._changed:
+            self._removals.append(job)
+            self._changed.notify()
+
+    @property
+    def _idle(self) -> bool:
+        return self.failure is not None or not (self._requested or self._to_fill or self._removals)
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                while not self._stopping and self._idle:
+                    self._changed.wait()
+                if self._stopping:
+                    return
+            self.step()
+            with self._changed:
+                waits = self._delayed or (self.full and not self._removals)
+                if waits and not self._stopping:
+                    self._changed.wait(self._retry_s)

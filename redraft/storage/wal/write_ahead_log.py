@@ -1,0 +1,483 @@
+"""The write-ahead log of a node: entries, terms and votes of all groups, in one sequence of segments.
+
+Use it from one thread.  `GroupLog.append` and `GroupLog.save` add records to the pending batch.  `flush`
+passes the batch to the writer and returns its sequence number.  When `fileno` becomes readable,
+`take_durable` returns the last durable sequence number.  Only `open`, `sync` and `close` wait for the disk.
+
+Invariants:
+- Sequence numbers have no gaps.  A batch is written once, right after the batch before it.
+- Batches are written to preallocated space, which is all zeros, unless one is larger than a segment of
+  full size, or than the first segment after a start.  A small spare segment is enlarged for a large batch.
+- Everything that is not durable is in memory, and is never reported as durable.
+- After a failed write or fdatasync nothing more is written: StorageFailedError stops the node.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+from collections import deque
+from pathlib import Path
+from typing import NamedTuple
+
+from redraft.accel.record import BATCH_HEADER_BYTES
+from redraft.base.errors import DirectoryError, StorageFailedError
+from redraft.base.histogram import Histogram
+from redraft.storage.wal.entry_cache import EntryCache
+from redraft.storage.wal.file_system import FileSystem, OsFileSystem
+from redraft.storage.wal.garbage_collector import GarbageCollector
+from redraft.storage.wal.group_log import GroupLog
+from redraft.storage.wal.options import WalOptions
+from redraft.storage.wal.pending_batch import PendingBatch, encode_batch
+from redraft.storage.wal.recovery import Recovery
+from redraft.storage.wal.segment_allocator import SegmentAllocator
+from redraft.storage.wal.segment_format import DATA_START, SUFFIX, SegmentHeader, segment_name
+from redraft.storage.wal.segment_index import Segment, SegmentIndex
+
+RECORD_ROOM_BYTES = 256
+"""Space for an entry in addition to its data, used by has_room: its header, a batch header, padding."""
+COLLECT_BYTES = 1 << 20
+"""Limit of what one step of the garbage collection copies, unless a single entry is larger."""
+FREED_ENTRIES_MAX = 2_000
+"""Discarded entries that are freed from memory in one step."""
+SEAL_IDLE_MS = 200.0
+"""After this long without a write, `seal` records that the whole log is durable."""
+UNUSED_PART = 64
+"""A full segment is truncated to its used size if more than one of so many parts of it is unused."""
+
+
+class _FullSegment(NamedTuple):
+    """A full segment whose last batches may not be durable yet."""
+
+    sequence: int  # of its last batch
+    fd: int
+    segment: Segment
+    used: int  # offset after its last batch
+
+
+class WriteAheadLog:
+    """The log; created by `WriteAheadLog.open`."""
+
+    def __init__(self, directory: Path, options: WalOptions, files: FileSystem) -> None:
+        self._directory = directory
+        self._options = options
+        self._files = files
+        self._groups: dict[int, GroupLog] = {}
+        self._segments = SegmentIndex(files, directory)
+        self._batch = PendingBatch(0, self._submit_pending)
+        self._cache = EntryCache(options.cache_bytes, 1)
+        self._waiting: deque[tuple[int, bytearray]] = (
+            deque()
+        )  # (address, batch) that wait for the next segment
+        self._waiting_bytes = 0
+        self._full_segments: deque[_FullSegment] = deque()
+        self._durable = 0
+        self._failure: StorageFailedError | None = None
+        self._closed = False
+        recovery = Recovery(files, directory, options, self._segments)
+        recovered = recovery.run()
+        for group, replayed in recovered.groups.items():
+            self.group(group).load(replayed)
+        self._log_id = recovered.header.log_id
+        self._fd = recovered.fd
+        self._newest = self._segments.newest
+        self._sequence = self._durable = self._submitted = recovered.sequence
+        self._sealed = recovered.sequence  # the last batch that a later one records as durable
+        self._cache.next_sequence = self._sequence + 1
+        self._batch = self._move_batch(recovery.address)
+        self._end = recovery.address  # address after the last batch that has a segment
+        self._event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._writer = files.start_writer(self._event_fd, self._durable, recovered.chain, options.threads)
+        self._allocator = SegmentAllocator(
+            files, directory, self._event_fd, retry_s=options.retry_s, threaded=options.threads
+        )
+        self._garbage_collector = GarbageCollector(
+            self._groups,
+            self._segments,
+            self._batch,
+            self._cache,
+            options.segment_bytes,
+            self._has_spare_room,
+            self._remove,
+        )
+        self._written_ms = 0.0
+        self._written = 0  # sequence at that time
+        self._is_filled = True  # the newest segment
+        self._leaves_segment = False  # with the next batch, although there is room
+        self._syncs_before = 0  # when it was begun
+        self._request_segment(fill=True)
+
+    @classmethod
+    def open(
+        cls, directory: Path, options: WalOptions | None = None, files: FileSystem | None = None
+    ) -> WriteAheadLog:
+        """Recover the log in `directory`, or create one.  The caller holds the directory's lock.
+
+        Everything recovered is durable when this returns.  Raises CorruptionError, which names file, offset
+        and group; DirectoryError; or StorageFailedError if reading fails.
+        """
+        files = files if files is not None else OsFileSystem()
+        try:
+            files.make_directory(directory)
+            return cls(directory, options if options is not None else WalOptions(), files)
+        except OSError as error:
+            kind = StorageFailedError if error.errno == errno.EIO else DirectoryError
+            raise kind(f"the log in {directory} can't be opened: {error.strerror}") from error
+
+    @staticmethod
+    def exists(directory: Path) -> bool:
+        """Whether `directory` has a log.  A node that was started before must have one."""
+        return any(directory.glob("*" + SUFFIX))
+
+    # ---- groups ----
+
+    def group(self, group: int) -> GroupLog:
+        """Return the log of a group, which is empty for a new group."""
+        log = self._groups.get(group)
+        if log is None:
+            log = self._groups[group] = GroupLog(group, self._batch, self._cache, self._segments)
+        return log
+
+    def has_group(self, group: int) -> bool:
+        """Whether a group has a log; unlike `group`, this does not make an empty one."""
+        return group in self._groups
+
+    def groups(self) -> list[int]:
+        """Return the groups that have a log, in order."""
+        return sorted(self._groups)
+
+    # ---- writing ----
+
+    def flush(self) -> int:
+        """Pass all pending records to the writer as one batch.  Returns the sequence number that covers them.
+
+        Raises StorageFailedError after a failure.
+        """
+        if self._failure is not None:
+            raise self._failure
+        if self._batch.size:
+            self._submit_pending()
+        return self._sequence
+
+    def fileno(self) -> int:
+        """Return the descriptor that becomes readable when `take_durable` should be called."""
+        return self._event_fd
+
+    def take_durable(self) -> int:
+        """Return the last durable sequence number, and clear the eventfd.
+
+        Raises StorageFailedError once a write, an fdatasync or the creation of a segment has failed.
+        """
+        try:  # noqa: SIM105 - runs for every entry, and `suppress` takes three calls
+            os.eventfd_read(self._event_fd)
+        except BlockingIOError:
+            pass
+        durable = self._writer.durable()
+        if durable < self._submitted or self._allocator.failure is not None:  # else nothing has failed
+            self._check()
+        self._durable = durable
+        if self._waiting:
+            self._submit_waiting()
+        while self._full_segments and self._full_segments[0].sequence <= durable:
+            self._close_full(self._full_segments.popleft())
+        self._garbage_collector.on_durable(durable)
+        self._cache.evict(durable)
+        return durable
+
+    @property
+    def awaits_segment(self) -> bool:
+        """Whether flushed records wait until the next segment is ready."""
+        return bool(self._waiting)
+
+    def has_room(self, size: int) -> bool:
+        """Whether there is space for an entry of `size` bytes without using the reserve.
+
+        Check it before an entry is proposed or accepted.  False means that the disk is full (MISCONF).  Terms
+        and votes are saved without this check, for the reserve is kept for them.
+        """
+        return self._has_room(size, self._options.reserve_bytes)
+
+    def has_reserved_room(self, size: int) -> bool:
+        """Whether there is space for an entry that unlocks keys; it leaves some to garbage collection."""
+        return self._has_room(size, self._options.reserve_bytes * 3 // 4)
+
+    def free_bytes(self) -> int | None:
+        """Return the free space of the log's disk, None if it fails."""
+        try:
+            return self._files.free_bytes(self._directory)
+        except OSError:
+            return None
+
+    def _has_spare_room(self, size: int) -> bool:
+        """Whether garbage collection, which frees space, may write `size` bytes: into half of the reserve."""
+        return not self._waiting and self._has_room(size, self._options.reserve_bytes // 2)
+
+    def _has_room(self, size: int, reserve: int) -> bool:
+        need = size + RECORD_ROOM_BYTES + self._batch.size + self._waiting_bytes + reserve
+        newest = self._newest
+        if need <= newest.size - (DATA_START + self._end - newest.start):
+            return True
+        spare = self._allocator.spare
+        if spare is not None and need <= spare.size - DATA_START:
+            return True
+        full_size = self._options.segment_bytes
+        if spare is not None and DATA_START + need <= full_size:
+            leave = need if self._end == newest.start else 0  # an empty segment is extended, not left
+            return any(
+                self._allocator.enlarge_spare(each, leave=leave) for each in (full_size, DATA_START + need)
+            )
+        if self._allocator.full:
+            return False
+        try:  # the margin is the full size of a segment, as waiting batches may fill several smaller ones
+            return self._files.free_bytes(self._directory) >= need + full_size
+        except OSError:  # a failing disk: the writer will say more
+            return False
+
+    @property
+    def disk_full(self) -> bool:
+        """Whether the next segment could not be created for lack of space.  It is retried automatically."""
+        return self._allocator.full
+
+    def seal(self) -> int:
+        """Write an empty batch that records the whole log as durable, unless it is recorded already.
+
+        Returns its sequence number.  Without it, damage to the last batch would look like a torn write.
+        """
+        sequence = self.flush()
+        if sequence == self._sealed:
+            return sequence
+        self._sequence += 1
+        self._submit_or_queue(self._batch.start, encode_batch(self._sequence, b"", 0))
+        self._move_batch(self._batch.start + BATCH_HEADER_BYTES)
+        self._sealed = self._cache.next_sequence = self._sequence
+        self._cache.next_sequence += 1
+        return self._sequence
+
+    # ---- maintenance ----
+
+    @property
+    def entry_cache(self) -> EntryCache:
+        """The cache of all groups' entries."""
+        return self._cache
+
+    def uncache(self, group: int, index: int) -> None:
+        """Free the memory of a group's durable entries up to `index`, which are unlikely to be read again.
+
+        The next entries then reuse memory that is still in the processor's cache.
+        """
+        self._cache.bytes -= self._groups[group].evict(index)
+
+    def maintain(self, now_ms: float) -> None:
+        """Do a step of maintenance, which takes one or two milliseconds.  Call it at every tick.
+
+        It collects garbage, and seals the log when it is idle.  Raises StorageFailedError or CorruptionError
+        if live records cannot be read.
+        """
+        self.collect()
+        self._end_bulk()
+        if self._batch or self._sequence != self._written:
+            self._written, self._written_ms = self._sequence, now_ms
+        elif now_ms - self._written_ms >= SEAL_IDLE_MS and self._has_spare_room(0):
+            self._written = self.seal()
+
+    def _end_bulk(self) -> None:
+        """Return to filled segments once syncs are small again, as metadata makes those slow."""
+        spare = self._allocator.spare
+        if (
+            spare is None
+            or (self._is_filled and spare.is_filled)
+            or self._is_bulk(self._options.segment_bytes)
+        ):
+            return
+        if spare.is_filled:
+            self._leaves_segment = True
+        else:
+            self._allocator.fill_spare()
+
+    def _is_bulk(self, size: int) -> bool:
+        """Whether the syncs of the newest segment are few for so many bytes."""
+        syncs = sum(self.sync_times().counts) - self._syncs_before
+        return max(syncs, 1) * self._options.bulk_sync_bytes <= size
+
+    def collect(self, bytes_max: int = COLLECT_BYTES) -> bool:
+        """Do one step of garbage collection.  Returns whether a collection is in progress."""
+        self._cache.free_discarded(FREED_ENTRIES_MAX)
+        if self._failure is None and not self._waiting:
+            full = self._allocator.full
+            if full:
+                bytes_max = min(bytes_max, self._options.reserve_bytes // 4)
+            if self._garbage_collector.step(bytes_max, disk_full=full):
+                self.flush()
+        return self._garbage_collector.busy
+
+    @property
+    def sequence(self) -> int:
+        """Sequence number of the last batch passed to the writer."""
+        return self._sequence
+
+    @property
+    def durable_sequence(self) -> int:
+        """What `take_durable` returned last."""
+        return self._durable
+
+    def sync_times(self) -> Histogram:
+        """Return how long the syncs took."""
+        return self._writer.sync_times()
+
+    @property
+    def live_bytes(self) -> int:
+        """Size of all live records."""
+        return self._garbage_collector.live_bytes
+
+    @property
+    def disk_bytes(self) -> int:
+        """Size of the log's files, including the spare segment."""
+        spare = self._allocator.spare
+        return self._segments.total_bytes + (spare.size if spare is not None else 0)
+
+    # ---- for start, shutdown and tests ----
+
+    def step(self) -> None:
+        """Do the work of the threads, if the options disable them."""
+        self._allocator.step()
+        self._writer.step()
+
+    def sync(self) -> int:
+        """Flush, wait until everything is durable, and return the sequence number."""
+        sequence = self.flush()
+        ready = select.poll()
+        ready.register(self._event_fd, select.POLLIN)
+        while self.take_durable() < sequence:
+            if self._waiting and self._allocator.full:
+                raise StorageFailedError(
+                    f"the disk of {self._directory} is full, and the log's reserve is used up: free some "
+                    "space"
+                )
+            if self._options.threads:
+                ready.poll()
+            else:
+                self.step()
+        return sequence
+
+    def close(self) -> None:
+        """Sync and seal the log, then close all files.  Raises StorageFailedError if that fails."""
+        if self._closed:
+            return
+        try:
+            if self._failure is None:
+                self.sync()
+                self.seal()
+                self.sync()
+        finally:
+            self._closed = True
+            self._writer.stop()
+            self._allocator.stop()
+            for full_segment in self._full_segments:
+                self._files.close(full_segment.fd)
+            self._files.close(self._fd)
+            self._segments.close()
+            os.close(self._event_fd)
+
+    # ---- writing a batch ----
+
+    def _submit_pending(self) -> None:
+        start = self._batch.start
+        self._sequence += 1
+        batch = self._batch.take(self._sequence)
+        self._cache.next_sequence = self._sequence + 1
+        self._submit_or_queue(start, batch)
+
+    def _submit_or_queue(self, address: int, batch: bytearray) -> None:
+        if self._waiting or not self._submit(address, batch):
+            self._waiting.append((address, batch))
+            self._waiting_bytes += len(batch)
+
+    def _submit_waiting(self) -> None:
+        while self._waiting and self._submit(*self._waiting[0]):
+            self._waiting_bytes -= len(self._waiting.popleft()[1])
+
+    def _submit(self, address: int, batch: bytearray) -> bool:
+        """Pass a batch to the writer.  Returns False if it has to wait for the next segment."""
+        newest = self._newest
+        offset = DATA_START + address - newest.start
+        if (offset + len(batch) > newest.size or self._leaves_segment) and offset > DATA_START:
+            if not (self._fit_spare(len(batch)) and self._begin_segment(address)):
+                return False
+            newest, offset = self._newest, DATA_START
+        self._writer.submit(self._fd, offset, batch, newest.seed, offset == DATA_START)
+        self._submitted += 1
+        self._end = address + len(batch)
+        return True
+
+    def _fit_spare(self, batch_bytes: int) -> bool:
+        """Enlarge a small spare segment for a batch that was accepted before it existed; False: wait."""
+        spare, options = self._allocator.spare, self._options
+        if spare is None or min(DATA_START + batch_bytes, options.segment_bytes) <= spare.size:
+            return True
+        if self._allocator.enlarge_spare(options.segment_bytes):
+            return True
+        self._allocator.replace_spare(options.segment_bytes)
+        return False
+
+    def _begin_segment(self, address: int) -> bool:
+        spare = self._allocator.take()
+        if spare is None:
+            return False
+        newest = self._segments.newest
+        self._full_segments.append(
+            _FullSegment(self._submitted, self._fd, newest, DATA_START + self._end - newest.start)
+        )
+        self._fd = spare.fd
+        self._segments.add(
+            Segment(spare.header.number, spare.header.seed, address, spare.size, self._submitted + 1)
+        )
+        self._newest = self._segments.newest
+        self._request_segment(fill=not self._is_bulk(self._end - newest.start))
+        self._is_filled, self._leaves_segment = spare.is_filled, False
+        self._syncs_before = sum(self.sync_times().counts)
+        return True
+
+    def _close_full(self, full_segment: _FullSegment) -> None:
+        """Close a full segment that is durable, and free its unused space."""
+        self._files.close(full_segment.fd)
+        number, size = full_segment.segment.number, full_segment.segment.size
+        if size - full_segment.used > self._options.segment_bytes // UNUSED_PART:
+            self._allocator.truncate(self._directory / segment_name(number), full_segment.used)
+            self._segments.resize(number, full_segment.used)
+        else:
+            self._segments.resize(
+                number, max(size, full_segment.used)
+            )  # a batch larger than a segment extended it
+
+    def _remove(self, numbers: list[int]) -> None:
+        for number in reversed(numbers):  # newest first, so that a crash leaves no gap
+            self._allocator.remove(self._directory / segment_name(number))
+
+    def _request_segment(self, *, fill: bool) -> None:
+        oldest, newest = self._segments.oldest, self._segments.newest
+        seed = int.from_bytes(self._files.random_bytes(4), "little") or 1
+        header = SegmentHeader(newest.number + 1, oldest.number, oldest.first_sequence, 0, self._log_id, seed)
+        size = self._options.next_segment_bytes(self._segments.total_bytes)
+        self._allocator.request(header, size, fill=fill)
+
+    def _move_batch(self, start: int) -> PendingBatch:
+        assert not self._batch
+        self._batch.start = start
+        self._batch.address = start + BATCH_HEADER_BYTES
+        return self._batch
+
+    def _check(self) -> None:
+        if self._failure is None:
+            failure, number = self._allocator.failure, self._writer.error()
+            if number:
+                self._failure = StorageFailedError(
+                    f"writing the log in {self._directory} failed: {os.strerror(number)};"
+                    f" data that was not synced may be lost, so this node stops"
+                )
+            elif failure is not None:
+                self._failure = StorageFailedError(
+                    f"creating a log segment in {self._directory} failed: {failure.strerror}; this node stops"
+                )
+        if self._failure is not None:
+            raise self._failure

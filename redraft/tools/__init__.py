@@ -1,0 +1,1 @@
+"""Programs that work on a cluster from outside, as its clients."""

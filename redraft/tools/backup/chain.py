@@ -1,0 +1,206 @@
+"""A backup together with the earlier ones that it builds on: finds them, checks them, and reads through them.
+
+A backup names its parent by the checksum of that one's manifest, so a directory may have any name and place.
+Only the parents' snapshots are used, not their logs.  No file is ever changed for a later backup.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from functools import cached_property, lru_cache
+from itertools import compress, takewhile
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from redraft.base.errors import CorruptionError, RedraftError
+from redraft.base.progress import BYTES
+from redraft.storage.archive.frames import Kind, frames_of
+from redraft.storage.engine.interface import Chunk
+from redraft.storage.snapshot.format import Decoder, Footer, Item, SnapshotCorruptionError
+from redraft.tools.backup.fingerprints import FingerprintSet, fingerprints_of, split_fingerprints
+from redraft.tools.backup.group_file import NO_BASE, GroupFile, rows_of, unpack_state
+from redraft.tools.backup.manifest import (
+    MANIFEST,
+    BackupError,
+    Manifest,
+    Parent,
+    check_files,
+    log_path,
+    read_manifest,
+    show_time,
+    snapshot_path,
+)
+from redraft.tools.transfer.reporter import SILENT, Reporter
+from redraft.topology.state import TOPOLOGY_GROUP
+
+OPEN_GROUPS_MAX: Final = 12
+"""Of each backup of a chain, the groups whose frames are known; as many frames stay decoded."""
+ITEM_BYTES: Final = 100
+"""The memory of a key or member besides its own bytes."""
+EXPANSION: Final = 4
+"""How much more memory is assumed for data of which only the size in a file is known."""
+
+
+class Link(NamedTuple):
+    """One backup of a chain."""
+
+    directory: Path
+    manifest: Manifest
+
+
+class Extent(NamedTuple):
+    """How much a group has, without what its log adds and deletes."""
+
+    keys: int
+    memory_bytes: int
+
+
+class Chain:
+    """Methods raise CorruptionError and OSError."""
+
+    def __init__(self, directory: Path, places: Sequence[Path] = (), reporter: Reporter = SILENT) -> None:
+        """Find the parents, also in `places`, and compare all files with their checksums.
+
+        Raises BackupError too.
+        """
+        self.directory, self.manifest = directory, read_manifest(directory)
+        self.links = [Link(directory, self.manifest)]
+        """The newest first."""
+        while parent := self.links[-1].manifest.parent:
+            self.links.append(_find_parent(self.links[-1].directory, parent, places))
+        files = {
+            link.directory / name: checksum
+            for link in self.links
+            for name, checksum in link.manifest.files.items()
+        }
+        with reporter.phase("checksums", None, BYTES) as meter:
+            check_files(files, meter.update)
+        size = OPEN_GROUPS_MAX * len(self.links)
+        self._rows_of = lru_cache(2 * size)(rows_of)
+        self._file = lru_cache(size)(self._open)
+
+    def _open(self, level: int, group: int) -> GroupFile:
+        return GroupFile(snapshot_path(self.links[level].directory, group), self._rows_of)
+
+    def _lineage(self, group: int, part: int) -> Iterator[GroupFile]:
+        """Yield the files that a part is made of, the newest first."""
+        for level in range(len(self.links)):
+            yield (file := self._file(level, group))
+            if (group := file.bases.get(part, NO_BASE)) == NO_BASE:
+                return
+
+    # ---- for a later backup ----
+
+    @cached_property
+    def _groups_by_part(self) -> dict[int, int]:
+        """A slot that was migrating or being split off may be in two snapshots: the fuller one counts."""
+        best: dict[int, tuple[int, int]] = {}
+        for group in self.manifest.indexes.keys() - {TOPOLOGY_GROUP}:
+            for part, count in self._file(0, group).contents().counts.items():
+                best[part] = max(best.get(part, (0, 0)), (count, group))
+        return {part: group for part, (_count, group) in best.items()}
+
+    def base_of(self, group: int, part: int) -> tuple[int, FingerprintSet]:
+        """See `tools.backup.group_file.Earlier`.  The topology group has keys of its own in any slot."""
+        base = group if group == TOPOLOGY_GROUP else self._groups_by_part.get(part, NO_BASE)
+        fingerprints = FingerprintSet()
+        for file in reversed(list(self._lineage(base, part))) if base != NO_BASE else ():
+            for (joined,) in file.rows(Kind.REMOVED, part):
+                fingerprints.remove(split_fingerprints(joined))
+            for (joined,) in file.rows(Kind.ADDED, part):
+                fingerprints.add(split_fingerprints(joined))
+        return base, fingerprints
+
+    def state_of(self, group: int) -> bytes:
+        """See `redraft.tools.backup.group_file.Earlier`."""
+        links, state = list(takewhile(lambda link: group in link.manifest.indexes, self.links)), b""
+        for level in reversed(range(len(links))):
+            state = unpack_state(self._file(level, group).contents().state, state)
+        return state
+
+    # ---- for a restore ----
+
+    def extent(self, group: int) -> Extent:
+        """Return it without reading keys; format 1 tells only the memory."""
+        logged = EXPANSION * log_path(self.directory, group).stat().st_size
+        if not self.manifest.salt:
+            size = max((frame.last for frame in frames_of(snapshot_path(self.directory, group))), default=0)
+            return Extent(0, EXPANSION * size + logged)
+        contents = self._file(0, group).contents()
+        size = contents.size + ITEM_BYTES * sum(contents.counts.values())
+        return Extent(contents.keys, size + logged)
+
+    def items(self, group: int) -> Iterator[Item]:
+        """Yield the items of a group's snapshot."""
+        if not self.manifest.salt:
+            yield from _items_of_format_1(snapshot_path(self.directory, group))
+            return
+        contents = self._file(0, group).contents()
+        yield from Decoder().feed(self.state_of(group))
+        for part, count in sorted(contents.counts.items()):
+            found = 0
+            for chunk in self._chunks(group, part, self.manifest.salt):
+                found += len(chunk.keys)
+                yield chunk
+            if found != count:
+                raise CorruptionError(
+                    f"{snapshot_path(self.directory, group)} and its parents have {found} keys or members "
+                    f"of slot {part // 2}, instead of {count}."
+                )
+        yield Footer(0, 0)
+
+    def _chunks(self, group: int, part: int, salt: bytes) -> Iterator[Chunk]:
+        with closing(FingerprintSet()) as removed:
+            for file in self._lineage(group, part):
+                for number, keys, records in file.rows(Kind.KEYS, part):
+                    chunk = Chunk(part // 2, keys, records, number)
+                    if removed:
+                        kept = removed.lacks(fingerprints_of(chunk, salt))
+                        chunk = Chunk(chunk.slot, [*compress(keys, kept)], [*compress(records, kept)], number)
+                    if chunk.keys:
+                        yield chunk
+                for (joined,) in file.rows(Kind.REMOVED, part):
+                    removed.add(split_fingerprints(joined))
+
+
+def parent_of(directory: Path, earlier: Chain) -> Parent:
+    """Return how a backup in `directory` names an earlier one."""
+    path = os.path.relpath(earlier.directory.resolve(), directory.resolve())
+    return Parent(earlier.manifest.checksum, earlier.manifest.unix_ms, path)
+
+
+def _find_parent(directory: Path, parent: Parent, places: Sequence[Path]) -> Link:
+    """Look where it was, relative to its child; then in `places` and beside the child, under any name."""
+    expected = Path(os.path.normpath(directory.resolve() / parent.path))
+    candidates = [expected, *places]
+    for place in (*places, directory.resolve().parent):
+        with suppress(OSError):
+            candidates += sorted(path.parent for path in place.glob(f"*/{MANIFEST}"))
+    why = f"{expected} does not exist."
+    for candidate in candidates:
+        try:
+            manifest = read_manifest(candidate)
+        except (RedraftError, OSError) as error:
+            why = str(error) if candidate is expected and os.path.exists(expected) else why
+            continue
+        if manifest.checksum == parent.checksum:
+            return Link(candidate, manifest)
+        if candidate is expected:
+            why = f"{expected} contains a different backup, from {show_time(manifest.unix_ms)}."
+    raise BackupError(
+        f"The backup in {directory} has only the changes since the backup of {show_time(parent.unix_ms)}, "
+        f"which was not found: {why} Put that backup next to this one, or pass its directory with --parents."
+    )
+
+
+def _items_of_format_1(path: Path) -> Iterator[Item]:
+    decoder = Decoder()
+    try:
+        for frame in frames_of(path):
+            yield from decoder.feed(frame.read())
+        if not decoder.ended:
+            raise SnapshotCorruptionError("it ends too early")
+    except SnapshotCorruptionError as error:
+        raise CorruptionError(f"The snapshot in {path} is damaged: {error}.") from None

@@ -1,0 +1,433 @@
+"""Takes a backup: the groups' snapshots, from several nodes at once, and then their logs up to one instant.
+
+The instant is chosen last, so it does not matter how long the snapshots take, or which slots migrate
+meanwhile.  A complete snapshot and its log outlast a failed node and an interrupted run; one that was being
+copied is begun anew.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import secrets
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Final, NoReturn
+
+import msgspec
+from msgspec import UNSET
+
+from redraft.base.limits import KIB
+from redraft.base.units import format_size
+from redraft.commands.arguments import INT64_MAX
+from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.storage.snapshot_sources import NO_ROOM
+from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
+from redraft.storage.engine.disk_store import fsync_path
+from redraft.storage.snapshot.format import SnapshotCorruptionError
+from redraft.tools.backup.chain import Chain, parent_of
+from redraft.tools.backup.group_file import SYNC_BYTES, GroupWriter, PlainWriter
+from redraft.tools.backup.manifest import (
+    FORMAT,
+    MANIFEST,
+    UNFINISHED,
+    BackupError,
+    Manifest,
+    log_path,
+    sha256_of,
+    snapshot_path,
+    write_json,
+)
+from redraft.tools.backup.snapshot_copy import SnapshotCopy
+from redraft.tools.backup.sources import Sources
+from redraft.tools.transfer.client import Client, Endpoint, RefusedError, UnavailableError
+from redraft.topology.state import TOPOLOGY_GROUP
+
+POLL_S: Final = 0.02
+COPIES_MAX: Final = 8
+"""Snapshots that are copied at once, each from another node."""
+FOLLOW_S: Final = 1.0
+"""How often the logs of finished groups are copied meanwhile, so that their nodes need not keep them; and for
+how long, unless one request for each takes longer."""
+LOG_S_MAX: Final = 10.0
+"""How long the logs are copied before the instant is chosen, and how long a node may lag."""
+FOLLOWED_BYTES_MIN: Final = 64 * KIB
+"""A shorter reply means that the end of a log is near."""
+RESTARTS_MAX: Final = 3
+"""How often a group is copied anew because its node has not kept what was needed."""
+GROWTHS_MAX: Final = 16
+"""How often besides because its store needed room.  Each time a B+ tree gets a map of several times the size,
+so a later copy ends however much clients write; the limit is for a disk that keeps filling up."""
+
+log = logging.getLogger("redraft.backup")
+
+OnProgress = Callable[[int, int, str], None]
+"""Takes the keys that were read so far, about how many there are, and a note."""
+
+
+class _Snapshot(msgspec.Struct, frozen=True):
+    """A complete one."""
+
+    node: int
+    index: int
+    keys: int
+    sha256: str
+
+
+class _Unfinished(msgspec.Struct):
+    cluster_id: str
+    name: str
+    """By which nodes know this backup."""
+    salt: bytes
+    """Empty for format 1."""
+    parent: str
+    """The checksum of its manifest; "" for a full backup."""
+    snapshots: dict[int, _Snapshot] = {}
+
+
+def _no_progress(_done: int, _total: int, _note: str) -> None:
+    pass
+
+
+class InterruptedBackupError(BackupError):
+    """The cluster was unavailable for too long; what has been copied so far is kept."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(f"{cause} The same command goes on with this backup.")  # also a reply to SYNC
+        self.cause = cause
+
+
+def take_backup(
+    endpoint: Endpoint,
+    directory: Path,
+    on_progress: OnProgress = _no_progress,
+    *,
+    since: Chain | None = None,
+    spreads: bool = True,
+    connect: Callable[[Endpoint], Client] = Client,
+    sleep: Callable[[float], None] = time.sleep,
+) -> Manifest:
+    """Write a backup to a new directory, or complete one; raises a RedraftError or OSError.
+
+    It leaves out what the backup `since` has.  Unless it `spreads` its reading over the nodes, it takes from
+    the endpoint's node all that that one has, one request at a time: its clients may share a socket.
+    """
+    with closing(Sources(endpoint, connect)) as sources:
+        if since is not None:
+            _check_parent(since, sources.cluster_id)
+        with locked(directory):
+            download = _Download(sources, directory, endpoint.timeout_s, sleep, since=since, spreads=spreads)
+            manifest = download.run(on_progress)
+            sources.release(download.name)
+            return manifest
+
+
+@contextmanager
+def held_backup(
+    endpoint: Endpoint, directory: Path, connect: Callable[[Endpoint], Client], sleep: Callable[[float], None]
+) -> Iterator[tuple[Sources, str]]:
+    """Write a backup; within this, the nodes keep the logs after it under the name that is yielded.
+
+    Its reader goes on with these logs, so it takes from the endpoint's node all that that one has.
+    """
+    directory.mkdir(0o700)
+    with closing(Sources(endpoint, connect)) as sources:
+        download = _Download(sources, directory, endpoint.timeout_s, sleep, since=None, spreads=False)
+        try:
+            download.run(_no_progress)
+            yield sources, download.name
+        finally:
+            sources.release(download.name)
+
+
+def _check_parent(since: Chain, cluster_id: str) -> None:
+    if since.manifest.cluster_id != cluster_id:
+        raise BackupError(f"{since.directory} is a backup of another cluster: take a full backup first.")
+    if not since.manifest.salt:
+        raise BackupError(
+            f"{since.directory} has the format of release 0.2 and can't be a parent. Complete the upgrade "
+            "to 0.3, and then take a full backup."
+        )
+
+
+@contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Make a directory if necessary, and keep other backups out of it; raises BackupError."""
+    directory.mkdir(0o700, parents=True, exist_ok=True)
+    fd = os.open(directory, os.O_RDONLY)
+    try:
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise BackupError(f"Another backup is being written to {directory}.") from None
+        except OSError:
+            pass  # NFS can't lock directories
+        yield
+    finally:
+        os.close(fd)
+
+
+def _begin_or_resume(directory: Path, sources: Sources, since: Chain | None) -> _Unfinished:
+    cluster_id = sources.cluster_id
+    path, parent = directory / UNFINISHED, since.manifest.checksum if since else ""
+    if (directory / MANIFEST).exists():
+        raise BackupError(f"{directory} already contains a complete backup: choose a new directory.")
+    if not path.exists():
+        if set(os.listdir(directory)) - {"lost+found", path.with_suffix(".new").name}:
+            raise BackupError(f"{directory} is not empty: choose a new directory.")
+        salt = secrets.token_bytes(16) if sources.semantics >= RELEASE_0_3 else b""  # it may yet go back
+        salt = (since.manifest.salt if since else None) or salt
+        write_json(path, _Unfinished(cluster_id, secrets.token_hex(16), salt, parent))
+    try:
+        unfinished = msgspec.json.decode(path.read_bytes(), type=_Unfinished)
+    except msgspec.MsgspecError:
+        raise BackupError(
+            f"{path} is damaged, or was written by another release: choose a new directory."
+        ) from None
+    if unfinished.cluster_id != cluster_id:
+        raise BackupError(
+            f"{directory} contains a partial backup of another cluster: choose a new directory."
+        )
+    if unfinished.parent != parent:
+        raise BackupError(
+            f"The backup in {directory} was started with a different --since: choose a new directory."
+        )
+    return unfinished
+
+
+def _cut_after_intact(path: Path) -> int:
+    """Remove what an interruption has torn; return `last` of the last frame, 0 if there is none."""
+    last = deque(intact_frames(path), maxlen=1)
+    with open_to_append(path) as file:
+        file.truncate(last[0].end if last else 0)
+    return last[0].last if last else 0
+
+
+class _Download:
+    def __init__(
+        self,
+        sources: Sources,
+        directory: Path,
+        timeout_s: float,
+        sleep: Callable[[float], None],
+        *,
+        since: Chain | None,
+        spreads: bool,
+    ) -> None:
+        self._sources = sources
+        self._directory = directory
+        self._timeout_s = timeout_s
+        self._sleep = sleep
+        self._since = since
+        self._spreads = spreads
+        self._on_progress: OnProgress = _no_progress
+        self._state = _begin_or_resume(directory, sources, since)
+        self.name = self._state.name
+        self._indexes = {
+            group: _cut_after_intact(log_path(directory, group)) or snapshot.index
+            for group, snapshot in self._state.snapshots.items()
+            if snapshot_path(directory, group).exists()
+        }
+        """By group with a complete snapshot, the last entry that its files have."""
+        sources.holders = {group: self._state.snapshots[group].node for group in self._indexes}
+        self._copies: dict[int, SnapshotCopy] = {}
+        """By node."""
+        self._waiting: list[int] = []
+        """Groups whose copy has not begun."""
+        self._restarts: Counter[tuple[int, bool]] = Counter()
+        """By group, and by whether its store needed room."""
+        self._bytes = 0
+        self._followed_at = time.monotonic()
+        self._failing_since: float | None = None
+
+    def run(self, on_progress: OnProgress) -> Manifest:
+        self._on_progress = on_progress
+        try:
+            manifest = self._retry()
+        finally:
+            for copy in self._copies.values():
+                copy.close()
+        write_json(self._directory / MANIFEST, manifest)
+        (self._directory / UNFINISHED).unlink()
+        return manifest
+
+    def _retry(self) -> Manifest:
+        while True:
+            try:
+                return self._attempt()
+            except UnavailableError as error:
+                self._failing_since = self._failing_since or time.monotonic()
+                if time.monotonic() - self._failing_since >= self._timeout_s:
+                    raise InterruptedBackupError(str(error)) from None
+                self._sleep(10 * POLL_S)
+
+    def _attempt(self) -> Manifest:
+        while self._find_waiting() or self._copies:  # groups may be made while the others are copied
+            self._copy_snapshots()
+        self._follow_logs(LOG_S_MAX)
+        unix_ms, topology, pairs = self._sources.call(self._sources.node_of(TOPOLOGY_GROUP), "BACKUP-INSTANT")
+        indexes = dict(sorted(pairs))
+        if indexes.keys() != self._indexes.keys() or any(self._indexes[g] > indexes[g] for g in indexes):
+            raise UnavailableError("The groups keep changing.")
+        for group, index in indexes.items():
+            self._copy_log_through(group, index)
+        files = {}
+        for group in indexes:
+            fsync_path(path := log_path(self._directory, group))
+            files[snapshot_path(self._directory, group).name] = self._state.snapshots[group].sha256
+            files[path.name] = sha256_of(path)
+        for path in self._directory.glob("group-*"):
+            if path.name not in files:  # of a group that was dropped while it was being copied
+                path.unlink()
+        fsync_path(self._directory.absolute().parent)
+        parent = parent_of(self._directory, self._since) if self._since else UNSET
+        state, version = self._state, FORMAT if self._state.salt else 1
+        return Manifest(
+            version, state.cluster_id, unix_ms, topology, indexes, files, "", state.salt or UNSET, parent
+        ).sealed()
+
+    # ---- snapshots ----
+
+    def _find_waiting(self) -> bool:
+        groups = self._sources.refresh()
+        for group in self._state.snapshots.keys() - groups:
+            self._discard(group)
+        begun = self._indexes.keys() | {copy.group for copy in self._copies.values()}
+        self._waiting = [group for group in groups if group not in begun]
+        return bool(self._waiting)
+
+    def _copy_snapshots(self) -> None:
+        self._begin_copies()
+        while self._copies:
+            copies, has_moved = list(self._copies.values()), False
+            for copy in copies:
+                with self._ending_on_failure(copy):
+                    copy.ask()
+            for copy in copies:
+                with self._ending_on_failure(copy):
+                    count = copy.take_reply()
+                has_moved |= count is not None
+                if count:
+                    self._bytes, self._failing_since = self._bytes + count, None
+                if copy.is_complete:
+                    self._finish(copy)
+                    self._begin_copies()
+            self._show_progress()
+            if time.monotonic() - self._followed_at >= FOLLOW_S:
+                self._follow_logs(FOLLOW_S)
+            if not has_moved:
+                self._sleep(POLL_S)
+
+    def _begin_copies(self) -> None:
+        for group in list(self._waiting):
+            if len(self._copies) >= COPIES_MAX:
+                return
+            nodes = self._sources.nodes_of(group)[: None if self._spreads else 1]
+            if (node := next((each for each in nodes if each not in self._copies), None)) is not None:
+                self._waiting.remove(group)
+                self._discard(group)
+                path, salt = snapshot_path(self._directory, group), self._state.salt
+                writer = GroupWriter(path, group, salt, self._since) if salt else PlainWriter(path, group)
+                self._copies[node] = SnapshotCopy(
+                    self._sources, self.name, group, node, writer, reads_ahead=self._spreads
+                )
+
+    @contextmanager
+    def _ending_on_failure(self, copy: SnapshotCopy) -> Iterator[None]:
+        """The other copies go on after the failure of one."""
+        try:
+            with self._restarting_if_gone(copy.group):
+                try:
+                    yield
+                except SnapshotCorruptionError as error:
+                    self._sources.avoid(copy.node, copy.group)
+                    self._restart(copy.group, f"The snapshot from node {copy.node} is damaged: {error}.")
+        except UnavailableError:
+            self._copies.pop(copy.node).close()
+            raise
+
+    def _finish(self, copy: SnapshotCopy) -> None:
+        group, sha256 = copy.group, copy.writer.finish()
+        self._copies.pop(copy.node).close()
+        self._state.snapshots[group] = _Snapshot(copy.node, copy.index, copy.writer.keys, sha256)
+        open_to_append(log_path(self._directory, group)).close()
+        write_json(self._directory / UNFINISHED, self._state)
+        self._indexes[group], self._sources.holders[group] = copy.index, copy.node
+
+    def _show_progress(self) -> None:
+        finished = sum(each.keys for each in self._state.snapshots.values())
+        done = finished + sum(copy.writer.keys for copy in self._copies.values())
+        others = [*self._waiting, *(copy.group for copy in self._copies.values())]
+        note = f"{format_size(self._bytes)} read" + ("" if others else ", copying the logs")
+        self._on_progress(done, finished + self._sources.keys_of(others), note)
+
+    # ---- logs ----
+
+    def _follow_logs(self, duration_s: float) -> None:
+        behind, deadline = list(self._indexes), time.monotonic() + duration_s
+        while behind:
+            behind = [group for group in behind if self._copy_entries(group, INT64_MAX) >= FOLLOWED_BYTES_MIN]
+            self._show_progress()
+            if time.monotonic() >= deadline:
+                break
+        self._followed_at = time.monotonic()
+
+    def _copy_log_through(self, group: int, last: int) -> None:
+        waited_s = 0.0
+        while self._indexes[group] < last:
+            if self._copy_entries(group, last):
+                self._show_progress()
+            elif (waited_s := waited_s + POLL_S) < LOG_S_MAX:
+                self._sleep(POLL_S)
+            else:
+                self._sources.avoid(node := self._sources.node_of(group), group)
+                raise UnavailableError(f"Node {node} lags behind in group {group}.")
+
+    def _copy_entries(self, group: int, last: int) -> int:
+        """Copy the next entries, if there are any; return their bytes."""
+        after, node = self._indexes[group], self._sources.node_of(group)
+        with self._restarting_if_gone(group):
+            index, body = self._sources.call(node, "BACKUP-LOG", self.name, group, after, last, group=group)
+        self._sources.holders[group] = node
+        if index == after:
+            return 0
+        with open_to_append(path := log_path(self._directory, group)) as file:
+            size = file.write(Frame(Kind.ENTRIES, body, group, after + 1, index).encode())
+            needs_sync = file.tell() % SYNC_BYTES < size
+        if needs_sync:
+            fsync_path(path)
+        self._bytes += len(body)
+        self._indexes[group] = index
+        return len(body)
+
+    # ---- starting over ----
+
+    @contextmanager
+    def _restarting_if_gone(self, group: int) -> Iterator[None]:
+        try:
+            yield
+        except RefusedError as error:
+            if not error.reply.startswith("GONE"):
+                raise
+            hint = " A larger log_bytes_max lets it keep more." if "compacted" in error.reply else ""
+            self._restart(group, f"{error}{hint}")
+
+    def _restart(self, group: int, why: str) -> NoReturn:
+        self._discard(group)
+        has_grown = NO_ROOM in why
+        self._restarts[group, has_grown] += 1
+        if self._restarts[group, has_grown] > (GROWTHS_MAX if has_grown else RESTARTS_MAX):
+            raise BackupError(why)
+        log.warning("Copying group %d again. %s", group, why)
+        raise UnavailableError(why)
+
+    def _discard(self, group: int) -> None:
+        if self._state.snapshots.pop(group, None):
+            write_json(self._directory / UNFINISHED, self._state)  # before another file takes the name
+        self._indexes.pop(group, None)
+        for path_of in (log_path, snapshot_path):
+            path_of(self._directory, group).unlink(missing_ok=True)

@@ -1,0 +1,114 @@
+"""One group's state without a node: loaded from a backup, and advanced by the code that replicas run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from redraft.accel.payload import encode_string
+from redraft.base.databases import database_of, name_of
+from redraft.base.resp import encode_request
+from redraft.commands.context import Context
+from redraft.commands.generic.dump_restore import payload_of
+from redraft.commands.rdb.payload import add_footer
+from redraft.commands.strings.uploads import is_stored_upload
+from redraft.raft.entry import Entry, EntryKind
+from redraft.replica.apply import Applier
+from redraft.replica.request_batch import decode_clock_offset, decode_header
+from redraft.replica.snapshot_conversion import SnapshotLoader
+from redraft.replica.state.execute import execute_batch
+from redraft.storage.engine.interface import is_durable
+from redraft.storage.engine.value_record import STRINGS, body_of, deadline_of, payload
+from redraft.storage.keyspace.budget import Budget
+from redraft.storage.snapshot.format import Item
+from redraft.tools.transfer.records import KeyRecord
+
+_WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.CONFIGURATION)
+
+
+class GroupReplay:
+    """An applier, and the entries that it has not applied yet."""
+
+    def __init__(self, applier: Applier) -> None:
+        self.applier = applier
+        self.keyspace = applier.keyspace
+        self._entries: Iterator[Entry] = iter(())
+        self._next: Entry | None = None
+
+    def load(self, items: Iterable[Item]) -> None:
+        """Fill the empty state with a snapshot."""
+        loader = SnapshotLoader(self.applier)
+        for item in items:
+            loader.take(item)
+        self.keyspace.engine.finish_load()
+
+    def follow(self, entries: Iterator[Entry]) -> None:
+        """Set the entries that come next."""
+        self._entries, self._next = entries, next(entries, None)
+
+    @property
+    def next_ms(self) -> int | None:
+        """The Unix time of the next entry: 0 if it changes no keys, None if there is none."""
+        entry, offset_ms = self._next, self.applier.clock_offset_ms
+        if entry is None:
+            return None
+        if entry.kind in _WITHOUT_CLOCK:
+            return 0
+        if entry.kind == EntryKind.CLOCK_OFFSET:
+            offset_ms = decode_clock_offset(entry.data)
+        return decode_header(entry.data).clock_ms - offset_ms
+
+    def step(self) -> bool:
+        """Apply the next entry; False if there is none."""
+        if self._next is None:
+            return False
+        self.applier.apply_entries((self._next,))
+        self._next = next(self._entries, None)
+        self.keyspace.lazy_free()
+        if is_durable(engine := self.keyspace.engine) and engine.checkpoint_due:
+            engine.begin_checkpoint(b"")
+            engine.recover()
+            engine.write_checkpoint()
+            engine.finish_checkpoint()
+            self.keyspace.open_collections.clear()
+        return True
+
+    @property
+    def begun_split(self) -> tuple[int, int] | None:
+        """(migration, new group) if the last entry was the BEGIN of a split in place."""
+        ownership = self.keyspace.ownership
+        for migration, each in ownership.outgoing.items() if ownership is not None else ():
+            if each.split is not None and each.index == self.applier.applied_index:
+                return migration, each.target
+        return None
+
+    def execute(self, words: list[bytes]) -> bytes:
+        """Execute a command as if the last entry had ended with it."""
+        context = self._context(self.applier.clock_ms, write=True)
+        return execute_batch(context, encode_request(words), [(1, 2)])[0]
+
+    def records(self, slots: Iterable[int], unix_ms: int) -> Iterator[KeyRecord]:
+        """Yield the keys of some slots that have not expired at a time."""
+        keyspace, context = self.keyspace, self._context(0, write=False)
+        keyspace.now_ms, keyspace.writing, keyspace.budget = 0, False, Budget()
+        for slot in filter(keyspace.engine.slot_size, slots):
+            context.slot = slot
+            for key, record in keyspace.engine.items(slot):
+                if is_stored_upload(slot, key, record):
+                    continue
+                deadline_ms, body = deadline_of(record), body_of(record)
+                if deadline_ms is not None and (deadline_ms := context.to_unix(deadline_ms)) <= unix_ms:
+                    continue
+                if body[0] in STRINGS:
+                    value = add_footer(b"\0" + encode_string(payload(body)))
+                else:
+                    value = payload_of(context, key, body)
+                    keyspace.open_collections.clear()
+                yield KeyRecord(database_of(key), name_of(key), deadline_ms, value)
+
+    def _context(self, now_ms: int, *, write: bool) -> Context:
+        applier, context = self.applier, Context(self.keyspace)
+        context.begin(
+            now_ms=now_ms, write=write, version=applier.semantics, clock_offset_ms=applier.clock_offset_ms
+        )
+        return context

@@ -1,0 +1,52 @@
+"""The commands that take a key of a Redis server from one state to the next, given the records and members.
+
+A large collection that stays the same collection is changed member by member.  Anything else is written
+whole.  No key is empty in between, as it would lose its deadline.
+"""
+
+from __future__ import annotations
+
+from redraft.commands.command import Words
+from redraft.commands.context import Context
+from redraft.commands.data_type import KeyDifference
+from redraft.commands.generic.data_types import data_type_of
+from redraft.commands.generic.dump_restore import payload_of
+from redraft.storage.engine.value_record import (
+    STRINGS,
+    body_of,
+    collection_id,
+    deadline_of,
+    payload,
+    type_of,
+)
+
+
+def commands_for(ctx: Context, change: KeyDifference) -> list[Words]:
+    """Return the commands; `ctx` reads the new state, in the key's slot, and nothing has expired for it."""
+    name, old, new = change.name, change.old, change.new
+    if new is None:
+        return [[b"DEL", name]]
+    deadline_ms = deadline_of(new)
+    unix_ms = b"" if deadline_ms is None else b"%d" % max(1, ctx.to_unix(deadline_ms))
+    if old is not None and (edits := _edits(ctx, change, old, new)) is not None:
+        if deadline_of(old) != deadline_ms:
+            edits.append([b"PEXPIREAT", name, unix_ms] if unix_ms else [b"PERSIST", name])
+        return edits
+    if type_of(new) in STRINGS:
+        return [[b"SET", name, payload(body_of(new)), *((b"PXAT", unix_ms) if unix_ms else ())]]
+    value = payload_of(ctx, change.key, new)
+    return [[b"RESTORE", name, unix_ms or b"0", value, b"REPLACE", b"ABSTTL"]]
+
+
+def _edits(ctx: Context, change: KeyDifference, old: bytes, new: bytes) -> list[Words] | None:
+    """Return the commands that change the value; None: it has to be written whole."""
+    number = collection_id(new)
+    if not change.old_members and body_of(old) == body_of(new) and (number or old != new):
+        return []
+    edits = data_type_of(new).edits
+    if not number or number != collection_id(old) or edits is None:
+        return None
+    names = sorted(change.old_members)
+    values = ctx.keyspace.engine.members(ctx.slot, number).get_many(names)
+    members = {n: value for n, value in zip(names, values, strict=True) if value != change.old_members[n]}
+    return edits(ctx, change, members)

@@ -1,0 +1,140 @@
+"""The files of a backup.
+
+    group-N.snapshot    a snapshot of the group (`tools.backup.group_file`); format 1: its bytes in frames
+    group-N.log         its entries from there to the instant of the backup
+    manifest.json       written last: a backup without it is not complete
+    unfinished.json     until then: what an interrupted backup needs to go on
+
+Group 0 is the topology group.  The names of fields are a format.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
+from redraft.base.limits import MIB
+from redraft.storage.archive.frames import open_to_append
+from redraft.storage.engine.disk_store import fsync_path
+
+FORMAT: Final = 2
+MANIFEST: Final = "manifest.json"
+UNFINISHED: Final = "unfinished.json"
+
+
+class BackupError(RedraftError):
+    """A backup can't be taken or restored."""
+
+
+class Parent(msgspec.Struct, frozen=True):
+    """The earlier backup that has what a later one lacks."""
+
+    checksum: str
+    """Of its manifest."""
+    unix_ms: int
+    path: str
+    """Where it was, relative to the later one."""
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """What a complete backup has."""
+
+    format: int
+    cluster_id: str
+    unix_ms: int
+    initial_topology: bytes
+    """The state of the topology group before its first entry."""
+    indexes: dict[int, int]
+    """By group, its last entry."""
+    files: dict[str, str]
+    """By name, the SHA-256."""
+    checksum: str = ""
+    """The SHA-256 of all this."""
+    salt: bytes | UnsetType = UNSET
+    """Of the fingerprints; format 1 has none."""
+    parent: Parent | UnsetType = UNSET
+
+    def sealed(self) -> Manifest:
+        """Return it with the right checksum."""
+        encoded = msgspec.json.encode(msgspec.structs.replace(self, checksum=""))
+        return msgspec.structs.replace(self, checksum=hashlib.sha256(encoded).hexdigest())
+
+
+def snapshot_path(directory: Path, group: int) -> Path:
+    """Return the file with a group's snapshot."""
+    return directory / f"group-{group}.snapshot"
+
+
+def log_path(directory: Path, group: int) -> Path:
+    """Return the file with a group's entries."""
+    return directory / f"group-{group}.log"
+
+
+def sha256_of(path: Path) -> str:
+    """Return what `sha256sum` prints."""
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def write_json(path: Path, content: msgspec.Struct) -> None:
+    """Replace a file atomically and durably."""
+    new = path.with_suffix(".new")
+    new.unlink(missing_ok=True)
+    with open_to_append(new) as file:
+        file.write(msgspec.json.format(msgspec.json.encode(content)) + b"\n")
+    fsync_path(new)
+    os.replace(new, path)
+    fsync_path(path.parent)
+
+
+def read_manifest(directory: Path) -> Manifest:
+    """Return the manifest of a backup; see `check_files` too."""
+    path = directory / MANIFEST
+    if not path.exists():
+        if (directory / UNFINISHED).exists():
+            raise BackupError(
+                f"The backup in {directory} is not complete: run `redraft backup` again to resume it."
+            )
+        raise BackupError(f"{directory} is not a backup: {path} does not exist.")
+    try:
+        fields = json.loads(path.read_bytes())  # also as an editor may have saved it
+        if fields["format"] > FORMAT:
+            raise OutdatedError(
+                f"The backup in {directory} was written by a newer release: use that release."
+            )
+        manifest = msgspec.convert(fields, Manifest, str_keys=True)
+    except (ValueError, KeyError, TypeError, msgspec.MsgspecError) as error:
+        raise CorruptionError(f"{path} is damaged: {error}.") from None
+    if manifest != manifest.sealed():
+        raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
+    return manifest
+
+
+def check_files(checksums: Mapping[Path, str], on_progress: Callable[[int, int], None]) -> None:
+    """Raise CorruptionError unless each file has its SHA-256; `on_progress` gets bytes done and in all."""
+    if missing := [path for path in checksums if not path.exists()]:
+        raise CorruptionError(f"The backup in {missing[0].parent} is damaged: {missing[0]} is missing.")
+    done, total = 0, sum(path.stat().st_size for path in checksums)
+    for path, expected in checksums.items():
+        digest = hashlib.sha256()
+        with path.open("rb") as file:
+            while data := file.read(MIB):
+                digest.update(data)
+                on_progress(done := done + len(data), total)
+        if digest.hexdigest() != expected:
+            raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
+
+
+def show_time(unix_ms: int) -> str:
+    """Return a time as `redraft restore --to` takes it."""
+    time = datetime.fromtimestamp(unix_ms / 1000, UTC)
+    return time.isoformat(timespec="milliseconds" if unix_ms % 1000 else "seconds").replace("+00:00", "Z")

@@ -1,0 +1,255 @@
+"""Makes one sequence of what the logs of all groups do.
+
+Always true, whatever the clocks say:
+
+- Each group's order is kept, but for commands that can't have touched the keys of a transaction.
+- A transaction over several groups is one unit.  Its place is that of its last vote: then all its keys are
+  locked, no group has executed it, and no client was answered.
+- A slot's writes in the source of a migration or split come before those in the target.
+
+Otherwise the entry with the earlier time comes first.  None of these rules waits for something that happened
+later.  So the sequence stops for good only if it needs an entry of a group that is gone; then it raises.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import chain, zip_longest
+from typing import Final, NamedTuple
+
+from redraft.base.errors import RedraftError
+from redraft.base.limits import MIB
+from redraft.storage.keyspace.group_votes import Phase, TransactionId
+from redraft.tools.backup.group_replay import GroupReplay
+from redraft.tools.backup.propagation import Committed, Effect, Handover, Propagation
+from redraft.topology.records import Topology
+from redraft.topology.slots import SLOTS
+
+AHEAD_BYTES_MAX: Final = 256 * MIB
+"""Of a group's commands that wait while the end of a transaction is looked for in its log."""
+WORD_BYTES: Final = 48
+"""The memory of a word, besides its own bytes."""
+
+
+class StreamError(RedraftError):
+    """The sequence can't go on without a gap."""
+
+
+@dataclass(slots=True, eq=False)
+class _Transaction:
+    groups: list[int]
+    votes: int = 0
+    """Those that the sequence has passed."""
+    parts: dict[int, list[Effect]] = field(default_factory=dict)
+    is_over: bool = False
+    """It is in the sequence, or was aborted."""
+
+
+class _Step(NamedTuple):
+    """A group's yes to a transaction, or its COMMIT."""
+
+    transaction: _Transaction
+    is_vote: bool
+
+
+class _Item(NamedTuple):
+    unix_ms: int
+    entry: int
+    size: int
+    event: list[Effect] | Handover | _Step
+
+
+class _Group:
+    def __init__(self, replay: GroupReplay) -> None:
+        self.replay = replay
+        self.propagation = Propagation(replay.keyspace)
+        self.items: deque[_Item] = deque()
+        self.size = 0
+        self.prepared: dict[TransactionId, _Transaction] = {}
+
+
+class MergedLogs:
+    """Applies the entries that the replays were given, as far as needed."""
+
+    def __init__(self, split_off: Callable[[GroupReplay, int, int], GroupReplay]) -> None:
+        """`split_off` takes a parent, a migration and the new group, and returns that with its entries."""
+        self._split_off = split_off
+        self._groups: dict[int, _Group] = {}
+        self._transactions: dict[TransactionId, _Transaction] = {}
+        """Those that are not over, and that not all groups have executed."""
+        self._frozen: dict[int, int] = {}
+        """By migration, the last attempt whose FREEZE the sequence has passed."""
+        self._sources: dict[int, int] = {}
+        """By migration, its source."""
+        self._topology: Topology | None = None
+
+    def follow(self, topology: Topology) -> None:
+        """Take note of the topology, after each of its entries."""
+        self._topology = topology
+        self._sources.update((each.migration_id, each.source) for each in topology.migrations)
+
+    def add(self, group: int, replay: GroupReplay) -> None:
+        """Begin with a group's next entry; no transaction or migration may be half done."""
+        self._groups[group] = _Group(replay)
+        self._note(group, 0)
+
+    def remove(self, group: int) -> bool:
+        """Forget a group that gets no more entries, if all of it is in the sequence."""
+        if self._head(group) is not None:
+            return False
+        if self._groups.pop(group).replay.keyspace.served:
+            raise StreamError(f"Group {group} was merged away before its log was read.")
+        return True
+
+    def has_passed(self, indexes: Mapping[int, int]) -> bool:
+        """Whether the sequence has all that these entries, and those before them, have done."""
+        heads = ((self._head(group), indexes[group]) for group in self._all() if group in indexes)
+        return all(head is None or head.entry > index for head, index in heads)
+
+    def units(self, due: Mapping[int, int]) -> Iterator[list[Effect]]:
+        """Yield atomic units until `has_passed(due)`, or until later entries are needed."""
+        while not self.has_passed(due):
+            heads = [(head.unix_ms, group, head) for group in self._all() if (head := self._head(group))]
+            found = min((each for each in heads if self._may_pass(each[2])), default=None)
+            if found is None:
+                return
+            _, group, item = found
+            parts = self._pass(item)
+            if parts is None:
+                return
+            self._groups[group].items.popleft()
+            self._groups[group].size -= item.size
+            if unit := _combined(parts):
+                yield unit
+
+    def _all(self) -> Iterator[int]:
+        """Yield the groups, also those that a split adds meanwhile."""
+        done: set[int] = set()
+        while left := [group for group in self._groups if group not in done]:
+            yield from left
+            done.update(left)
+
+    def _may_pass(self, item: _Item) -> bool:
+        match item.event:
+            case _Step(transaction, is_vote=False) if not transaction.is_over:
+                awaited = transaction.groups
+            case Handover(migration, attempt, is_target=True) if self._frozen.get(migration) != attempt:
+                awaited = [self._sources[migration]] if migration in self._sources else []
+            case _:
+                return True
+        for group in awaited:
+            if group not in self._groups or self._head(group) is None:
+                self._expect_entries(group)
+        return False
+
+    def _expect_entries(self, group: int) -> None:
+        """The sequence needs more of a group than was read: raise if no more will come."""
+        topology = self._topology
+        assert topology is not None
+        if group < topology.next_group_id and all(each.group_id != group for each in topology.groups):
+            raise StreamError(f"Group {group} was merged away before its log was read.")
+
+    def _pass(self, item: _Item) -> list[list[Effect]] | None:
+        """Return what each group does at this place; None if that is not known yet."""
+        match item.event:
+            case Handover(migration, is_target=True):
+                del self._frozen[migration]
+            case Handover(migration, attempt):
+                self._frozen[migration] = attempt
+            case _Step(transaction) if not transaction.is_over:
+                if transaction.votes + 1 == len(transaction.groups):
+                    return self._outcome(transaction)
+                transaction.votes += 1
+            case list(effects):
+                return [effects]
+        return []
+
+    def _outcome(self, transaction: _Transaction) -> list[list[Effect]] | None:
+        for group in transaction.groups:
+            while group not in transaction.parts and not transaction.is_over:
+                if self._groups[group].size > AHEAD_BYTES_MAX:
+                    raise StreamError(f"Too many writes of group {group} wait for a transaction to end.")
+                if not self._step(group):
+                    self._expect_entries(group)
+                    return None
+        transaction.is_over = True
+        parts, transaction.parts = transaction.parts, {}
+        return [parts[group] for group in sorted(parts)]
+
+    def _head(self, group: int) -> _Item | None:
+        items = self._groups[group].items
+        while not items and self._step(group):
+            pass
+        return items[0] if items else None
+
+    def _step(self, group: int) -> bool:
+        replay = self._groups[group].replay
+        if (unix_ms := replay.next_ms) is None:
+            return False
+        replay.step()
+        self._note(group, unix_ms)
+        if (split := replay.begun_split) is not None and split[1] not in self._groups:
+            (migration, child), entry = split, replay.applier.applied_index
+            self._sources[migration] = group
+            self.add(child, self._split_off(replay, migration, child))
+            for each in (group, child):
+                self._groups[each].items.append(
+                    _Item(unix_ms, entry, 0, Handover(migration, 0, each == child))
+                )
+        return True
+
+    def _note(self, number: int, unix_ms: int) -> None:
+        """Queue what the last entry has done."""
+        group = self._groups[number]
+        entry, votes = group.replay.applier.applied_index, group.replay.keyspace.transactions.votes
+
+        def add(event: list[Effect] | Handover | _Step, effects: Iterable[Effect] = ()) -> None:
+            size = WORD_BYTES + sum(len(word) + WORD_BYTES for each in effects for word in each.words)
+            group.items.append(_Item(unix_ms, entry, size, event))
+            group.size += size
+
+        for event in group.propagation.take_events():
+            if isinstance(event, Committed):
+                transaction = group.prepared.pop(event.transaction)
+                transaction.parts[number] = event.effects
+                if len(transaction.parts) == len(transaction.groups):
+                    del self._transactions[event.transaction]
+                add(_Step(transaction, is_vote=False), event.effects)
+            else:
+                add(event, event if isinstance(event, list) else ())
+        prepared = {each: vote for each, vote in votes.items() if vote.phase is Phase.PREPARED}
+        for aborted in group.prepared.keys() - prepared.keys():
+            group.prepared.pop(aborted).is_over = True
+            self._transactions.pop(aborted, None)
+        for each, vote in prepared.items():
+            if each not in group.prepared:
+                transaction = self._transactions.setdefault(each, _Transaction(vote.groups))
+                group.prepared[each] = transaction
+                add(_Step(transaction, is_vote=True))
+
+
+def _combined(parts: list[list[Effect]]) -> list[Effect]:
+    """Return the commands of all groups; FLUSHALL and the like, which each has executed, only once."""
+    if not any(each.slots for part in parts for each in part):
+        return [*chain.from_iterable(parts)]
+    unit: list[Effect] = []
+    for runs in zip_longest(*map(_runs, parts), fillvalue=()):
+        effects = [*chain.from_iterable(runs)]
+        unit += (each for each in effects if not each.slots)
+        if on_all := [each for each in effects if each.slots]:
+            if sum(each.slots for each in on_all) != SLOTS:
+                raise StreamError(f"{on_all[0].words[0].upper().decode()} was executed in some slots only.")
+            unit.append(on_all[0])
+    return unit
+
+
+def _runs(effects: list[Effect]) -> list[list[Effect]]:
+    """Cut after each command on all keys."""
+    runs: list[list[Effect]] = [[]]
+    for each in effects:
+        runs[-1].append(each)
+        if each.slots:
+            runs.append([])
+    return runs

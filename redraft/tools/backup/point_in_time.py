@@ -1,0 +1,177 @@
+"""Advances the state of a backup through the archived logs, to a point in time.
+
+Each group applies its entries up to that time by its own clock.  That may cut through what groups do
+together, so these things follow:
+
+- A migration may have left a slot with two groups, or with none.  Then all groups go on a little.
+- A group that is split off in place is made when its parent's BEGIN is applied.
+- A transaction is committed once all its groups have voted yes.  If one group has executed it, the others go
+  on until they have voted.  Then each transaction with all votes is executed where it was not yet, as a
+  leader would see to.  The others have changed nothing.
+
+They apply only entries that were written before one that is in the state, or within the clocks' difference.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from redraft.replica.state.group_transactions import encode_step
+from redraft.storage.archive.reader import Archive
+from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
+from redraft.tools.backup.manifest import BackupError, show_time
+from redraft.tools.backup.state import BackupState
+from redraft.topology.records import MigrationRecord
+from redraft.topology.state import TOPOLOGY_GROUP
+
+STEP_MS: Final = 1000
+"""How far one group is ahead of the others during the replay: it limits the transactions to remember."""
+SKEW_MAX_MS: Final = 10_000
+"""By how much the groups' clocks, and the ends of their archived logs, may differ."""
+
+
+class Replay:
+    """Use it once: `advance`, then `settle`."""
+
+    def __init__(self, state: BackupState, archive: Archive) -> None:
+        self._state = state
+        self._archive = archive
+        self._logs = archive.logs
+        self._half_done: dict[TransactionId, dict[int, Vote]] = {}
+        """Transactions that some groups have executed and others have not, with the votes of the former."""
+        for group, replay in state.groups.items():
+            replay.follow(self._logs[group].entries())
+
+    def advance(self, to_ms: int | None, on_progress: Callable[[int], None] = lambda _unix_ms: None) -> None:
+        """Go to a Unix time, or to the end of the archive; raises BackupError at a hole."""
+        state = self._state
+        if to_ms is not None and to_ms < state.unix_ms:
+            raise BackupError(
+                f"This backup is from {show_time(state.unix_ms)}, which is after that time: use an older one."
+            )
+        while to_ms is None or state.unix_ms < to_ms:
+            end_ms, group = min((self._logs[each].complete_ms, each) for each in self._needed_groups())
+            if end_ms <= state.unix_ms:
+                if to_ms is None and not self._is_cut_short(group):
+                    return
+                raise self._missing(group)
+            next_ms = self._next_ms()
+            # The topology and splits say which groups are needed, so a step ends where that may change.
+            limits = (
+                to_ms,
+                state.groups[TOPOLOGY_GROUP].next_ms,
+                *(state.groups[each.source].next_ms for each in self._splits_to_begin()),
+                None if next_ms is None else next_ms + STEP_MS,
+            )
+            self._apply_through(min([end_ms, *(limit for limit in limits if limit is not None)]))
+            on_progress(state.unix_ms)
+
+    def settle(self) -> None:
+        """Leave no transaction or migration half done; raises BackupError if entries are missing for that."""
+        limit_ms = self._state.unix_ms + SKEW_MAX_MS
+        while True:
+            while (group := self._lacking_vote()) is not None:
+                if not self._step(group):
+                    raise self._missing(group)
+            if self._state.slots_by_group() is not None:
+                break
+            if (next_ms := self._next_ms()) is None or next_ms > limit_ms:
+                raise BackupError(
+                    "The archive ends in the middle of a slot migration: choose an earlier time."
+                )
+            self._apply_through(next_ms)
+        self._commit_decided()
+
+    def _needed_groups(self) -> set[int]:
+        topology = self._state.topology
+        owners = {group.group_id for group in topology.groups if group.slots}
+        needed = owners.union([TOPOLOGY_GROUP], *((each.source, each.target) for each in topology.migrations))
+        return needed & self._state.groups.keys()
+
+    def _splits_to_begin(self) -> list[MigrationRecord]:
+        groups, migrations = self._state.groups, self._state.topology.migrations
+        return [
+            each
+            for each in migrations
+            if each.in_place and each.source in groups and each.target not in groups
+        ]
+
+    def _is_cut_short(self, group: int) -> bool:
+        """Whether the archive lacks entries of a group, and does not simply end there."""
+        log, last_ms = self._logs[group], max(each.complete_ms for each in self._logs.values())
+        return bool(log.resumes_at) or last_ms - self._state.unix_ms > SKEW_MAX_MS
+
+    def _next_ms(self) -> int | None:
+        times = (replay.next_ms for replay in self._state.groups.values())
+        return min((each for each in times if each is not None), default=None)
+
+    def _apply_through(self, unix_ms: int) -> None:
+        state = self._state
+        state.unix_ms = max(state.unix_ms, unix_ms)
+        done: set[int] = set()
+        while left := [group for group in state.groups if group not in done]:  # splits add some
+            for group in left:
+                while (next_ms := state.groups[group].next_ms) is not None and next_ms <= state.unix_ms:
+                    self._step(group)
+            done.update(left)
+        for record in state.new_groups():
+            state.add_group(record).follow(self._logs[record.group_id].entries())
+        for group in state.dropped_groups():
+            del state.groups[group]
+
+    def _step(self, group: int) -> bool:
+        """Apply an entry, and note the transactions that it executes."""
+        replay, prepared = self._state.groups[group], self._prepared(group)
+        if not replay.step():
+            return False
+        if (split := replay.begun_split) is not None and split[1] not in self._state.groups:
+            log = self._archive.log_after(split[1], replay.applier.applied_index)
+            self._state.split_off(replay, *split).follow(log.entries())
+        for transaction_id in prepared:
+            vote = replay.keyspace.transactions.votes.get(transaction_id)
+            if vote is not None and vote.phase is Phase.COMMITTED:
+                votes = self._half_done.setdefault(transaction_id, {})
+                votes[group] = vote
+                if len(votes) == len(vote.groups):
+                    del self._half_done[transaction_id]
+        return True
+
+    def _prepared(self, group: int) -> dict[TransactionId, Vote]:
+        votes = self._state.groups[group].keyspace.transactions.votes
+        return {each: vote for each, vote in votes.items() if vote.phase is Phase.PREPARED}
+
+    def _lacking_vote(self) -> int | None:
+        """Return a group that has not voted yet on a transaction that another one has executed."""
+        for transaction_id, votes in self._half_done.items():
+            for group in next(iter(votes.values())).groups:
+                if (
+                    group in self._state.groups
+                    and group not in votes
+                    and transaction_id not in self._prepared(group)
+                ):
+                    return group
+        return None
+
+    def _commit_decided(self) -> None:
+        for group in self._state.groups:
+            for transaction_id, vote in self._prepared(group).items():
+                self._half_done.setdefault(transaction_id, {})[group] = vote
+        for transaction_id, votes in self._half_done.items():
+            left_out = [b"%d" % at for vote in votes.values() for at in vote.left_out]
+            for group, vote in votes.items():
+                if vote.phase is Phase.PREPARED and len(votes) == len(vote.groups):
+                    self._state.groups[group].execute(
+                        encode_step(b"COMMIT", transaction_id.encode(), *left_out)
+                    )
+
+    def _missing(self, group: int) -> BackupError:
+        log, time = self._logs[group], show_time(self._state.unix_ms)
+        if log.resumes_at:
+            what = f"has a hole in group {group}, from entry {log.last_index + 1} to {log.resumes_at - 1}"
+        else:
+            what = f"ends with entry {log.last_index} of group {group}"
+        return BackupError(
+            f"The archive {what}. This backup can be restored up to {time}; "
+            "a later time needs the archive of another node, or a later backup."
+        )

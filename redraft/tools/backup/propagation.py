@@ -1,0 +1,257 @@
+"""What the entries of a group do, as the commands that a Redis master would send to its replicas.
+
+A command is passed on as it is, or rewritten, if its row says so (`Command.verbatim`, `Command.rewrite`).
+Everything else, scripts too, is sent as the difference of the keys (`key_differences`).  A key that expires
+or is evicted is deleted by DEL, and an expired field by HDEL, as a replica removes none itself.
+
+The commands of modules mean different things to different servers, so they are never passed on as they are.
+The replica gets the new value, or the rewrite of a command that has changed only a part of a large value.
+
+It observes a copy of a group outside of any node, and must not change it: later entries depend on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+import hiredis
+
+from redraft.base.databases import database_of, name_of, split_database
+from redraft.commands.command import Command, CommandKind, Executed, Words
+from redraft.commands.context import Context
+from redraft.commands.data_type import KeyDifference
+from redraft.commands.generic.data_types import MODULE_OF_COMMAND
+from redraft.commands.reply import OK
+from redraft.commands.strings.uploads import UploadedValue, is_upload
+from redraft.commands.table.all_commands import find_row
+from redraft.replica.state.migration.migration_commands import ACCEPTED
+from redraft.storage.engine.value_record import collection_id, deadline_of, has_expiring_fields
+from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.group_votes import Phase, TransactionId
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.observers import Journal
+from redraft.tools.backup.key_differences import commands_for
+from redraft.topology.slots import SLOTS, decode_slots
+
+
+class Effect(NamedTuple):
+    """A command for a replica."""
+
+    database: int | None
+    """None: any."""
+    words: Words
+    slots: int = 0
+    """For FLUSHALL and the like: in how many slots this group has executed it."""
+
+
+class Committed(NamedTuple):
+    """The group has executed its part of a transaction over several groups."""
+
+    transaction: TransactionId
+    effects: list[Effect]
+
+
+class Handover(NamedTuple):
+    """The source of a migration has frozen the slots, or its target has begun to serve them."""
+
+    migration: int
+    attempt: int
+    is_target: bool
+
+
+Event = list[Effect] | Committed | Handover
+"""A list: what one request has done at once."""
+
+
+class Propagation:
+    """Intercepts the commands on a keyspace and observes its writes."""
+
+    slots = range(SLOTS)
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._reader = Context(keyspace)
+        self._effects: list[Effect] | None = None
+        """Those of the request that is being executed."""
+        self._written: Journal = []
+        self._events: list[Event] = []
+        self._failure: Exception | None = None
+        keyspace.interceptor, keyspace.tracker = self._execute, self
+
+    def take_events(self) -> list[Event]:
+        """Return what has happened since the last call; raises if something is missing."""
+        if self._failure is not None:
+            raise self._failure
+        events, self._events = self._events, []
+        return events
+
+    def _execute(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
+        if self._effects is not None:
+            return self._execute_part(ctx, command, words)
+        committed = None
+        if command.name == b"redraft|transaction" and words[2] == b"COMMIT":
+            vote = self._keyspace.transactions.votes.get(transaction := TransactionId.decode(words[3]))
+            committed = transaction if vote is not None and vote.phase is Phase.PREPARED else None
+        effects = self._effects = []
+        try:
+            if command.name == b"redraft|move":
+                return self._migrate(ctx, command, words)
+            return self._execute_part(ctx, command, words)
+        finally:
+            self._effects = None
+            self._written = []
+            if committed is not None:
+                self._events.append(Committed(committed, effects))
+            elif effects and command.name != b"redraft|move":
+                self._events.append(effects)
+
+    def _migrate(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
+        """Keys that come or go with their slots do not change."""
+        assert command.handler is not None
+        ownership = self._keyspace.ownership
+        incoming = set(ownership.incoming) if ownership is not None else set()
+        reply = command.handler(ctx, words)
+        if self._keyspace.journal:
+            self._keyspace.commit_command()
+        if words[2] == b"FREEZE" and reply.startswith(b":"):
+            self._events.append(Handover(int(words[3]), int(words[4]), is_target=False))
+        elif words[2] == b"ACCEPT" and reply == ACCEPTED and int(words[3]) in incoming:
+            self._events.append(Handover(int(words[3]), int(words[4]), is_target=True))
+        return reply
+
+    def _execute_part(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
+        """Execute a request, or one of the commands that it consists of."""
+        assert command.handler is not None
+        sent = words.copy()
+        reply = command.handler(ctx, words)
+        if ctx.keyspace is not self._keyspace:  # A rehearsal changes nothing.
+            return reply
+        try:
+            self._record(ctx, command, sent, reply)
+        except Exception as failure:  # noqa: BLE001 - the caller would make it a reply, and go on with a gap
+            self._failure = failure
+        return reply
+
+    def _record(self, ctx: Context, command: Command, sent: list[bytes], reply: bytes) -> None:
+        assert self._effects is not None
+        keyspace = self._keyspace
+        if keyspace.journal:
+            keyspace.commit_command()
+        written, self._written = self._written, []
+        is_on_slots = command.name == b"redraft|slots"
+        row = find_row(sent[3:]) if is_on_slots else command
+        if row is not None and row.all_groups and row.kind is CommandKind.WRITE:
+            slots = len(decode_slots(sent[2]) if is_on_slots else keyspace.served)
+            database, sent = split_database(sent[3:] if is_on_slots else sent)
+            if reply == OK and slots:
+                self._effects.append(Effect(database if sent[0].lower() == b"flushdb" else None, sent, slots))
+        elif written and (changes := self._differences(written)):
+            with self._reading(ctx):
+                self._effects += self._translate(command, sent, reply, changes)
+
+    @contextmanager
+    def _reading(self, ctx: Context) -> Iterator[None]:
+        """Within it, `_reader` finds expired keys too, and takes nothing from the entry's limits."""
+        keyspace = self._keyspace
+        before = keyspace.now_ms, keyspace.writing, keyspace.budget
+        keyspace.now_ms, keyspace.writing, keyspace.budget = -1, False, Budget()
+        self._reader.clock_offset_ms = ctx.clock_offset_ms
+        try:
+            yield
+        finally:
+            keyspace.now_ms, keyspace.writing, keyspace.budget = before
+
+    def _differences(self, journal: Journal) -> list[tuple[int, KeyDifference]]:
+        """Return the keys that were written, with their slots."""
+        records: dict[bytes, tuple[int, bytes | None]] = {}
+        members: dict[tuple[int, int], dict[bytes, bytes | None]] = {}
+        for target, name, old in reversed(journal):
+            if type(target) is int:
+                records[name] = target, None if self._has_expired(old) else old
+            elif type(name) is list:
+                olds = zip(name, old or [None] * len(name), strict=True)
+                members.setdefault((target.slot, target.id), {}).update(reversed(list(olds)))
+            else:
+                members.setdefault((target.slot, target.id), {})[name] = old
+        changes = []
+        for key, (slot, old) in reversed(records.items()):
+            new = self._keyspace.engine.get(slot, key)
+            if (old or new) and not is_upload(key):
+                own = members.get((slot, collection_id(new)), {}) if new is not None else {}
+                changes.append((slot, KeyDifference(key, name_of(key), old, new, own)))
+        return changes
+
+    def _has_expired(self, record: bytes | None) -> bool:
+        deadline_ms = deadline_of(record) if record is not None else None
+        return deadline_ms is not None and deadline_ms <= self._keyspace.now_ms
+
+    def _translate(
+        self, command: Command, words: Words, reply: bytes, changes: list[tuple[int, KeyDifference]]
+    ) -> list[Effect]:
+        if _is_sent_as_command(command, changes[0][1]):
+            positions = command.key_positions(words)
+            databases = {database_of(words[at]) for at in positions}
+            if len(databases) == 1 and UploadedValue not in map(type, words):
+                self._reader.slot, first = changes[0]
+                for at in positions:
+                    words[at] = name_of(words[at])
+                rewrite = command.rewrite
+                sent = rewrite(Executed(self._reader, first.key, words, _decode(reply))) if rewrite else words
+                if sent is not None:
+                    return [Effect(databases.pop(), sent)]
+        effects = []
+        for self._reader.slot, change in changes:
+            effects += [Effect(database_of(change.key), each) for each in commands_for(self._reader, change)]
+        return effects
+
+    def on_write(self, journal: Journal) -> None:
+        """See `WriteObserver`."""
+        self._written += journal
+        first = {key: (slot, old) for slot, key, old in reversed(journal) if type(slot) is int}
+        for key, (slot, old) in first.items():
+            if self._has_expired(old):
+                self.on_key_deleted(slot, key)
+
+    def on_key_deleted(self, _slot: int, key: bytes, /) -> None:
+        """See `WriteObserver`."""
+        if not is_upload(key):
+            self._add_removal(Effect(database_of(key), [b"DEL", name_of(key)]))
+
+    def on_fields_expired(self, _slot: int, key: bytes, fields: list[bytes], _journal: Journal, /) -> None:
+        """See `WriteObserver`."""
+        self._add_removal(Effect(database_of(key), [b"HDEL", name_of(key), *fields]))
+
+    def _add_removal(self, effect: Effect) -> None:
+        if self._effects is None:
+            self._events.append([effect])
+        else:
+            self._effects.append(effect)
+
+    def on_collection_replaced(self, slot: int, number: int, size: int) -> None:
+        """The record of its key shows that."""
+
+    def on_collection_dropped(self, slot: int, number: int) -> None:
+        """The record of its key shows that."""
+
+    def on_slot_emptied(self, slot: int) -> None:
+        """The command shows that."""
+
+
+def _is_sent_as_command(command: Command, change: KeyDifference) -> bool:
+    if command.name in MODULE_OF_COMMAND:
+        old, new = (collection_id(record) if record else 0 for record in (change.old, change.new))
+        return command.rewrite is not None and old == new != 0
+    return bool(command.verbatim or command.rewrite) and not _meets_expiring_fields(command, change)
+
+
+def _meets_expiring_fields(command: Command, change: KeyDifference) -> bool:
+    """A replica sees the expired fields that are not removed yet, so the command may do something else."""
+    return command.group == "hash" and change.old is not None and has_expiring_fields(change.old)
+
+
+def _decode(reply: bytes) -> Any:
+    reader = hiredis.Reader()
+    reader.feed(reply)
+    return reader.gets()

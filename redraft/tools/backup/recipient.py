@@ -1,0 +1,82 @@
+"""The server that gets an RDB file or a replication stream: keys and commands are fitted to what it takes.
+
+A replica only logs a command that it can't execute, and goes on without that write.  So what it may not take
+is never sent: the file or the stream ends with an error instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final, NamedTuple
+
+from redraft.commands.command import Words
+from redraft.commands.generic.data_types import MODULE_OF_COMMAND
+from redraft.commands.generic.dialects import Dialect, in_dialect
+from redraft.commands.rdb.module_value import name_of
+from redraft.commands.rdb.payload import MODULE_VALUE, PayloadReader
+from redraft.tools.transfer.client import TransferError
+from redraft.tools.transfer.records import KeyRecord, quoted
+
+_TYPES_OF_VALKEY: Final = ("ReJSON-RL",)
+"""Valkey's other modules have the commands of Redis's modules, but can't load their values."""
+
+
+class Recipient(NamedTuple):
+    """The methods raise TransferError."""
+
+    dialect: Dialect = Dialect.REDIS
+    modules: Container[str] | None = None
+    """The types of modules that it has; None: it gets all."""
+
+    def record(self, record: KeyRecord) -> KeyRecord:
+        """Return a key for its file."""
+        payload = self._payload(record.key, record.payload)
+        return record if payload is record.payload else record._replace(payload=payload)
+
+    def command(self, words: Words) -> Words:
+        """Return a command for its stream."""
+        name = words[0].lower()
+        if name == b"restore":
+            return [*words[:3], self._payload(words[1], words[3]), *words[4:]]
+        if name == b"hpexpireat" and self.dialect is Dialect.REDIS_7:
+            raise _has_expiring_fields(words[1])
+        if name in MODULE_OF_COMMAND:
+            self._check_module(words[1], MODULE_OF_COMMAND[name])
+        return words
+
+    def _payload(self, key: bytes, payload: bytes) -> bytes:
+        if (module := module_of(payload)) is not None:
+            self._check_module(key, module)
+        if (fitted := in_dialect(payload, self.dialect)) is None:
+            raise _has_expiring_fields(key)
+        return fitted
+
+    def _check_module(self, key: bytes, module: str) -> None:
+        if self.modules is None:
+            return
+        if self.dialect is Dialect.VALKEY and module not in _TYPES_OF_VALKEY:
+            raise TransferError(
+                f"The key {quoted(key)} has the type {module}, which Valkey's modules can't load. Delete "
+                "such keys, or use Redis 8 as the replica."
+            )
+        if module not in self.modules:
+            raise TransferError(
+                f"The key {quoted(key)} has the type {module}, for which the replica needs a module. "
+                f"If it has that module, add {module} to this node's setting replica-modules."
+            )
+
+
+def module_of(payload: bytes) -> str | None:
+    """Return the name of a payload's type, if that is a module's."""
+    if payload[0] != MODULE_VALUE:
+        return None
+    reader = PayloadReader(payload)
+    return name_of(reader.value_type(reader.byte()))
+
+
+def _has_expiring_fields(key: bytes) -> TransferError:
+    return TransferError(
+        f"The key {quoted(key)} is a hash with expiring fields. Only Valkey 9 and Redis 8 (with "
+        "repl-rdb-channel yes) or later can follow a cluster that has these: upgrade the replica, or "
+        "HPERSIST the fields."
+    )

@@ -1,0 +1,142 @@
+"""Fills a running cluster with the state of a backup, as a client: its groups and engine do not matter."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial, reduce
+from typing import Any, Final
+
+from redraft.base.limits import ACL_RULES_MAX
+from redraft.base.plurals import counted
+from redraft.base.resp import CommandError
+from redraft.commands.acl.rules import apply_rules, rules_of
+from redraft.tools.backup.manifest import BackupError
+from redraft.tools.backup.state import BackupState
+from redraft.tools.transfer.client import Client, Endpoint, Word
+from redraft.tools.transfer.loader import load_in_parallel, load_libraries
+from redraft.tools.transfer.records import quoted
+from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
+from redraft.tools.transfer.reporter import Reporter
+from redraft.topology.users import UserRecord
+
+_AFTER_KEYS: Final = ("maxmemory", "notify_")
+"""Settings that would evict or announce the keys while they are written."""
+_LAYOUT: Final = "controller_layout"
+"""It protects the placements of the old cluster, which are not restored."""
+
+
+def check_is_empty(client: Client) -> None:
+    """Raise BackupError if the cluster has keys."""
+    for database in range(_databases(client)):
+        if count := client.retry(partial(_count_keys, client, database)):
+            raise BackupError(
+                f"The cluster is not empty: database {database} has {counted(count, 'key')}. Restore into a "
+                "new cluster, or use --flush to delete all keys in this one."
+            )
+
+
+def check_restorable(state: BackupState, reporter: Reporter) -> int:
+    """Return the number of keys, or raise a RedraftError if no cluster would take all of the state."""
+    _check_users(state.topology.acl.users)
+    with reporter.phase("verify", state.key_count, "keys") as meter:
+        return Rehearsal(Capacity()).run(state.records(), meter.update)
+
+
+def restore(
+    state: BackupState,
+    endpoint: Endpoint,
+    *,
+    flushes: bool,
+    with_configuration: bool,
+    reporter: Reporter,
+) -> int:
+    """Write keys, functions and scripts, and perhaps settings and users; return the number of keys."""
+    settings = (state.topology.settings or {}) if with_configuration else {}
+    users = state.topology.acl.users if with_configuration and state.topology.acl.version else ()
+    _check_users(users)
+    with Client(endpoint) as client:
+        rehearsal = Rehearsal(Capacity.of(client, settings))
+        with reporter.phase("verify", state.key_count, "keys") as meter:
+            count = rehearsal.run(state.records(), meter.update)
+        check_permissions(client, rehearsal.examples.values())
+        if flushes:
+            _call(client, "FLUSHALL")
+            _call(client, "FUNCTION", "FLUSH")
+        else:
+            check_is_empty(client)
+        _configure(client, settings, after_keys=False)
+        with _without_eviction(client), reporter.phase("restore", count, "keys") as meter:
+            load_in_parallel(endpoint, state.records(), meter.update)
+        load_libraries(endpoint, state.libraries())
+        for script in state.scripts():
+            _call(client, "SCRIPT", "LOAD", script)
+        _configure(client, settings, after_keys=True)
+        if users:
+            _set_users(client, users)
+    return count
+
+
+@contextmanager
+def _without_eviction(client: Client) -> Iterator[None]:
+    """Let a cluster that is too small refuse keys, instead of dropping others unnoticed."""
+    name, policy = _call(client, "CONFIG", "GET", "maxmemory-policy")
+    with ExitStack() as stack:
+        if policy != b"noeviction":
+            _call(client, "CONFIG", "SET", name, "noeviction")
+            stack.callback(_call, client, "CONFIG", "SET", name, policy)
+        yield
+
+
+def _configure(client: Client, settings: Mapping[str, str], *, after_keys: bool) -> None:
+    for name, value in settings.items():
+        if name.startswith(_AFTER_KEYS) == after_keys and name != _LAYOUT:
+            _call(client, "CONFIG", "SET", name.replace("_", "-"), value)
+
+
+def _set_users(client: Client, users: Iterable[UserRecord]) -> None:
+    """The client's own user comes last, as it may lose its rights.  No password is ever taken away."""
+    own = _call(client, "ACL", "WHOAMI")
+    for user in sorted(users, key=lambda user: user.name == own):
+        present = _call(client, "ACL", "GETUSER", user.name)
+        is_protected = present is not None and not {b"on", b"nopass"}.issubset(present[1])
+        if not (user.enabled and user.nopass and is_protected):
+            for rules in _rules_in_parts(user):
+                _call(client, "ACL", "SETUSER", user.name, *rules)
+
+
+def _rules_in_parts(user: UserRecord) -> Iterator[list[bytes]]:
+    """Yield the rules for each ACL SETUSER.  Those on commands come early, so that the client can go on."""
+    part, count = [b"reset"], 1
+    for rule in sorted(rules_of(user), key=lambda rule: rule[:1] in b"#~%&(" or rule == b"resetchannels"):
+        words = 1 + rule.count(b" ")
+        if count + words > ACL_RULES_MAX:
+            yield part
+            part, count = [], 0
+        part.append(rule)
+        count += words
+    yield part
+
+
+def _check_users(users: Iterable[UserRecord]) -> None:
+    for user in users:
+        try:
+            reduce(apply_rules, _rules_in_parts(user), user)
+        except CommandError:
+            raise BackupError(
+                f"ACL SETUSER would refuse the rules of the user {quoted(user.name)}, so this backup can be "
+                "restored only with --data-only."
+            ) from None
+
+
+def _databases(client: Client) -> int:
+    return int(_call(client, "CONFIG", "GET", "databases")[1])
+
+
+def _count_keys(client: Client, database: int) -> int:
+    client.select(database)
+    return int(client.call("DBSIZE"))
+
+
+def _call(client: Client, *words: Word) -> Any:
+    return client.retry(partial(client.call, *words))

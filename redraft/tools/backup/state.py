@@ -1,0 +1,210 @@
+"""The contents of a backup: the state of all groups, opened without a cluster.
+
+Memory is bounded: what does not fit into `MEMORY_BYTES_MAX` is unpacked into temporary files, and the keys
+of a large backup are read one group at a time, unless somebody asks for all `groups`.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+import hiredis
+import msgspec
+
+from redraft.base.errors import CorruptionError
+from redraft.base.limits import MIB
+from redraft.replica import stored_scripts
+from redraft.replica.apply import Applier
+from redraft.replica.division import divide
+from redraft.replica.topology_applier import TopologyApplier
+from redraft.storage.archive.frames import decode_entries, frames_of
+from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.engine.interface import Engine
+from redraft.storage.engine.registry import opener
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.tools.backup.chain import Chain
+from redraft.tools.backup.group_replay import GroupReplay
+from redraft.tools.backup.manifest import log_path
+from redraft.tools.transfer.records import KeyRecord
+from redraft.topology.records import GroupRecord, Topology, decode_topology
+from redraft.topology.scripts import LibraryRecord
+from redraft.topology.slots import SLOTS, slots_in
+from redraft.topology.state import TOPOLOGY_GROUP
+
+MEMORY_BYTES_MAX: Final = 192 * MIB
+"""For the keys of all groups that are open."""
+ENGINE_MEMORY_SHARE: Final = 6
+"""An engine on disk takes up to so many times the size of its memtable."""
+ENGINE_MEMORY_BYTES_MIN: Final = MIB // 4
+DISK_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory
+_NOT_EACH_SLOT_ONCE: Final = "The groups of the backup do not have each slot exactly once."
+
+
+@contextmanager
+def open_backup(backup: Path | Chain, work_directory: Path | None = None) -> Iterator[BackupState]:
+    """Verify a backup and open it; with `work_directory`, all keys are unpacked there, and none in memory."""
+    with ExitStack() as stack:
+        yield BackupState(backup if isinstance(backup, Chain) else Chain(backup), work_directory, stack)
+
+
+def _default_work_directory() -> str | None:
+    return DISK_TEMP if "TMPDIR" not in os.environ and os.access(DISK_TEMP, os.W_OK) else None
+
+
+class BackupState:
+    """As of the backup, until `redraft.tools.backup.point_in_time` advances it."""
+
+    def __init__(self, backup: Chain, work_directory: Path | None, stack: ExitStack) -> None:
+        """`stack` closes the engines."""
+        self.manifest = manifest = backup.manifest
+        self.unix_ms = manifest.unix_ms
+        self._backup, self._work_directory, self._stack = backup, work_directory, stack
+        self._topology = TopologyApplier(decode_topology(manifest.initial_topology), None)
+        self._groups = {TOPOLOGY_GROUP: GroupReplay(self._topology)}
+        self._load(self._groups[TOPOLOGY_GROUP], TOPOLOGY_GROUP)
+        self._unloaded = list(self.topology.groups)
+        self._extents = {group: backup.extent(group) for group in manifest.indexes if group != TOPOLOGY_GROUP}
+        self._is_small = sum(each.memory_bytes for each in self._extents.values()) <= MEMORY_BYTES_MAX
+        if self._is_small:
+            self._load_all()
+
+    @property
+    def groups(self) -> dict[int, GroupReplay]:
+        """All of them, with the topology group."""
+        self._load_all()
+        return self._groups
+
+    def _load_all(self) -> None:
+        records, self._unloaded = self._unloaded, []
+        for record in records:
+            if record.group_id in self.manifest.indexes:
+                replay = self._groups[record.group_id] = _empty_group(record, self._new_engine())
+                self._load(replay, record.group_id)
+            elif record.birth is None:  # recorded just after the instant; a split makes its child itself
+                self.add_group(record)
+
+    def _load(self, replay: GroupReplay, group: int) -> None:
+        path = log_path(self._backup.directory, group)
+        replay.load(self._backup.items(group))
+        replay.follow(chain.from_iterable(map(decode_entries, frames_of(path))))
+        while replay.step():
+            pass
+        if replay.applier.applied_index != self.manifest.indexes[group]:
+            raise CorruptionError(f"{path} does not end with entry {self.manifest.indexes[group]}.")
+
+    def _new_engine(self) -> Engine:
+        """Return one for a group that is open together with all others."""
+        return self._open_engine(self._stack, fits=self._is_small, sharers=len(self._extents))
+
+    def _open_engine(self, stack: ExitStack, *, fits: bool, sharers: int) -> Engine:
+        if fits and self._work_directory is None:
+            return stack.enter_context(closing(HashEngine()))
+        directory = self._work_directory or _default_work_directory()
+        path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
+        memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_SHARE // sharers, ENGINE_MEMORY_BYTES_MIN)
+        return stack.enter_context(closing(open_disk_engine(opener("rocksdb")(path), memory_bytes)))
+
+    def new_groups(self) -> list[GroupRecord]:
+        """Return the groups of the topology that are missing here, but for those that a split will make."""
+        return [
+            each for each in self.topology.groups if each.group_id not in self.groups and each.birth is None
+        ]
+
+    def dropped_groups(self) -> list[int]:
+        """Return the groups here that the topology has had, and has no more."""
+        topology = self.topology
+        known = {TOPOLOGY_GROUP, *(each.group_id for each in topology.groups)}
+        return [group for group in self.groups if group < topology.next_group_id and group not in known]
+
+    def split_off(self, parent: GroupReplay, migration: int, group: int) -> GroupReplay:
+        """Add the group of a split that a parent has begun, as it is before its first entry."""
+        child = Applier(Keyspace(self._new_engine(), (), (0, 0, 0)), None)
+        divide(parent.applier, migration, child)
+        replay = self.groups[group] = GroupReplay(child)
+        return replay
+
+    def add_group(self, record: GroupRecord) -> GroupReplay:
+        """Add a group as it is before its first entry."""
+        return self.groups.setdefault(record.group_id, _empty_group(record, self._new_engine()))
+
+    @property
+    def topology(self) -> Topology:
+        """Groups, users and settings."""
+        return self._topology.topology
+
+    def slots_by_group(self) -> dict[int, set[int]] | None:
+        """Return which group has the keys of each slot; None if the groups' states disagree about that.
+
+        A slot that a migration has frozen counts for its source until the target serves it.
+        """
+        keyspaces = {group: each.keyspace for group, each in self.groups.items() if group != TOPOLOGY_GROUP}
+        served = set[int]().union(*(keyspace.served for keyspace in keyspaces.values()))
+        slots = {group: (set(each.slots) - served).union(each.served) for group, each in keyspaces.items()}
+        return slots if sorted(chain.from_iterable(slots.values())) == list(range(SLOTS)) else None
+
+    def _slots(self) -> list[tuple[GroupReplay, list[int]]]:
+        if (slots := self.slots_by_group()) is None:
+            raise CorruptionError(_NOT_EACH_SLOT_ONCE)
+        return [(self.groups[group], sorted(own)) for group, own in slots.items()]
+
+    @property
+    def key_count(self) -> int:
+        """With expired keys that were not deleted yet; an estimate while the groups are not loaded."""
+        if self._unloaded:
+            return sum(each.keys for each in self._extents.values())
+        return sum(replay.keyspace.count(slots) for replay, slots in self._slots())
+
+    def records(self) -> Iterator[KeyRecord]:
+        """Yield all keys; those of different databases alternate."""
+        for replay, slots in self._groups_in_turn() if self._unloaded else self._slots():
+            yield from replay.records(slots, self.unix_ms)
+
+    def _groups_in_turn(self) -> Iterator[tuple[GroupReplay, list[int]]]:
+        """Yield what `_slots` returns, but keep a group open only while it is read, or has frozen slots."""
+        served: list[int] = []
+        frozen: list[GroupReplay] = []
+        with ExitStack() as kept:
+            for record in (each for each in self._unloaded if each.group_id in self._extents):
+                with ExitStack() as stack:
+                    fits = self._extents[record.group_id].memory_bytes <= MEMORY_BYTES_MAX
+                    replay = _empty_group(record, self._open_engine(stack, fits=fits, sharers=1))
+                    self._load(replay, record.group_id)
+                    served += (own := sorted(replay.keyspace.served))
+                    yield replay, own
+                    if len(own) != len(replay.keyspace.slots):
+                        frozen.append(replay)
+                        kept.push(stack.pop_all())
+            rests = [sorted(set(each.keyspace.slots).difference(served)) for each in frozen]
+            if sorted(chain(served, *rests)) != list(range(SLOTS)):
+                raise CorruptionError(_NOT_EACH_SLOT_ONCE)
+            yield from zip(frozen, rests, strict=True)
+
+    def libraries(self) -> list[bytes]:
+        """Return the source of each library of functions."""
+        return list(self.libraries_by_name().values())
+
+    def libraries_by_name(self) -> dict[bytes, bytes]:
+        """Return the same by the libraries' names."""
+        stored = self._read(b"HGETALL", stored_scripts.LIBRARIES)
+        records = (msgspec.msgpack.decode(each, type=LibraryRecord) for each in stored[1::2])
+        return {name: record.code for name, record in zip(stored[::2], records, strict=True)}
+
+    def scripts(self) -> list[bytes]:
+        """Return the source of each script that SCRIPT LOAD has stored."""
+        return self._read(b"HVALS", stored_scripts.LOADED)
+
+    def _read(self, *words: bytes) -> list[bytes]:
+        reader = hiredis.Reader()
+        reader.feed(self._groups[TOPOLOGY_GROUP].execute(list(words)))
+        return list(reader.gets())
+
+
+def _empty_group(record: GroupRecord, engine: Engine) -> GroupReplay:
+    return GroupReplay(Applier(Keyspace(engine, slots_in(record.initial_slots), (0, 0, 0)), None))

@@ -1,0 +1,280 @@
+"""Checks that a history of transactions over several keys is strictly serializable.
+
+There must be one order of all transactions in which each reads what the earlier ones have written, and which
+agrees with real time: a transaction that ended before another one began comes first.  As in Elle (Kingsbury
+and Alvaro, 2020), transactions append unique values to lists, so a read shows the order of all writes to its
+key.  From that follows which transaction depends on which:
+
+    ww    it appended to a key right after the other one
+    wr    it read what the other one wrote
+    rw    it wrote what the other one had not read yet
+    time  it began after the end of the other one
+
+A cycle of dependencies is an anomaly, which is named after the weakest kinds that form it:
+
+    G0            ww only: writes are interleaved
+    G1c           ww and wr: transactions see each other's writes
+    G-single      one rw: read skew, or a lost update
+    G2            several rw: write skew
+    G-real-time   no cycle without time: a stale read
+
+Other anomalies need no cycle: `G1a`, a read of what a failed transaction wrote, and `order`, two reads that
+disagree about the order of writes.
+
+A pure function.  Its time is linear in the length of the history, times the length of the lists.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from enum import Enum
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from redraft.tools.consistency.history import Outcome
+
+
+class Append(NamedTuple):
+    """Appends a value that no other operation appends to this key."""
+
+    key: str
+    value: str
+
+
+class Read(NamedTuple):
+    """Reads a list."""
+
+    key: str
+    values: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Transaction:
+    """Operations that take effect together, at one moment between `start` and `end` (see `Outcome`)."""
+
+    operations: tuple[Append | Read, ...]
+    start: float
+    end: float = float("inf")
+    outcome: Outcome = Outcome.UNKNOWN
+
+
+class Dependency(Enum):
+    """Why one transaction comes before another one."""
+
+    WW = "ww"
+    WR = "wr"
+    RW = "rw"
+    TIME = "time"
+
+
+class Anomaly(NamedTuple):
+    """What is wrong, with the transactions that show it, and how each depends on the one before."""
+
+    name: str
+    transactions: tuple[Transaction, ...]
+    dependencies: tuple[Dependency, ...] = ()
+
+    def __str__(self) -> str:
+        lines = [f"\n    {transaction}" for transaction in self.transactions]
+        for at, dependency in enumerate(self.dependencies):
+            lines[at] += f"\n        --{dependency.value}-->"
+        return self.name + "".join(lines)
+
+
+_DATA: Final = frozenset((Dependency.WW, Dependency.WR, Dependency.RW))
+_LEVELS: Final = (
+    frozenset((Dependency.WW,)),
+    frozenset((Dependency.WW, Dependency.WR)),
+    _DATA,
+    _DATA | {Dependency.TIME},
+)
+
+Edges = defaultdict[int, dict[int, Dependency]]
+"""Transactions by number, with those that depend on them.  Numbers below 0 are moments in time."""
+
+
+def find_anomaly(history: Iterable[Transaction]) -> Anomaly | None:
+    """Return an anomaly of a history, None if it is strictly serializable."""
+    transactions = list(history)
+    writers: dict[Append, int] = {}
+    for number, transaction in enumerate(transactions):
+        for operation in transaction.operations:
+            if isinstance(operation, Append):
+                assert operation not in writers, f"{operation} was appended twice"
+                writers[operation] = number
+    orders, anomaly = _orders(transactions, writers)
+    if anomaly is not None:
+        return anomaly
+    edges = _data_edges(transactions, writers, orders)
+    _add_time(edges, transactions)
+    for level in _LEVELS:
+        cycle = _shortest_cycle(edges, level)
+        if cycle is not None:
+            return _describe(cycle, edges, level, transactions)
+    return None
+
+
+def _orders(
+    transactions: list[Transaction], writers: dict[Append, int]
+) -> tuple[dict[str, tuple[str, ...]], Anomaly | None]:
+    """Return the longest value that was read of each key: the order of its writes, as far as it is known."""
+    longest: dict[str, tuple[tuple[str, ...], Transaction]] = {}
+    for transaction in transactions:
+        if transaction.outcome is not Outcome.OK:
+            continue
+        for operation in transaction.operations:
+            if isinstance(operation, Append):
+                continue
+            key, values = operation
+            known, witness = longest.get(key, ((), transaction))
+            shorter, longer = sorted((known, values), key=len)
+            if longer[: len(shorter)] != shorter:
+                return {}, Anomaly("order", (witness, transaction))
+            if len(values) > len(known) or key not in longest:
+                longest[key] = (values, transaction)
+    for key, (values, reader) in longest.items():
+        for value in values:
+            writer = writers.get(Append(key, value))
+            if writer is None or len(set(values)) != len(values):
+                return {}, Anomaly("order", (reader,))
+            if transactions[writer].outcome is Outcome.FAILED:
+                return {}, Anomaly("G1a", (transactions[writer], reader))
+    return {key: values for key, (values, _reader) in longest.items()}, None
+
+
+def _data_edges(
+    transactions: list[Transaction], writers: dict[Append, int], orders: dict[str, tuple[str, ...]]
+) -> Edges:
+    edges: Edges = defaultdict(dict)
+
+    def add(before: int, after: int, dependency: Dependency) -> None:
+        if before != after:
+            edges[before].setdefault(after, dependency)
+
+    read = {writers[Append(key, value)] for key, order in orders.items() for value in order}
+    unread: defaultdict[str, list[int]] = defaultdict(list)
+    for (key, value), writer in writers.items():
+        took_effect = transactions[writer].outcome is Outcome.OK or writer in read
+        if took_effect and value not in orders.get(key, ()):
+            unread[key].append(writer)
+    for key, order in orders.items():
+        by = [writers[Append(key, value)] for value in order]
+        for before, after in pairwise(by):
+            add(before, after, Dependency.WW)
+        for later in unread[key] if by else ():
+            add(by[-1], later, Dependency.WW)
+    for number, transaction in enumerate(transactions):
+        if transaction.outcome is not Outcome.OK:
+            continue
+        own: defaultdict[str, int] = defaultdict(int)  # values that it had appended before a read
+        for operation in transaction.operations:
+            if isinstance(operation, Append):
+                own[operation.key] += 1
+                continue
+            key, values = operation
+            found = values[: len(values) - own[key]]
+            if found:
+                add(writers[Append(key, found[-1])], number, Dependency.WR)
+            if len(values) < len(orders[key]):
+                add(number, writers[Append(key, orders[key][len(values)])], Dependency.RW)
+            else:
+                for later in unread[key]:
+                    add(number, later, Dependency.RW)
+    return edges
+
+
+def _add_time(edges: Edges, transactions: list[Transaction]) -> None:
+    """Add the order in real time: each end leads to the next end, and to what began before that one."""
+    ended = sorted(
+        (transaction.end, number)
+        for number, transaction in enumerate(transactions)
+        if transaction.outcome is Outcome.OK
+    )
+    for at, (_end, number) in enumerate(ended):
+        edges[number][-1 - at] = Dependency.TIME
+        if at:
+            edges[-at][-1 - at] = Dependency.TIME
+    for number, transaction in enumerate(transactions):
+        before = bisect_left(ended, (transaction.start, -1))
+        if before and transaction.outcome is not Outcome.FAILED:
+            edges[-before].setdefault(number, Dependency.TIME)
+
+
+def _shortest_cycle(edges: Edges, level: Collection[Dependency]) -> list[int] | None:
+    """Return a cycle of these dependencies, as short as the first transaction found on one allows."""
+    component = _cyclic_component(edges, level)
+    if component is None:
+        return None
+    start = max(component)  # a transaction, if there is one: moments in time are below 0
+    came_from = {start: start}
+    queue = deque([start])
+    while queue:
+        node = queue.popleft()
+        for other, dependency in edges[node].items():
+            if dependency not in level or other not in component:
+                continue
+            if other == start:
+                cycle = [node]
+                while cycle[-1] != start:
+                    cycle.append(came_from[cycle[-1]])
+                return cycle[::-1]
+            if other not in came_from:
+                came_from[other] = node
+                queue.append(other)
+    raise AssertionError("a component without a cycle")
+
+
+def _cyclic_component(edges: Edges, level: Collection[Dependency]) -> set[int] | None:
+    """Return a strongly connected component of more than one node (Tarjan's algorithm)."""
+    indexes: dict[int, int] = {}
+    low: dict[int, int] = {}
+    on_stack: dict[int, None] = {}
+    for root in list(edges):
+        if root in indexes:
+            continue
+        work = [(root, iter(list(edges[root].items())))]
+        indexes[root] = low[root] = len(indexes)
+        on_stack[root] = None
+        while work:
+            node, following = work[-1]
+            for other, dependency in following:
+                if dependency not in level:
+                    continue
+                if other not in indexes:
+                    indexes[other] = low[other] = len(indexes)
+                    on_stack[other] = None
+                    work.append((other, iter(list(edges[other].items()))))
+                    break
+                if other in on_stack:
+                    low[node] = min(low[node], indexes[other])
+            else:
+                work.pop()
+                if work:
+                    low[work[-1][0]] = min(low[work[-1][0]], low[node])
+                if low[node] == indexes[node]:
+                    component = set[int]()
+                    while node not in component:
+                        component.add(on_stack.popitem()[0])
+                    if len(component) > 1:
+                        return component
+    return None
+
+
+def _describe(
+    cycle: list[int], edges: Edges, level: Collection[Dependency], transactions: list[Transaction]
+) -> Anomaly:
+    """Return the anomaly that a cycle shows, without the moments in time on it."""
+    dependencies = [edges[node][other] for node, other in zip(cycle, cycle[1:] + cycle[:1], strict=True)]
+    on_cycle = [(node, dependency) for node, dependency in zip(cycle, dependencies, strict=True) if node >= 0]
+    anti = dependencies.count(Dependency.RW)
+    name = {_LEVELS[0]: "G0", _LEVELS[1]: "G1c", _DATA: "G-single" if anti == 1 else "G2"}.get(
+        frozenset(level), "G-real-time"
+    )
+    return Anomaly(
+        name,
+        tuple(transactions[node] for node, _dependency in on_cycle),
+        tuple(dependency for _node, dependency in on_cycle),
+    )

@@ -1,0 +1,171 @@
+"""Reads Redis's append-only files, as a server does at its start.
+
+    manifest = ("file" name "seq" number "type" ("b" | "h" | "i") LF)*     base, history, increment
+    file     = [RDB file] (command | "#" annotation CRLF)*
+    command  = "*" count CRLF ("$" length CRLF bytes CRLF)+
+
+The base comes first, then the increments in their order.  Each file begins in database 0.  Only the last one
+may end within a command or a MULTI block, as after a crash: that write was never acknowledged as durable.
+"""
+
+from __future__ import annotations
+
+import mmap
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from redraft.base.errors import ConfigError
+from redraft.base.redis_conf_syntax import directives_in
+from redraft.commands.command import Words
+from redraft.tools.transfer.client import TransferError
+
+_PART_NAME: Final = re.compile(r".+\.\d+\.(base\.rdb|base\.aof|incr\.aof)")
+_INCREMENT_NAME: Final = re.compile(r"(.+)\.(\d+)\.incr\.aof")
+_COUNT: Final = re.compile(rb"\*([1-9]\d{0,9})\r\n")
+_LENGTH: Final = re.compile(rb"\$(\d{1,12})\r\n")
+_CUT_OFF: Final = re.compile(rb"([*$]\d{0,12}\r?|\r)?\Z")
+
+
+class Commands(NamedTuple):
+    """The part of a file from `start` on; `name` begins sentences about the file."""
+
+    name: str
+    data: bytes | mmap.mmap
+    start: int
+
+
+class _CutOffError(Exception):
+    """The file ends within a command."""
+
+
+def listed_files(path: Path) -> list[Path] | None:
+    """Return the files of a manifest or an appendonlydir, None for another file; raises OSError too."""
+    if path.is_dir():
+        manifests = _manifests_in(path)
+        if len(manifests) != 1:
+            raise TransferError(
+                f"The directory {str(path)!r} has {len(manifests) or 'no'} manifests of append-only files: "
+                "specify an appendonlydir, one manifest, or an RDB file."
+            )
+        listed = _read_manifest(manifests[0])
+        _check_none_follows(listed[-1])
+        return listed
+    return _read_manifest(path) if path.suffix == ".manifest" else None
+
+
+def is_part(path: Path) -> bool:
+    """Whether a file is one of several that make up an append-only file, by its name or a manifest."""
+    if _PART_NAME.fullmatch(path.name):
+        return True
+    manifest = path.with_name(f"{path.name}.manifest")  # a file of Redis 6 keeps its name as the base
+    return manifest.is_file() and path in _read_manifest(manifest)
+
+
+def _manifests_in(directory: Path) -> list[Path]:
+    """A server leaves `temp-` files after a crash, and macOS adds `._` files to a copy."""
+    found = [each for each in directory.iterdir() if each.suffix == ".manifest"]
+    return [each for each in found if not each.name.startswith(("temp-", "._"))]
+
+
+def _check_none_follows(last: Path) -> None:
+    """Raise if the manifest is older than the files, as in a copy that was made during a rewrite."""
+    if not (found := _INCREMENT_NAME.fullmatch(last.name)):
+        return
+    following = last.with_name(f"{found[1]}.{int(found[2]) + 1}.incr.aof")
+    if following.is_file() and following.stat().st_size:
+        raise TransferError(
+            f"The file {str(following)!r} has later writes, but the manifest does not list it. Copy the "
+            "directory again while no rewrite is running, or import the manifest to leave those writes out."
+        )
+
+
+def _read_manifest(path: Path) -> list[Path]:
+    damaged = TransferError(f"The manifest {str(path)!r} is damaged, or lists no file.")
+    names: dict[str, list[str]] = {"b": [], "h": [], "i": []}
+    numbers: list[int] = []
+    try:
+        for line in directives_in(path, path.read_text("utf-8-sig"), lambda _included: ""):
+            words = [line.name, *line.words]
+            fields = dict(zip(words[::2], words[1::2], strict=True))
+            names[fields["type"]].append(fields["file"])
+            if fields["type"] == "i":
+                numbers.append(int(fields["seq"]))
+    except (ConfigError, KeyError, ValueError):
+        raise damaged from None
+    listed = names["b"] + names["i"]
+    if not listed or len(names["b"]) > 1 or len(set(listed)) < len(listed) or "/" in "".join(listed):
+        raise damaged
+    if numbers != sorted(numbers):
+        raise TransferError(f"The manifest {str(path)!r} does not list the increments in the order of `seq`.")
+    return [path.parent / name for name in listed]
+
+
+class CommandLog:
+    """The commands of some files, without the write that the last one has only a part of."""
+
+    def __init__(self, files: list[Commands]) -> None:
+        self._files = files
+        self.ignored_bytes = 0
+        """Of that write; known after an iteration."""
+
+    def __iter__(self) -> Iterator[Words]:
+        """Yield the commands with their names in lower case; raises TransferError."""
+        for file in self._files:
+            end, block, has_begun = file.start, list[Words](), False
+            for words, offset in _parse(file):
+                if words:
+                    block.append(words)
+                if block and block[0][0] == b"multi" and block[-1][0] != b"exec":
+                    continue
+                if block and not has_begun:
+                    has_begun = True
+                    yield [b"select", b"0"]
+                yield from block
+                end, block = offset, []
+            self.ignored_bytes = len(file.data) - end
+            if self.ignored_bytes and file is not self._files[-1]:
+                raise TransferError(
+                    f"{file.name} is truncated after byte {end:,}, and other files follow it."
+                )
+
+
+def _parse(file: Commands) -> Iterator[tuple[Words, int]]:
+    """Yield each whole command, or no words for an annotation, and the offset of its end."""
+    data, at = file.data, file.start
+    while at < len(data):
+        words: Words = []
+        try:
+            if data[at] != ord("#"):
+                words, at = _parse_command(file, at)
+            elif not (at := data.find(b"\n", at) + 1):
+                return
+        except _CutOffError:
+            return
+        yield words, at
+
+
+def _parse_command(file: Commands, at: int) -> tuple[Words, int]:
+    data, words = file.data, []
+    if not (count := _COUNT.match(data, at)):
+        raise _unexpected(file, at)
+    at = count.end()
+    for _ in range(int(count[1])):
+        if not (length := _LENGTH.match(data, at)):
+            raise _unexpected(file, at)
+        end = length.end() + int(length[1])
+        if data[end : end + 2] != b"\r\n":
+            raise _unexpected(file, min(end, len(data)))
+        words.append(data[length.end() : end])
+        at = end + 2
+    words[0] = words[0].lower()
+    return words, at
+
+
+def _unexpected(file: Commands, at: int) -> Exception:
+    if _CUT_OFF.match(file.data, at):
+        return _CutOffError()
+    return TransferError(
+        f"{file.name} is damaged at byte {at:,}. Run `redis-check-aof --fix` on a copy to truncate it there."
+    )

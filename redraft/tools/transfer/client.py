@@ -1,0 +1,295 @@
+"""A blocking client with pipelines, for tools that move data; it talks to redraft nodes and to Redis."""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, Self, TypeVar
+
+import hiredis
+
+from redraft.base.address import Address
+from redraft.base.errors import RedraftError
+from redraft.base.limits import KIB, MIB
+from redraft.base.local_login import LOCAL_USER
+from redraft.node.transport.certificates import explain
+
+CONNECT_SECONDS_MAX: Final = 10.0
+RETRY_FIRST_SECONDS: Final = 0.02
+RETRY_LAST_SECONDS: Final = 1.0
+RECEIVE_BYTES: Final = 256 * KIB
+SEND_BYTES: Final = MIB
+"""The timeout counts for each part of this size, so a long request may take any time."""
+SCAN_KEYS: Final = 1000
+ERROR_CHARACTERS_MAX: Final = 400
+
+_TEMPORARY: Final = ("CLUSTERDOWN", "TRYAGAIN", "TIMEOUT", "LOADING", "BUSY ", "NOMASTERLINK", "MASTERDOWN")
+_NO_ACCESS: Final = ("NOAUTH", "NOPERM", "WRONGPASS", "DENIED")
+
+Word = bytes | str | int
+Command = Sequence[Word]
+T = TypeVar("T")
+
+
+class TransferError(RedraftError):
+    """Data can't be read or written."""
+
+
+class UnavailableError(TransferError):
+    """A server can't answer now, but may later.  What was sent may have been executed."""
+
+
+class RefusedError(TransferError):
+    """A server has answered with an error that trying again does not cure."""
+
+    def __init__(self, message: str, reply: str) -> None:
+        super().__init__(message)
+        self.reply = reply
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """How to reach a server and log in."""
+
+    address: Address
+    login: tuple[str, ...] = field(default=(), repr=False)
+    """The arguments of AUTH."""
+    tls: ssl.SSLContext | None = None
+    server_name: str | None = None
+    """The name in its certificate, if that is not its host."""
+    timeout_s: float = 60.0
+    """How long it may be silent, and how long `Client.retry` goes on."""
+    role: str = "node"
+    """What messages call it."""
+    login_hint: str = ""
+    """The sentence that follows a refused login."""
+    tls_hint: str = "If that is a TLS port, add --tls."
+    """The sentence that follows if a plain connection ends before the first reply."""
+    client_name: str = ""
+    """What CLIENT LIST shows for connections to it."""
+    cluster_login: tuple[str, ...] | None = field(default=None, repr=False)
+    """For the other nodes of its cluster, if `login` is that of a local user; None if there is none."""
+    password_file: Path | None = None
+    """Where the password of `login` is from, if it changes whenever the node starts."""
+
+    @property
+    def login_elsewhere(self) -> tuple[str, ...] | None:
+        """The arguments of AUTH for a node on another machine; None if there are none that it accepts."""
+        return self.cluster_login if self.login[:1] == (LOCAL_USER.decode(),) else self.login
+
+    def __str__(self) -> str:
+        return f"{self.role} at {self.address.client}"
+
+
+class Client:
+    """One connection in RESP2.  After a failure it is closed, and the next request opens a new one."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self.endpoint = endpoint
+        self._socket: socket.socket | None = None
+        self._reader = hiredis.Reader()
+        self._database = 0
+        self._has_replied = False
+
+    def __enter__(self) -> Self:
+        """Connect, so that a wrong address or password is an error at once."""
+        self._connected()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection, and drop the replies that were not read."""
+        if self._socket is not None:
+            self._socket.close()
+        self._socket, self._reader, self._database = None, hiredis.Reader(), 0
+
+    def select(self, database: int) -> None:
+        """Use a database until the connection ends.  Not pipelined: no write must follow a refusal."""
+        if database != self._database:
+            self.checked(self.pipeline([("SELECT", database)])[0], f"database {database}")
+            self._database = database
+
+    def call(self, *words: Word) -> Any:
+        """Return the reply to a command; raises for an error reply."""
+        return self.checked(self.pipeline([words])[0])
+
+    def pipeline(self, commands: Sequence[Command]) -> list[Any]:
+        """Return the replies to commands, error replies as `hiredis.ReplyError`."""
+        self.send(encode(commands))
+        return self.receive(len(commands))
+
+    def call_all(self, commands: Sequence[Command]) -> list[Any]:
+        """Return the replies to commands; raises for the first error reply."""
+        return [self.checked(reply) for reply in self.pipeline(commands)]
+
+    def info(self, *sections: str) -> dict[str, str]:
+        """Return the fields of sections of INFO."""
+        text = b"\n".join(self.call_all([("INFO", section) for section in sections])).decode(errors="replace")
+        return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+
+    def call_in(self, database: int, commands: Sequence[Command]) -> list[Any]:
+        """Do `call_all` in a database, with retries: the commands must be safe to repeat."""
+
+        def attempt() -> list[Any]:
+            self.select(database)
+            return self.call_all(commands)
+
+        return self.retry(attempt)
+
+    def pipeline_in(self, database: int, commands: Sequence[Command]) -> list[Any]:
+        """Do `call_in`, but return the errors that trying again does not cure."""
+
+        def attempt() -> list[Any]:
+            self.select(database)
+            replies = self.pipeline(commands)
+            for reply in replies:
+                with suppress(RefusedError):
+                    self.checked(reply)
+            return replies
+
+        return self.retry(attempt)
+
+    def scan(self, database: int, *options: Word, cursor: int = 0) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield the keys of a database in pages, each with the cursor of the next; the last with 0."""
+        while True:
+            [(following, keys)] = self.call_in(database, [("SCAN", cursor, "COUNT", SCAN_KEYS, *options)])
+            cursor = int(following)
+            yield cursor, keys
+            if not cursor:
+                return
+
+    def checked(self, reply: Any, subject: str = "") -> Any:
+        """Return a reply that is no error, else raise; `subject` says what was asked for."""
+        if not isinstance(reply, hiredis.ReplyError):
+            return reply
+        text = "".join(each if each.isprintable() else "?" for each in str(reply)[:ERROR_CHARACTERS_MAX])
+        verb = f"refuses {subject}" if subject else "answers"
+        message = f"The {self.endpoint} {verb}: {text.rstrip('. ')}."
+        if text.startswith(_TEMPORARY):
+            raise UnavailableError(message)
+        if text.startswith(_NO_ACCESS):
+            message = f"{message} {self.endpoint.login_hint}".rstrip()
+        raise RefusedError(message, text)
+
+    def retry(self, attempt: Callable[[], T]) -> T:
+        """Return what `attempt` returns; repeat it on a new connection while the server is unavailable."""
+        deadline, pause_s = None, RETRY_FIRST_SECONDS
+        while True:
+            try:
+                return attempt()
+            except UnavailableError as error:
+                self.close()
+                deadline = deadline or time.monotonic() + self.endpoint.timeout_s
+                if time.monotonic() >= deadline:
+                    raise TransferError(f"{error} Gave up after {self.endpoint.timeout_s:g} s.") from None
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, RETRY_LAST_SECONDS)
+
+    def send(self, requests: bytes) -> None:
+        """Send encoded commands without waiting for their replies."""
+        connection, view = self._connected(), memoryview(requests)
+        with self._failures():
+            for start in range(0, len(view), SEND_BYTES):
+                connection.sendall(view[start : start + SEND_BYTES])
+
+    def receive(self, count: int) -> list[Any]:
+        """Return the next replies."""
+        replies: list[Any] = []
+        with self._failures():
+            while len(replies) < count:
+                if (reply := self._reader.gets()) is False:
+                    self._reader.feed(self.receive_bytes())
+                else:
+                    replies.append(reply)
+                    self._has_replied = True
+        return replies
+
+    def receive_bytes(self, wait_s: float | None = None) -> bytes:
+        """Return the next bytes unparsed; with `wait_s`, silence for so long returns none."""
+        with self._failures():
+            if (connection := self._socket) is None:
+                raise ConnectionError("the connection was lost")
+            connection.settimeout(self.endpoint.timeout_s if wait_s is None else wait_s)
+            try:
+                data = connection.recv(RECEIVE_BYTES)
+            except (TimeoutError, BlockingIOError, ssl.SSLWantReadError):
+                if wait_s is None:
+                    raise
+                return b""
+            finally:
+                connection.settimeout(self.endpoint.timeout_s)
+            if not data:
+                raise ConnectionError("it closed the connection")
+            return data
+
+    def open_socket(self) -> socket.socket:
+        """Return a new connection, before TLS and the login; raises OSError."""
+        timeout_s = min(self.endpoint.timeout_s, CONNECT_SECONDS_MAX)
+        connection = socket.create_connection(self.endpoint.address[:2], timeout_s)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return connection
+
+    def _connected(self) -> socket.socket:
+        if self._socket is not None:
+            return self._socket
+        endpoint = self.endpoint
+        with self._failures(is_connecting=True):
+            self._socket = self.open_socket()
+            if endpoint.tls is not None:
+                self._socket = endpoint.tls.wrap_socket(
+                    self._socket, server_hostname=endpoint.server_name or endpoint.address.host
+                )
+            self._socket.settimeout(endpoint.timeout_s)
+        try:
+            if endpoint.login:
+                self.call("AUTH", *map(os.fsencode, endpoint.login))
+            if endpoint.client_name:
+                self.call("CLIENT", "SETNAME", endpoint.client_name)
+        except TransferError:
+            self.close()
+            raise
+        return self._socket
+
+    @contextmanager
+    def _failures(self, *, is_connecting: bool = False) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, ValueError, hiredis.ProtocolError) as error:
+            self.close()
+            endpoint = self.endpoint
+            hint = "" if self._has_replied or endpoint.tls else f" {endpoint.tls_hint}"
+            if isinstance(error, ConnectionError | ssl.SSLEOFError) and not is_connecting:
+                raise UnavailableError(f"The {endpoint} has closed the connection.{hint}") from None
+            if isinstance(error, hiredis.ProtocolError):
+                raise TransferError(f"The {endpoint} does not speak the Redis protocol.{hint}") from None
+            raise _explained(error, endpoint) from None
+
+
+def encode(commands: Sequence[Command]) -> bytes:
+    """Return commands as clients send them."""
+    return b"".join(map(encode_command, commands))
+
+
+def encode_command(words: Command) -> bytes:
+    """Return one command as clients send it."""
+    return hiredis.pack_command(tuple(words))  # type: ignore[arg-type, no-any-return]  # a wrong stub
+
+
+def _explained(error: Exception, endpoint: Endpoint) -> TransferError:
+    if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
+        return TransferError(explain(error, own="this client", other=f"the {endpoint}"))
+    if isinstance(error, TimeoutError):
+        cause = "timed out"
+    elif isinstance(error, socket.gaierror) or not isinstance(error, OSError):
+        cause = "the host name can't be resolved"
+    else:
+        cause = (error.strerror or str(error)).lower()
+    return UnavailableError(f"No {endpoint.role} answers at {endpoint.address.client} ({cause}).")

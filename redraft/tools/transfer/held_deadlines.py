@@ -1,0 +1,102 @@
+"""Keeps keys and fields from expiring while the cluster follows a source or replays an append-only file.
+
+A replica must not expire keys by itself: the command that extends a session may still be on its way.  The
+source sends DEL when a key expires there, and HDEL for a field.  So deadlines are stored later than they are,
+and the cut-over takes that back.  They travel with their keys through RENAME, SWAPDB and the like, and need
+no list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final
+
+from redraft.commands.hashes import hash_payload
+from redraft.commands.hashes.field_expiry_commands import FIELD_DEADLINE_MS_MAX
+from redraft.commands.rdb.payload import add_footer
+from redraft.tools.transfer.client import Client, Command, TransferError
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.reporter import Reporter
+from redraft.tools.transfer.target import Target
+from redraft.tools.transfer.values import field_time_commands, timed_fields
+
+HOLD_MS: Final = 7_310_000_000_000_000
+"""About 230,000 years, and far from the round numbers that programs use for "never"."""
+_FAR_MS: Final = 10_000_000_000_000
+"""The year 2286: later deadlines are stored as they are."""
+_HELD: Final = range(HOLD_MS, HOLD_MS + _FAR_MS)
+
+FIELD_HOLD_MS: Final = 35_000_000_000_000
+"""About 1,100 years, as fields can't expire as late as keys.  All earlier times are held, so that times keep
+their order: sources replicate the conditions GT and LT of fields."""
+_HELD_FIELDS: Final = range(FIELD_HOLD_MS, 2 * FIELD_HOLD_MS)
+SCANNED_FIELDS: Final = 10_000
+"""Of all hashes that are scanned together."""
+
+
+def hold(deadline_ms: int) -> int:
+    """Return the deadline to store for a key."""
+    if deadline_ms in _HELD:
+        raise _reserved("key", deadline_ms)
+    return deadline_ms if deadline_ms >= _FAR_MS else max(0, deadline_ms) + HOLD_MS
+
+
+def hold_field(deadline_ms: int) -> int:
+    """Return the deadline to store for a field."""
+    if deadline_ms in _HELD_FIELDS:
+        raise _reserved("field", deadline_ms)
+    if deadline_ms < FIELD_HOLD_MS:
+        return max(0, deadline_ms) + FIELD_HOLD_MS
+    return min(deadline_ms, FIELD_DEADLINE_MS_MAX)
+
+
+def _reserved(what: str, deadline_ms: int) -> TransferError:
+    return TransferError(
+        f"A {what} expires at {deadline_ms}, a time that this kind of import reserves: "
+        "use --method scan or an RDB file."
+    )
+
+
+def hold_record(record: KeyRecord) -> KeyRecord:
+    """Return the record to store."""
+    database, key, deadline_ms, payload = record
+    if fields := timed_fields(record):
+        held = [(field, value, at and hold_field(at)) for field, value, at in fields]
+        payload = add_footer(hash_payload.encode(hash_payload.TIMED, held))
+    return KeyRecord(database, key, None if deadline_ms is None else hold(deadline_ms), payload)
+
+
+def release_deadlines(target: Target, reporter: Reporter, databases: Container[int]) -> None:
+    """Give the keys of some databases, and all fields, their true deadlines; it may be repeated."""
+    client, position, sizes = target.client, target.position(), target.sizes()
+    with_keys = [database for database in sizes if database in databases]
+    with_fields = list(sizes) if position is not None and position.holds_fields else []
+    total, done = sum(sizes[database] for database in with_keys + with_fields), 0
+    with reporter.phase("Setting expiry times", total, "keys") as meter:
+        for database in with_keys:
+            for _, keys in client.scan(database):
+                times = client.call_in(database, [("PEXPIRETIME", key) for key in keys])
+                held = [(key, ms) for key, ms in zip(keys, times, strict=True) if ms in _HELD]
+                client.call_in(database, [("PEXPIREAT", key, ms - HOLD_MS) for key, ms in held])
+                meter.update(done := done + len(keys))
+        for database in with_fields:
+            for _, keys in client.scan(database, "TYPE", "hash"):
+                _release_fields(client, database, keys)
+                meter.update(done := done + len(keys))
+
+
+def _release_fields(client: Client, database: int, keys: list[bytes]) -> None:
+    cursors = dict.fromkeys(keys, b"0")
+    while cursors:
+        options = ("COUNT", 1 + SCANNED_FIELDS // len(cursors), "NOVALUES")
+        pages = client.call_in(database, [("HSCAN", *each, *options) for each in cursors.items()])
+        found = {key: fields for key, (_, fields) in zip(cursors, pages, strict=True) if fields}
+        cursors = {key: cursor for key, (cursor, _) in zip(cursors, pages, strict=True) if cursor != b"0"}
+        replies = client.call_in(
+            database, [("HPEXPIRETIME", key, "FIELDS", len(fields), *fields) for key, fields in found.items()]
+        )
+        commands: list[Command] = []
+        for (key, fields), times in zip(found.items(), replies, strict=True):
+            held = (each for each in zip(fields, times, strict=True) if each[1] in _HELD_FIELDS)
+            commands += field_time_commands(key, ((field, at - FIELD_HOLD_MS) for field, at in held))
+        client.call_in(database, commands)

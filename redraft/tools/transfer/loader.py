@@ -1,0 +1,149 @@
+"""Writes keys to a running cluster, replacing those of the same names.
+
+Records are taken in windows, and a window is written in pipelines; one is under way while the next one is
+prepared.  The commands for a key begin by replacing it, so after any temporary failure the window is written
+again from its start.  Other clients may see a collection before it is complete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
+from typing import Final
+
+from redraft.base.limits import CLIENT_READ_BYTES, MIB
+from redraft.tools.transfer.client import Client, Command, Endpoint, encode_command
+from redraft.tools.transfer.records import KeyRecord, quoted
+from redraft.tools.transfer.values import commands_for
+
+WINDOW_KEYS_MAX: Final = 10_000
+WINDOW_BYTES: Final = 4 * MIB
+PIPELINE_BYTES: Final = CLIENT_READ_BYTES * 7 // 8
+"""A node executes no more than one read of its socket at a time, and a full one leaves the fast path."""
+CONNECTIONS: Final = 16
+"""Of `load_in_parallel`.  One connection writes one pipeline in the time of a commit."""
+
+
+def load(
+    endpoint: Endpoint, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None
+) -> int:
+    """Write all records and return their number; raises TransferError.
+
+    `on_progress` is told how many records, from the first one on, the cluster has acknowledged.
+    """
+    with Client(endpoint) as client:
+        return load_with(client, records, on_progress)
+
+
+def load_with(
+    client: Client, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None
+) -> int:
+    """Do what `load` does, with a client that `records` and `on_progress` may use too."""
+    written = 0
+    for window in windows(records):
+        _write_window(client, window)
+        written += len(window)
+        on_progress(written)
+    return written
+
+
+def load_in_parallel(
+    endpoint: Endpoint, records: Iterable[KeyRecord], on_progress: Callable[[int], None]
+) -> int:
+    """Do what `load` does for distinct keys, in any order; `on_progress` is told how many are written."""
+    written = 0
+    under_way: dict[Future[None], tuple[Client, int]] = {}
+    idle: list[Client] = []
+
+    def wait_for_one() -> None:
+        nonlocal written
+        for future in wait(under_way, return_when=FIRST_COMPLETED).done:
+            future.result()
+            client, count = under_way.pop(future)
+            idle.append(client)
+            on_progress(written := written + count)
+
+    with ExitStack() as clients, ThreadPoolExecutor(CONNECTIONS) as threads:
+        for window in windows(records, share=CONNECTIONS // 4):
+            if len(under_way) == CONNECTIONS:
+                wait_for_one()
+            client = idle.pop() if idle else clients.enter_context(closing(Client(endpoint)))
+            under_way[threads.submit(_write_window, client, window)] = client, len(window)
+        while under_way:
+            wait_for_one()
+    return written
+
+
+def _write_window(client: Client, window: list[KeyRecord]) -> None:
+    for database, alike in by_database(window):
+        client.retry(partial(_write, client, database, alike))
+
+
+def by_database(window: list[KeyRecord]) -> Iterator[tuple[int, list[KeyRecord]]]:
+    """Yield each database of a window with its records."""
+    database_of = attrgetter("database")
+    for database, alike in groupby(sorted(window, key=database_of), database_of):
+        yield database, list(alike)
+
+
+def load_libraries(endpoint: Endpoint, sources: Iterable[bytes]) -> None:
+    """Load libraries of functions, replacing those of the same names; raises TransferError."""
+    with Client(endpoint) as client:
+        for source in sources:
+            client.retry(partial(client.call, "FUNCTION", "LOAD", "REPLACE", source))
+
+
+def windows(records: Iterable[KeyRecord], share: int = 1) -> Iterator[list[KeyRecord]]:
+    """Yield the records in windows, of which `share` together have the usual size."""
+    window: list[KeyRecord] = []
+    size = 0
+    for record in records:
+        window.append(record)
+        size += len(record.key) + len(record.payload)
+        if size * share >= WINDOW_BYTES or len(window) * share >= WINDOW_KEYS_MAX:
+            yield window
+            window, size = [], 0
+    if window:
+        yield window
+
+
+def _write(client: Client, database: int, records: list[KeyRecord]) -> None:
+    def confirm(owners: list[KeyRecord]) -> None:
+        for record, reply in zip(owners, client.receive(len(owners)), strict=True):
+            if isinstance(reply, Exception):
+                client.checked(reply, f"the key {quoted(record.key)} of database {database}")
+
+    client.select(database)
+    under_way: list[KeyRecord] = []
+    for owners, requests in pipelines(records):
+        confirm(under_way)
+        client.send(requests)
+        under_way = owners
+    confirm(under_way)
+
+
+def pipelines(
+    records: list[KeyRecord], on_command: Callable[[bytes, Command, int], None] | None = None
+) -> Iterator[tuple[list[KeyRecord], bytes]]:
+    """Yield the record of each command of a pipeline, and its bytes.
+
+    `on_command` is told the key, the words and the size of each command.
+    """
+    owners: list[KeyRecord] = []
+    requests: list[bytes] = []
+    size = 0
+    for record in records:
+        for words in commands_for(record, checks=False):
+            size += len(request := encode_command(words))
+            if on_command is not None:
+                on_command(record.key, words, len(request))
+            if size > PIPELINE_BYTES and owners:
+                yield owners, b"".join(requests)
+                owners, requests, size = [], [], len(request)
+            owners.append(record)
+            requests.append(request)
+    yield owners, b"".join(requests)

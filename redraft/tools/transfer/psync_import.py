@@ -1,0 +1,148 @@
+"""Imports a running server as its replica: the snapshot, the commands after it, and the cut-over."""
+
+from __future__ import annotations
+
+import math
+import tempfile
+import time
+from typing import Final
+
+from redraft.tools.transfer.client import TransferError
+from redraft.tools.transfer.file_import import open_rdb
+from redraft.tools.transfer.held_deadlines import hold_record, release_deadlines
+from redraft.tools.transfer.live_follower import LiveFollower
+from redraft.tools.transfer.rdb_file import mapped
+from redraft.tools.transfer.replication import ReplicationLink
+from redraft.tools.transfer.reporter import Reporter
+from redraft.tools.transfer.source import Source, fields_of
+from redraft.tools.transfer.target import Phase, Position, TakenOverError, Target
+
+IN_SYNC_SECONDS: Final = 1.0
+"""The cluster is in sync when it is no further behind; a source must be quiet as long if it is not paused."""
+
+
+class PsyncImport:
+    """The phases, which raise TransferError, or OSError for the temporary files."""
+
+    def __init__(self, link: ReplicationLink, source: Source, target: Target, reporter: Reporter) -> None:
+        self._link, self._source, self._target, self._reporter = link, source, target, reporter
+
+    def load_snapshot(self) -> LiveFollower:
+        """Replace the cluster's keys by the snapshot that the link has requested."""
+        link, target, phase = self._link, self._target, self._reporter.phase
+        with tempfile.TemporaryFile() as file:
+            with phase("Receiving", None, "bytes") as meter:
+                history, offset = link.receive_snapshot(file, meter.update, self._reporter.say)
+            with mapped(file) as data:
+                snapshot = open_rdb(data, "The source's snapshot", target, self._reporter)
+                with phase("Checking", snapshot.keys, "keys") as meter:
+                    target.check_records(map(hold_record, snapshot.records()), meter.update)
+                target.begin(Position(Phase.SNAPSHOT, self._source.name), snapshot.libraries, flush=True)
+                with phase("Loading", snapshot.keys, "keys") as meter:
+                    target.load(map(hold_record, snapshot.records()), meter.update)
+        position = Position(
+            Phase.FOLLOW,
+            self._source.name,
+            history,
+            offset,
+            snapshot.stream_database,
+            snapshot.has_expiring_fields,
+        )
+        target.commit(position)
+        self._reporter.say(f"The snapshot is loaded (keys: {snapshot.keys:,}).")
+        return LiveFollower(link, self._source, target, position, offset)
+
+    def resume(self, before: Position) -> LiveFollower:
+        """Go on from a position.  A running import is displaced only when the source has agreed."""
+        self._link.resume(before.history, before.offset)
+        self._target.claim(take_over=before.phase is Phase.FOLLOW)
+        position = self._target.position()
+        if position is None or position.phase not in {Phase.FOLLOW, Phase.RELEASE}:
+            raise TransferError("Another import has finished or restarted in the meantime.")
+        self._reporter.say(f"Resuming at replication offset {position.offset:,}.")
+        return LiveFollower(self._link, self._source, self._target, position, before.offset)
+
+    def follow(self, follower: LiveFollower) -> None:
+        """Apply the source's writes until another process takes over."""
+        try:
+            self._get_in_sync(follower)
+            follower.copy_stale_keys()
+            self._reporter.say("In sync. To finish, start a second import with --cut-over, without --flush.")
+            with self._reporter.phase("Following", None, "writes") as meter:
+                while True:
+                    follower.advance()
+                    follower.copy_stale_keys()
+                    meter.update(follower.writes, note=self._lag(follower))
+        except TakenOverError as error:
+            self._reporter.say(str(error))
+
+    def cut_over(self, follower: LiveFollower) -> None:
+        """Apply the last writes while the source is paused, and make the cluster independent of it."""
+        source = self._source
+        self._get_in_sync(follower)
+        if follower.stale:  # Whatever is copied now shortens the pause.
+            follower.copy_stale_keys()
+            self._get_in_sync(follower)
+        with source.paused():
+            self._catch_up(follower)
+            writes, sizes = follower.writes, source.sizes()
+            if not source.pause_s:
+                time.sleep(IN_SYNC_SECONDS)
+            self._catch_up(follower)
+            while follower.stale and follower.writes == writes:
+                follower.copy_stale_keys(hurry=True)
+                self._catch_up(follower)
+            if follower.writes != writes:
+                raise TransferError("The source is still receiving writes: stop all writers, and try again.")
+            for database in sizes:
+                self._copy_read_counters(database)
+        follower.enter(Phase.RELEASE)
+        release_deadlines(self._target, self._reporter, {each for each in sizes if sizes[each].expiring})
+        source.pause()
+        self._catch_up(follower)
+
+    def _get_in_sync(self, follower: LiveFollower) -> None:
+        behind_before = math.inf
+        with self._reporter.phase("Catching up", None, "writes") as meter:
+            while True:
+                began, end = time.monotonic(), self._end()
+                if (behind := end - follower.position.offset) > behind_before:
+                    self._reporter.say(
+                        f"The import is falling behind ({behind:,} bytes): the source receives writes "
+                        "faster than the cluster can apply them. Reduce the writes, or use --flush "
+                        "--method scan."
+                    )
+                behind_before = behind
+                while follower.position.offset < end:
+                    follower.advance()
+                    meter.update(follower.writes, note=self._lag(follower))
+                if time.monotonic() - began <= IN_SYNC_SECONDS:
+                    return
+
+    def _catch_up(self, follower: LiveFollower) -> None:
+        end = self._end()
+        while follower.position.offset < end:
+            follower.advance()
+
+    def _end(self) -> int:
+        received = self._link.received  # first: the link's thread may go on with another history meanwhile
+        return self._source.offset(self._link.history, received)
+
+    def _lag(self, follower: LiveFollower) -> str:
+        return f"{max(0, self._link.received - follower.position.offset):,} bytes behind"
+
+    def _copy_read_counters(self, database: int) -> None:
+        """Redis 7.0 does not replicate `entries-read` of consumer groups, from which their lag follows."""
+        if self._source.major_version < 7:
+            return
+        client = self._source.client
+        for _, keys in client.scan(database, "TYPE", "stream"):
+            replies = client.pipeline_in(database, [("XINFO", "GROUPS", key) for key in keys])
+            commands = [
+                ("XGROUP", "SETID", key, group[b"name"], group[b"last-delivered-id"], "ENTRIESREAD", read)
+                for key, reply in zip(keys, replies, strict=True)
+                if str(reply) != "ERR no such key"  # it has expired
+                for group in map(fields_of, client.checked(reply))
+                for read in [-1 if group[b"entries-read"] is None else group[b"entries-read"]]
+            ]
+            self._target.client.call_in(database, commands)

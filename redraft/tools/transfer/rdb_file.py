@@ -1,0 +1,335 @@
+"""Reads and writes Redis's RDB files.
+
+    file     = ("REDIS" and 4 digits | "VALKEY" and 3 digits) item* END checksum
+    item     = [EXPIRY_MS 8 bytes | EXPIRY_S 4 bytes] [IDLE length | FREQUENCY 1 byte] type string(key) value
+             | DATABASE length | LIBRARY string(code)
+             | AUXILIARY string string | TABLE_SIZES length length | SLOT_SIZES length length length
+             | MODULE and what follows the type in the value of a module
+    checksum = 8 bytes: CRC-64/Jones of everything before it, or 0 for none; absent before version 5
+
+Fixed-size numbers are little endian.  `redraft.commands.rdb` has lengths, strings, types and values.  A newer
+version only adds types and opcodes, so a file of any version is read if it uses none of those.  In an
+append-only file, commands may follow the checksum.
+"""
+
+from __future__ import annotations
+
+import math
+import mmap
+import os
+import re
+import struct
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from enum import IntEnum
+from operator import xor
+from typing import IO, Final
+
+from redraft.accel.crc64 import crc64
+from redraft.accel.payload import encode_length, encode_string
+from redraft.base.limits import MIB
+from redraft.commands.hashes import hash_payload
+from redraft.commands.rdb.module_value import ModuleReader, is_of_module, name_of
+from redraft.commands.rdb.payload import (
+    MODULE_VALUE,
+    VERSION,
+    VERSION_7_2,
+    VERSION_VALKEY_9,
+    FormatError,
+    PayloadReader,
+    add_footer,
+    version_in,
+)
+from redraft.commands.sorted_sets import sorted_set_payload
+from redraft.commands.streams import stream_payload
+from redraft.tools.transfer.client import TransferError
+from redraft.tools.transfer.json_dialects import JsonModule
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.values import TYPES, unsupported
+
+BLOCK_BYTES: Final = MIB
+
+_HEADER: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
+_HARMLESS_REST: Final = re.compile(rb"([0-9a-f]{40})?\s*")
+"""redis-cli leaves the mark of a diskless transfer on its standard output."""
+_VALKEY: Final = b"VALKEY"
+_HEADER_BYTES: Final = 9
+_CHECKSUM_SINCE: Final = 5
+_CHECKSUM: Final = struct.Struct("<Q")
+_MILLISECONDS: Final = struct.Struct("<q")
+_SECONDS: Final = struct.Struct("<i")
+_COMPRESSED: Final = (
+    b"\x1f\x8b",
+    b"\x28\xb5\x2f\xfd",
+    b"BZh",
+    b"\xfd7zXZ",
+    b"PK\x03\x04",
+    b"\x04\x22\x4d\x18",
+)
+COMMANDS_BEGIN: Final = (b"*", b"#")
+"""What the commands of an append-only file begin with."""
+_OPCODES_FROM: Final = 0xF0
+
+
+class _Opcode(IntEnum):
+    SLOT_SIZES = 0xF4
+    LIBRARY = 0xF5
+    MODULE = 0xF7
+    IDLE = 0xF8
+    FREQUENCY = 0xF9
+    AUXILIARY = 0xFA
+    TABLE_SIZES = 0xFB
+    EXPIRY_MS = 0xFC
+    EXPIRY_S = 0xFD
+    DATABASE = 0xFE
+    END = 0xFF
+
+
+_LENGTHS: Final[dict[int, int]] = {_Opcode.IDLE: 1, _Opcode.TABLE_SIZES: 2, _Opcode.SLOT_SIZES: 3}
+
+
+class RdbFile:
+    """A file whose structure, types and checksum were checked; the constructor raises TransferError."""
+
+    def __init__(self, data: bytes | mmap.mmap, name: str, on_progress: Callable[[int], None]) -> None:
+        """`name` begins sentences about the file; `on_progress` is told how many bytes are checked."""
+        self._data, self._name = data, name
+        self._check_header()
+        self._is_of_valkey = data[: len(_VALKEY)] == _VALKEY
+        self.json_module = JsonModule.of(data)
+        self.keys = self.last_database = 0
+        self.libraries: list[bytes] = []
+        self.stream_database = 0
+        """The database of the commands that follow the file in a replication stream."""
+        self.is_aof_base = False
+        """Whether it was written as the first of the files of an appendonlydir."""
+        self._is_preamble = False
+        """Whether it was written as the start of a single append-only file, before Redis 7.0."""
+        self.modules: set[str] = set()
+        """Those that have data outside of keys, such as the definitions of indexes; it is skipped."""
+        self.has_expiring_fields = False
+        self.checksum = 0
+        reader, checked = PayloadReader(data, room=math.inf), 0
+        try:
+            for database, *_ in self._walk(reader):
+                self.keys += 1
+                self.last_database = max(self.last_database, database)
+                if reader.offset - checked >= BLOCK_BYTES:
+                    checked = self._add_to_checksum(checked, reader.offset)
+                    on_progress(checked)
+            self._add_to_checksum(checked, reader.offset)
+            self._check_end(reader)
+            self.end = reader.offset
+        except FormatError:
+            if reader.offset > len(data):
+                raise TransferError(
+                    f"{name} is truncated or damaged: it ends in the middle of an item."
+                ) from None
+            raise TransferError(f"{name} is damaged before byte {reader.offset:,}.") from None
+
+    def records(self) -> Iterator[KeyRecord]:
+        """Yield all keys, also those that have expired."""
+        reader = PayloadReader(self._data, room=math.inf)
+        version = VERSION_VALKEY_9 if self._is_of_valkey else VERSION_7_2
+        for database, key, expires_at_ms, type_, start in self._walk(reader):
+            payload = add_footer(type_.to_bytes() + self._data[start : reader.offset], version)
+            yield KeyRecord(database, key, expires_at_ms, payload)
+
+    def _walk(self, reader: PayloadReader) -> Iterator[tuple[int, bytes, int | None, int, int]]:
+        """Yield database, name, deadline, type and the offset of the value, with the reader at its end."""
+        reader.take(_HEADER_BYTES)
+        reader.is_of_valkey = self._is_of_valkey
+        database, expires_at_ms, libraries = 0, None, []
+        while (kind := reader.byte()) != _Opcode.END:
+            if kind < _OPCODES_FROM:
+                key, start = reader.string(), reader.offset
+                if (type_ := reader.value_type(kind)) not in TYPES:
+                    raise self._unless_damaged(unsupported(type_, key))
+                self.has_expiring_fields |= type_ in hash_payload.TIMED_TYPES
+                if _skip_value(type_, reader):
+                    yield database, key, expires_at_ms, kind, start
+                expires_at_ms = None
+            elif kind == _Opcode.EXPIRY_MS:
+                expires_at_ms = reader.fields(_MILLISECONDS)[0]
+            elif kind == _Opcode.EXPIRY_S:
+                expires_at_ms = 1000 * reader.fields(_SECONDS)[0]
+            elif kind == _Opcode.DATABASE:
+                database = reader.length()
+            elif kind == _Opcode.LIBRARY:
+                libraries.append(reader.string())
+            else:
+                self._read_hint(kind, reader)
+        self.libraries = libraries
+
+    def _read_hint(self, kind: int, reader: PayloadReader) -> None:
+        if kind == _Opcode.AUXILIARY:
+            name, value = reader.string(), reader.string()
+            if name == b"repl-stream-db" and value.isdigit():
+                self.stream_database = int(value)
+            elif name == b"aof-base":
+                self.is_aof_base = value == b"1"
+            elif name == b"aof-preamble":
+                self._is_preamble = value == b"1"
+        elif kind == _Opcode.MODULE:
+            self.modules.add(name_of(reader.value_type(MODULE_VALUE)))
+            ModuleReader(reader).skip()
+        elif kind == _Opcode.FREQUENCY:
+            reader.byte()
+        elif kind in _LENGTHS:
+            for _ in range(_LENGTHS[kind]):
+                reader.length()
+        else:
+            what = f"an item with the opcode {kind}"
+            advice = "Import from a running server with --method scan, which copies only keys and functions."
+            raise self._unless_damaged(
+                TransferError(f"{self._name} has {what}, which redraft does not support. {advice}")
+            )
+
+    def _unless_damaged(self, error: TransferError) -> Exception:
+        """An unknown byte in a damaged file is no newer feature."""
+        if (self.is_aof_base or self._is_preamble) and self._data[-2:] == b"\r\n":
+            return error  # commands follow the checksum, so it can't be found
+        end, self.checksum = len(self._data) - _CHECKSUM.size, 0
+        self._add_to_checksum(0, end)
+        return error if _CHECKSUM.unpack(self._data[end:])[0] in {0, self.checksum} else FormatError()
+
+    def _add_to_checksum(self, start: int, end: int) -> int:
+        for at in range(start, end, BLOCK_BYTES):
+            self.checksum = crc64(self._data[at : min(at + BLOCK_BYTES, end)], self.checksum)
+        return end
+
+    def _check_header(self) -> None:
+        header = self._data[:_HEADER_BYTES]
+        if _HEADER.match(header):
+            return
+        check_unconverted(header, self._name)
+        other = "is not an RDB file: it begins with neither REDIS nor VALKEY and a version"
+        raise TransferError(f"{self._name} {other if header else 'is empty'}.")
+
+    def _check_end(self, reader: PayloadReader) -> None:
+        version = int(self._data[_HEADER_BYTES - 3 : _HEADER_BYTES])
+        if version < _CHECKSUM_SINCE and reader.is_at_end:
+            return
+        if reader.fields(_CHECKSUM)[0] not in {0, self.checksum}:
+            raise TransferError(f"{self._name} is damaged: its checksum is wrong.")
+        rest = self._data[reader.offset : reader.offset + BLOCK_BYTES]
+        if not (rest.startswith(COMMANDS_BEGIN) or _HARMLESS_REST.fullmatch(rest)):
+            raise TransferError(
+                f"{self._name} is damaged, or is several files joined together: there is data after its end "
+                "marker."
+            )
+
+
+def check_unconverted(data: bytes | mmap.mmap, name: str) -> None:
+    """Raise TransferError for a file that a compressor or a text editor has written."""
+    if (header := data[:_HEADER_BYTES]).startswith(_COMPRESSED):
+        raise TransferError(f"{name} is compressed: unpack it first.")
+    if header.startswith((b"\xff\xfe", b"\xfe\xff", b"\xef\xbb\xbf")):
+        raise TransferError(f"{name} was corrupted by being saved as text: copy it again in binary mode.")
+
+
+def _skip_value(type_: int, reader: PayloadReader) -> bool:
+    """Go past a value; False for a collection without elements, which Redis drops too."""
+    if type_ in stream_payload.TYPES:
+        stream_payload.skip_entries(reader)
+        stream_payload.read_metadata(type_, reader)
+        return True
+    if is_of_module(type_):
+        ModuleReader(reader).skip()
+        return True
+    if type_ in hash_payload.TIMED_TYPES:
+        return sum(1 for _ in hash_payload.read_timed_fields(type_, reader)) > 0
+    if type_ in _ONE_STRING:
+        start = reader.offset
+        reader.skip_string()
+        return reader.offset - start != _EMPTY_BYTES.get(type_)
+    count, steps = reader.length(), _SKIP_ELEMENT[type_]
+    for _ in range(count):
+        for step in steps:
+            step(reader)
+    return count > 0
+
+
+def _skip_text_score(reader: PayloadReader) -> None:
+    length = reader.byte()
+    reader.take(0 if length in sorted_set_payload.NAMED_SCORES else length)
+
+
+_EMPTY_BYTES: Final = {**dict.fromkeys((10, 12, 13), 12), **dict.fromkeys((16, 17, 20), 8)}
+"""By type, the size of a ziplist or listpack without elements."""
+_ONE_STRING: Final = frozenset((0, 9, 11, *_EMPTY_BYTES))
+_SKIP_ELEMENT: Final[dict[int, tuple[Callable[[PayloadReader], object], ...]]] = {
+    1: (PayloadReader.skip_string,),  # list
+    2: (PayloadReader.skip_string,),  # set
+    3: (PayloadReader.skip_string, _skip_text_score),  # sorted set
+    4: (PayloadReader.skip_string, PayloadReader.skip_string),  # hash
+    5: (PayloadReader.skip_string, lambda reader: reader.take(8)),  # sorted set
+    14: (PayloadReader.skip_string,),  # list of ziplists
+    18: (PayloadReader.length, PayloadReader.skip_string),  # list of listpacks
+}
+"""For the types whose value is a count and elements."""
+
+
+@contextmanager
+def mapped(file: IO[bytes]) -> Iterator[bytes | mmap.mmap]:
+    """Return the contents of a file without reading it into memory."""
+    if not os.fstat(file.fileno()).st_size:
+        yield b""
+        return
+    with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        yield data
+
+
+def write_rdb(file: IO[bytes], records: Iterable[KeyRecord], libraries: Iterable[bytes]) -> int:
+    """Fill an empty file; the records may be in any order.  Return its version: Redis 7.0's if possible."""
+    version = VERSION
+
+    def noting_versions() -> Iterator[KeyRecord]:
+        nonlocal version
+        for record in records:
+            if (needed := version_in(record.payload)) > VERSION_7_2:
+                version = max(version, needed)
+            yield record
+
+    checksum = 0
+    for item in _items(noting_versions(), libraries):
+        checksum = crc64(item, checksum)
+        file.write(item)
+    if version != VERSION:
+        checksum ^= _replace_header(file, version)
+    file.write(_CHECKSUM.pack(checksum))
+    return version
+
+
+def _header(version: int) -> bytes:
+    return _VALKEY + b"%03d" % version if version >= VERSION_VALKEY_9 else b"REDIS%04d" % version
+
+
+def _replace_header(file: IO[bytes], version: int) -> int:
+    """Return the bits of the checksum that change: a CRC is linear, so that is the CRC of the difference."""
+    end, header = file.tell(), _header(version)
+    file.seek(0)
+    file.write(header)
+    file.seek(end)
+    change = crc64(bytes(map(xor, _header(VERSION), header)))
+    for at in range(_HEADER_BYTES, end, BLOCK_BYTES):
+        change = crc64(bytes(min(BLOCK_BYTES, end - at)), change)
+    return change
+
+
+def _items(records: Iterable[KeyRecord], libraries: Iterable[bytes]) -> Iterator[bytes]:
+    yield _header(VERSION)
+    yield _Opcode.AUXILIARY.to_bytes() + encode_string(b"ctime") + encode_string(b"%d" % time.time())
+    for code in libraries:
+        yield _Opcode.LIBRARY.to_bytes() + encode_string(code)
+    database = None
+    for record in records:
+        if record.database != database:
+            database = record.database
+            yield _Opcode.DATABASE.to_bytes() + encode_length(database)
+        if record.expires_at_ms is not None:
+            yield _Opcode.EXPIRY_MS.to_bytes() + _MILLISECONDS.pack(record.expires_at_ms)
+        contents = memoryview(record.contents)
+        yield b"".join((contents[:1], encode_string(record.key), contents[1:]))
+    yield _Opcode.END.to_bytes()

@@ -1,0 +1,316 @@
+"""The cluster that an import fills, and the key in it that says how far the import is.
+
+The key is a hash in database 0, with the `owner`, a random name of the importing process, and the `position`.
+Always true: the position changes in the same transaction as the writes that it stands for, and that
+transaction watches the key.  So whether a process is killed, a reply is lost or another process takes over,
+the position says which writes were executed, and a transaction that is late has no effect.
+
+An import calls the methods `check_…` first: `begin` is the first that changes data.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+import time
+from collections.abc import Callable, Iterable, Sequence
+from enum import StrEnum, auto
+from functools import cached_property, partial
+from typing import Any, Final
+
+import msgspec
+
+from redraft.tools.transfer.client import (
+    Client,
+    Command,
+    RefusedError,
+    TransferError,
+    UnavailableError,
+    encode_command,
+)
+from redraft.tools.transfer.loader import load_with
+from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
+from redraft.tools.transfer.values import commands_for
+from redraft.transactions.scripting.programs import dump_libraries
+
+POSITION_KEY: Final = b"redraft:import"
+CLIENT_NAME: Final = "redraft-import"
+PREDECESSOR_SECONDS_MAX: Final = 15.0
+PROGRESS_STEP: Final = 1000
+START_AGAIN: Final = "Use --flush to delete all keys and functions in the cluster and start over."
+
+_LOADING_COMMANDS: Final = (
+    "FLUSHALL | DEL k | SET k v | HSET k f v | RPUSH k v | SADD k v | ZADD k 0 v | XADD k * f v | "
+    "XSETID k 0 | RESTORE k 0 v | PEXPIREAT k 0"
+)
+
+
+class Phase(StrEnum):
+    """What an unfinished import has to do next."""
+
+    FILE = auto()
+    """Load the keys of a file, from the `offset`-th on."""
+    BASE = auto()
+    """Likewise, with held deadlines: the file is the start of an append-only file."""
+    REPLAY = auto()
+    """Apply the commands of an append-only file after byte `offset`, and then do as in RELEASE."""
+    SNAPSHOT = auto()
+    """Load a new snapshot of the source."""
+    FOLLOW = auto()
+    """Apply the replication stream after byte `offset`."""
+    RELEASE = auto()
+    """Give the keys their true deadlines."""
+    SCAN = auto()
+    """Copy keys from the cursor `offset` on."""
+    COMPARE = auto()
+    DIVERGED = auto()
+    """Nothing: a command of the source has failed here."""
+
+
+class Position(msgspec.Struct, frozen=True):
+    """Stored as JSON."""
+
+    phase: Phase
+    source: str
+    """The address or the file's name."""
+    history: str = ""
+    """What `offset` refers to: a replication ID, or the checksum of a file."""
+    offset: int = 0
+    database: int = 0
+    holds_fields: bool = False
+    """Whether fields of hashes may have held deadlines (`redraft.tools.transfer.held_deadlines`)."""
+
+
+class TakenOverError(TransferError):
+    """Another process continues the import."""
+
+
+class Target:
+    """The cluster; the endpoint of `client` has CLIENT_NAME."""
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self._owner = secrets.token_hex(8).encode()
+        self._commits = 0
+        self.spare_name = b""
+        """If it is set, a source's key named POSITION_KEY is not refused, but has this name until the end."""
+        info = client.retry(partial(client.info, "server", "memory"))
+        if "redraft_version" not in info or info["redis_mode"] != "standalone":
+            raise TransferError(f"{client.endpoint.address.client} is not the client port of a redraft node.")
+        if int(info["maxmemory"]) and info["maxmemory_policy"] != "noeviction":
+            raise TransferError(
+                "The cluster could evict imported keys: set maxmemory-policy to noeviction for the import."
+            )
+
+    @cached_property
+    def _capacity(self) -> Capacity:
+        return Capacity.of(self.client, {})
+
+    @property
+    def databases(self) -> range:
+        """The numbers of its databases."""
+        return range(self._capacity.databases)
+
+    def check_database(self, database: int) -> None:
+        """Raise unless the cluster has this database."""
+        self._capacity.check_database(database)
+
+    def check_records(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> None:
+        """Raise for a key that `load` or the cluster would refuse; `on_progress` is told the count."""
+        rehearsal = Rehearsal(self._capacity)
+        rehearsal.run(map(self._named, records), on_progress)
+        self.check_permissions(rehearsal.examples.values())
+
+    def check_words(self, key: bytes, words: Command) -> None:
+        """Raise if a node would not read a command for a key."""
+        self._capacity.check_words(key, words, len(encode_command(words)))
+
+    def _named(self, record: KeyRecord) -> KeyRecord:
+        """Return a record under the name that it has during the import."""
+        if record.key != POSITION_KEY:
+            return record
+        if not self.spare_name or is_position(record):
+            check_name(record.key)
+        return record if record.database else record._replace(key=self.spare_name)
+
+    def sizes(self) -> dict[int, int]:
+        """Return the exact number of keys of each database that has some, without the import's own."""
+        sizes = {each: self.client.call_in(each, [("DBSIZE",)])[0] for each in self.databases}
+        if not self._has_namesake():
+            sizes[0] -= self.client.call_in(0, [("EXISTS", POSITION_KEY)])[0]
+        return {database: size for database, size in sizes.items() if size}
+
+    def is_empty(self) -> bool:
+        """Whether the cluster has neither keys nor functions."""
+        return not (self.sizes() or self.client.call_in(0, [("FUNCTION", "LIST")])[0])
+
+    def check_empty(self, advice: str) -> None:
+        """Raise if the cluster has keys, or functions that no interrupted `begin` has loaded."""
+        keys = sum(self.sizes().values())
+        libraries, has_begun = self.client.call_in(0, [("FUNCTION", "LIST"), ("EXISTS", POSITION_KEY)])
+        if keys or (libraries and not has_begun):
+            raise TransferError(
+                f"The cluster is not empty (keys: {keys:,}, function libraries: {len(libraries)}). {advice}"
+            )
+
+    def position(self) -> Position | None:
+        """Return that of the unfinished import, if there is one."""
+        if self._has_namesake():
+            return None
+        [stored] = self.client.call_in(0, [("HGET", POSITION_KEY, "position")])
+        try:
+            return msgspec.json.decode(stored, type=Position) if stored else None
+        except msgspec.DecodeError:
+            raise TransferError(
+                f"The key {POSITION_KEY.decode()} does not contain a valid import position. {START_AGAIN}"
+            ) from None
+
+    def _has_namesake(self) -> bool:
+        """Whether the cluster has a key named POSITION_KEY that no import has written."""
+        exists, owner = self.client.pipeline_in(
+            0, [("EXISTS", POSITION_KEY), ("HGET", POSITION_KEY, "owner")]
+        )
+        return exists == 1 and not _is_owner(owner)
+
+    def claim(self, *, take_over: bool = False) -> None:
+        """Become the owner; only with `take_over` in place of a process that is running."""
+        if not take_over:
+            self.wait_until_alone()
+        self.client.call_in(0, [("HSET", POSITION_KEY, "owner", self._owner)])
+        self.wait_until_alone()
+
+    def wait_until_alone(self) -> None:
+        """Raise if the node keeps serving another importer; it may still execute what a killed one sent."""
+        deadline = time.monotonic() + min(PREDECESSOR_SECONDS_MAX, self.client.endpoint.timeout_s)
+        while True:
+            own, listed = self.client.call_in(0, [("CLIENT", "ID"), ("CLIENT", "LIST")])
+            clients = [line.split() for line in listed.decode(errors="replace").splitlines()]
+            others = [each for each in clients if f"name={CLIENT_NAME}" in each and each[0] != f"id={own}"]
+            if not others:
+                return
+            if time.monotonic() > deadline:
+                raise TransferError(
+                    f"Another import is running (client {' '.join(others[0][:2])}). Wait for it or stop it; "
+                    "if its machine is lost, use CLIENT KILL ID."
+                )
+            time.sleep(0.05)
+
+    def check_owner(self) -> None:
+        """Raise if this process is no longer the owner."""
+        self._check_owner(self.client.call_in(0, [("HGET", POSITION_KEY, "owner")])[0])
+
+    def _check_owner(self, owner: bytes | None) -> None:
+        if owner is None:
+            raise TransferError("Another client has finished the import or deleted the cluster's keys.")
+        if owner != self._owner:
+            raise TakenOverError("Another `redraft import` has taken over.")
+
+    def commit(self, position: Position, commands: Sequence[Command] = ()) -> list[Any]:
+        """Execute commands exactly once and store the position; return their replies, none if lost."""
+        client = self.client
+        self._commits += 1
+        token = b"%b:%d" % (self._owner, self._commits)
+        fields = ("owner", self._owner, "commit", token, "position", msgspec.json.encode(position))
+        # The key is deleted first, or SWAPDB would take it along.
+        queue = [("DEL", POSITION_KEY), *commands, ("SELECT", 0), ("HSET", POSITION_KEY, *fields), ("EXEC",)]
+
+        def attempt() -> list[Any]:
+            client.select(0)
+            opening = [("WATCH", POSITION_KEY), ("HMGET", POSITION_KEY, "owner", "commit"), ("MULTI",)]
+            owner, last = client.call_all(opening)[1]
+            self._check_owner(owner)
+            if last == token:
+                client.call("DISCARD")
+                return []
+            replies: list[Any] | None = client.call_all(queue)[-1]
+            if replies is None:
+                raise UnavailableError(f"The key {POSITION_KEY.decode()} keeps changing.")
+            client.checked(replies[-1])
+            return replies[1:-2]
+
+        return client.retry(attempt)
+
+    def begin(self, position: Position, libraries: Iterable[bytes], *, flush: bool) -> None:
+        """Become the owner and load libraries; with `flush`, in place of all keys and functions.
+
+        The libraries come first, all or none: only the cluster can tell whether it takes them.
+        """
+        if flush:
+            self.check_permissions([*map(str.split, _LOADING_COMMANDS.split("|"))])
+        if has_namesake := self._has_namesake():
+            if not flush:
+                raise TransferError(f"An import needs the cluster's key {POSITION_KEY.decode()}: rename it.")
+        else:
+            self.claim()
+        restore = ("FUNCTION", "RESTORE", dump_libraries(libraries), "FLUSH" if flush else "REPLACE")
+        try:
+            self.client.call_in(0, [restore])
+        except RefusedError as error:
+            if not has_namesake and self.position() is None:
+                self.finish()
+            raise TransferError(
+                f"The cluster rejected the function libraries, so nothing was changed. {error}"
+            ) from None
+        if has_namesake:
+            self.client.call_in(0, [("DEL", POSITION_KEY)])
+            self.claim()
+        for reply in self.commit(position, [("FLUSHALL",)] if flush else []):
+            self.client.checked(reply)
+
+    def check_permissions(self, commands: Iterable[Command]) -> None:
+        """Raise if the user may not run one of the commands; they are only queued."""
+        check_permissions(self.client, commands)
+
+    def load(self, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None) -> int:
+        """Write keys as `redraft.tools.transfer.loader` does, as long as this process is the owner."""
+
+        def progressed(written: int) -> None:
+            self.check_owner()
+            on_progress(written)
+
+        return load_with(self.client, map(self._named, records), progressed)
+
+    def finish(self) -> None:
+        """Delete the import's own key, or replace it with the source's key of that name."""
+        self.check_owner()
+
+        def rename() -> None:
+            if self.spare_name and self.client.call("EXISTS", self.spare_name):
+                self.client.call("RENAME", self.spare_name, POSITION_KEY)
+
+        self.client.retry(rename)
+        if not self._has_namesake():
+            self.client.call_in(0, [("DEL", POSITION_KEY)])
+
+
+def is_position(record: KeyRecord) -> bool:
+    """Whether a key is that of an unfinished import, and does not merely have its name."""
+    if record.key != POSITION_KEY or record.database:
+        return False
+    hsets = [words for words in commands_for(record) if words[0] == b"HSET"]
+    fields = {name: value for words in hsets for name, value in zip(words[2::2], words[3::2], strict=True)}
+    return _is_owner(fields.get(b"owner"))
+
+
+def _is_owner(value: object) -> bool:
+    return isinstance(value, bytes) and re.fullmatch(rb"[0-9a-f]{16}", value) is not None
+
+
+def check_name(key: bytes) -> None:
+    """Raise for a key of the source that has the name of the import's own."""
+    if key == POSITION_KEY:
+        raise TransferError(
+            f"The source has the key {POSITION_KEY.decode()}, which marks an unfinished import: "
+            "finish that import and export again, or rename the key."
+        )
+
+
+def unfinished(position: Position) -> TransferError:
+    """Return the error for an import that this process can't continue."""
+    state = (
+        "has failed"
+        if position.phase is Phase.DIVERGED
+        else "is unfinished, and this command does not resume it"
+    )
+    return TransferError(f"An import from {position.source!a} {state}. {START_AGAIN}")

@@ -1,0 +1,232 @@
+"""The addresses that a run uses, and what their servers tell about themselves.
+
+- An address that a node announces may lead to another server from here, or later on.  So a discovered address
+  gets calls only on a connection on which it has shown the id of a member.  Showing it takes the password,
+  so an address that has failed is not tried again until another member announces it.
+- Eviction and FLUSHALL remove keys without breaking a promise.  The servers' counters tell when they may
+  have, and then missing data proves nothing.
+
+Shared by all threads of a run.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import threading
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from redraft.base.address import Address, parse_address
+from redraft.base.errors import ConfigError
+from redraft.tools.transfer.client import Endpoint, TransferError, UnavailableError
+from redraft.tools.verify.connection import Connection
+
+IN_USE_MAX: Final = 16
+"""How many addresses get calls at a time."""
+KNOWN_MAX: Final = 64
+"""How many addresses a run uses in all, as nodes come and go."""
+PROCESSES_MAX: Final = 4096
+"""Of how many server processes the counters are kept."""
+_REMOVERS: Final = {
+    "evicted_keys": "has evicted keys, because it reached maxmemory",
+    "cmdstat_flushall": "has executed FLUSHALL for another client",
+    "cmdstat_flushdb": "has executed FLUSHDB for another client",
+    "cmdstat_swapdb": "has executed SWAPDB for another client",
+}
+
+
+class ReplicaError(TransferError):
+    """The server is a replica, which gets no calls."""
+
+
+class UnsuitableError(TransferError):
+    """The server is not one that this run can use."""
+
+
+class _Member(msgspec.Struct):
+    hex_id: str
+    address: str
+    tls_port: int = 0
+    machine: str = ""
+
+
+class _Status(msgspec.Struct):
+    """What is needed of the reply to REDRAFT STATUS."""
+
+    nodes: list[_Member]
+
+
+@dataclass(eq=False)
+class Server:
+    """What answers at an address; behind a load balancer that is not always the same process."""
+
+    endpoint: Endpoint
+    is_given: bool
+    product: str = ""
+    """Its name and version, once it has answered."""
+    is_redraft: bool = False
+    is_replica: bool = False
+    has_counters: bool = True
+    has_left: bool = False
+    member: str = ""
+    """The id of the member that announces a discovered address."""
+    rejected_for: str | None = None
+    """The value of `member` when something else answered there."""
+    run_id: str = ""
+    served_at: float = -math.inf
+    unanswered_at: float = -math.inf
+    """When a client last gave up on a write, which the server may still execute."""
+    name: str = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.name = self.endpoint.address.client
+
+
+class Servers:
+    """All addresses of a run."""
+
+    def __init__(self, endpoints: Sequence[Endpoint], clock: Callable[[], float]) -> None:
+        self.all = [Server(endpoint, is_given=True) for endpoint in endpoints]
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._members: set[str] = set()
+        self._counters: dict[str, dict[str, str]] = {}
+        self._removal = (-math.inf, "")
+        self._change = (-math.inf, "")
+
+    def by_preference(self) -> list[Server]:
+        """Return those that may answer, the one that has served last first."""
+        usable = [each for each in self.all if not each.has_left and (each.is_given or each.product)]
+        return sorted(usable, key=lambda each: -each.served_at)
+
+    def greet(self, server: Server, connection: Connection) -> None:
+        """Open a connection, or look at its server again; raises TransferError if it must get no calls."""
+        try:
+            info = connection.open() if server.is_given else self._open_discovered(server, connection)
+            if info.get("redis_mode", info.get("server_mode", "standalone")) != "standalone":
+                raise UnsuitableError(
+                    f"{server.name} is a port for cluster clients, or a Sentinel. Specify an address that "
+                    "serves all keys, such as the client port of a redraft node."
+                )
+            with self._lock:
+                self._note_identity(server, info)
+                self._note_counters(server, info)
+                if server.is_replica:
+                    raise ReplicaError(f"The server at {server.name} is a replica.")
+        except TransferError:
+            connection.close()
+            raise
+
+    def _open_discovered(self, server: Server, connection: Connection) -> dict[str, str]:
+        if (member := server.member) != server.rejected_for:
+            try:
+                info = connection.open()
+            except TransferError as error:
+                if not (server.product or isinstance(error, UnavailableError)):
+                    server.rejected_for = member
+                raise
+            if info.get("run_id") in self._members:
+                return info
+            server.rejected_for = member
+        raise UnsuitableError(f"The server at {server.name} is not a member of this cluster.")
+
+    def discover(self, server: Server, connection: Connection) -> list[Server]:
+        """Ask a node of redraft for the members; return the addresses that are to be used from now on."""
+        login = server.endpoint.login_elsewhere
+        if login is None:  # a local user can log in at its own node only
+            return []
+        try:
+            members = msgspec.json.decode(connection.client.call("REDRAFT", "STATUS"), type=_Status).nodes
+        except (TransferError, msgspec.DecodeError, TypeError):
+            connection.close()
+            return []
+        addresses = {at: each.hex_id for each in members if (at := _address(each, server.endpoint))}
+        if _is_tunnel(server.endpoint.address, addresses):
+            return []
+        with self._lock:
+            self._members = {member.hex_id for member in members}
+            known = {each.endpoint.address: each for each in self.all}
+            for address, each in known.items():
+                each.has_left = each.has_left or not (each.is_given or address in addresses)
+                each.member = addresses.get(address, each.member)
+            added = []
+            for address, member in addresses.items():
+                if sum(not each.has_left for each in self.all) >= IN_USE_MAX:
+                    break
+                if address in known:
+                    known[address].has_left = False
+                elif len(self.all) < KNOWN_MAX:
+                    endpoint = dataclasses.replace(
+                        server.endpoint, address=address, login=login, password_file=None
+                    )
+                    added.append(Server(endpoint, is_given=False, member=member))
+                    self.all.append(added[-1])
+            return added
+
+    def removal_since(self, moment: float) -> str:
+        """Return a sentence if a server may have evicted or flushed keys since a moment."""
+        seen_at, sentence = self._removal
+        return sentence if seen_at >= moment else ""
+
+    def change_since(self, moment: float) -> str:
+        """Return a few sentences if another Redis process has become the primary since a moment."""
+        seen_at, sentences = self._change
+        return sentences if seen_at >= moment else ""
+
+    def _note_identity(self, server: Server, info: dict[str, str]) -> None:
+        names = {"redraft_version": "redraft", "valkey_version": "Valkey", "redis_version": "Redis"}
+        products = (f"{name} {info[key]}" for key, name in names.items() if key in info)
+        server.product = next(products, "a server that refuses INFO")
+        server.is_redraft, server.has_counters = "redraft_version" in info, "evicted_keys" in info
+        is_replica = not server.is_redraft and info.get("role", "master") != "master"
+        run_id, now = info.get("run_id", ""), self._clock()
+        if server.is_replica and not is_replica:
+            sentences = (
+                f"The replica at {server.name} was promoted to primary at about {now:.1f} s. A primary "
+                "acknowledges a write before its replicas have it, so a failover loses the writes that "
+                "the promoted replica had not received yet. No read from a replica was counted."
+            )
+            self._change = now, sentences
+        elif server.run_id not in ("", run_id) and not (server.is_redraft or is_replica):
+            sentences = (
+                f"At about {now:.1f} s a different process started answering at {server.name}. A restart or "
+                "a failover loses the writes that had not reached the disk or the replica yet."
+            )
+            self._change = now, sentences
+        server.is_replica, server.run_id = is_replica, run_id
+
+    def _note_counters(self, server: Server, info: dict[str, str]) -> None:
+        counters = {name: info.get(name, "0").removeprefix("calls=").partition(",")[0] for name in _REMOVERS}
+        if not info.get("maxmemory_policy", "allkeys").startswith("allkeys"):
+            counters["evicted_keys"] = "0"  # the keys of a run have no expiry time
+        before = self._counters.pop(server.run_id, counters)
+        self._counters[server.run_id] = counters
+        if len(self._counters) > PROCESSES_MAX:
+            del self._counters[next(iter(self._counters))]
+        for name, count in counters.items():
+            if count not in ("0", before[name]):  # a restart sets it back
+                self._removal = self._clock(), f"The server at {server.name} {_REMOVERS[name]}."
+
+
+def _is_tunnel(asked: Address, announced: Collection[Address]) -> bool:
+    """Whether the announced addresses are loopback ones that may be those of another machine."""
+    hosts = ("localhost", "127.0.0.1", "::1") if asked.host == "localhost" else (asked.host,)
+    is_announced = any(each.port == asked.port and each.host in hosts for each in announced)
+    return bool(announced) and not is_announced and all(each.is_loopback for each in announced)
+
+
+def _address(member: _Member, asked: Endpoint) -> Address | None:
+    """Return the client address of a member, unless it can't be meant for this machine."""
+    with suppress(ConfigError):
+        host, port, _ = address = parse_address(member.address)
+        if asked.tls is not None:  # the processes of a machine name only ports for cluster clients
+            port = asked.address.port if member.machine else member.tls_port
+        is_elsewhere = address.is_loopback and not asked.address.is_loopback
+        if port and host.isprintable() and not (is_elsewhere or address.is_wildcard):
+            return Address(host, port)
+    return None

@@ -1,0 +1,258 @@
+"""One Lua 5.1 state, with the sandbox of `lua/` in it; runs one program at a time.
+
+Only strings, numbers and booleans cross between Python and Lua: requests and replies are RESP on both sides.
+The callbacks are upvalues of the sandbox, and no exception enters Lua, so a script never holds a Python
+object.  A callback that fails returns nil instead; the sandbox then ends the script, and the exception is
+raised again here.
+
+The functions in C of `native/lua/` replace their twins in `lua/`, if lupa's build of Lua lets them be loaded.
+
+Lua reports a lack of memory by a long jump, which must not pass through Python's frames.  So the limit is
+checked before anything is handed to Lua, and the allocator only refuses at twice the limit.
+
+Lua's functions in C can't give way.  So the keepalive thread is told when Lua computes, and when a callback
+does: it excuses a long command, but lets other nodes take over from one that is stuck in Lua.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import struct
+from collections.abc import Callable
+from importlib.resources import files
+from typing import Any, Final, NoReturn, Protocol, TypeVar, cast
+
+from redraft.accel import lua as native
+from redraft.accel.doubles import double_text
+from redraft.accel.keepalive import KeepaliveThread
+from redraft.accel.words import split_request
+from redraft.base.limits import IDLE_INTERPRETER_BYTES_MAX, TRANSACTION_BYTES_MAX
+from redraft.base.resp import CommandError, encode_request, error
+from redraft.commands.table.claims import Versions
+from redraft.topology.scripts import FunctionRecord
+from redraft.transactions.scripting.programs import FLAGS, Program, sha1hex, without_shebang
+
+OUT_OF_MEMORY: Final = "ERR The script needs more memory than script-memory-limit. Not executed"
+_LOG_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
+WORDS_MAX: Final = 1000
+"""So many words are passed to and from Lua one by one, more as a request: its stack is small."""
+LOG_LINE_BYTES_MAX: Final = 1024
+
+_IN_SCRIPT: Final = KeepaliveThread.in_script
+_Result = TypeVar("_Result")
+
+log = logging.getLogger("redraft.scripts")
+
+
+class AbortError(Exception):
+    """Ends a script, whatever it catches; nothing that it has written may take effect."""
+
+    def __init__(self, reply: bytes) -> None:
+        super().__init__(reply)
+        self.reply = reply
+
+
+class Host(Protocol):
+    """What a running script calls; any exception ends it."""
+
+    @property
+    def call(self) -> Callable[[int, list[bytes]], bytes]:
+        """Takes the protocol and the words of a command, and returns its reply."""
+
+    def is_allowed(self, words: list[bytes]) -> bytes:
+        """Return 1 or 0 as a reply: whether the script's user may execute a command; or an error."""
+
+    def seed(self) -> int:
+        """Return 32 random bits."""
+
+
+class Interpreter:
+    """Keeps the programs that it has compiled."""
+
+    _host: Host
+    _execute: Callable[[int, list[bytes]], bytes]
+    _checkpoint: Callable[[], None]
+    _run: Callable[..., bytes]
+
+    def __init__(self, memory_bytes_max: int, versions: Versions, *, in_c: bool = True) -> None:
+        from lupa import lua51  # noqa: PLC0415 - a node that runs no script need not load it
+
+        self.memory_bytes_max, self.versions = memory_bytes_max, versions
+        self._lua_error = lua51.LuaError
+        self._lua = lua = lua51.LuaRuntime(
+            encoding=None,
+            register_eval=False,
+            register_builtins=False,
+            attribute_filter=_no_attributes,
+            max_memory=2 * memory_bytes_max,
+        )
+        self._memory_used: Callable[[], int] = lua.get_memory_used
+        self._failure: BaseException | None = None
+        self._is_spoilt = False
+        self._scripts: set[bytes] = set()
+        self._libraries: set[bytes] = set()
+        callbacks: dict[bytes, Callable[..., Any]] = {
+            b"is_allowed": lambda _proto, request, *words: self._host.is_allowed(
+                split_request(request) if request else list(words)
+            ),
+            b"seed": lambda: self._host.seed(),  # noqa: PLW0108 - each program has its own
+            b"checkpoint": lambda: self._checkpoint(),  # noqa: PLW0108 - likewise
+            b"abort": self._abort,
+            b"source": _source,
+            b"sha1hex": sha1hex,
+            b"log": _log,
+            b"double_text": lambda digits: double_text(float(digits)),
+            b"pack_float": _pack_float,
+            b"unpack_float": lambda layout, data: struct.unpack(layout, data)[0],
+        }
+        guarded = {name: self._guarded(callback) for name, callback in callbacks.items()}
+        host = lua.table_from({**guarded, b"call": self._call})
+        main = lua.globals()[b"loadstring"](_source(b"main"), b"=sandbox")
+        library = native.library_for(lua51.__file__) if in_c else None
+        limits = TRANSACTION_BYTES_MAX, WORDS_MAX, memory_bytes_max + self.memory_bytes - self._memory_used()
+        self._compile, self._load, self._run = main(
+            host, *map(str.encode, versions), lua.table_from(FLAGS), library, *limits
+        )
+        self._bridge = native.take_bridge() if library else None
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether it is worth keeping: dropping it is how old programs and garbage are freed."""
+        return not self._is_spoilt and self._memory_used() < IDLE_INTERPRETER_BYTES_MAX
+
+    @property
+    def memory_bytes(self) -> int:
+        """What Lua has allocated."""
+        return int(self._lua.get_memory_used(total=True))
+
+    def close(self) -> None:
+        """Free the memory now: the callbacks make a cycle of references."""
+        del self._bridge, self._lua, self._memory_used, self._compile, self._load, self._run
+
+    def compile(self, script: Program, checkpoint: Callable[[], None]) -> None:
+        """Compile a script; raises CommandError, AbortError."""
+        code = without_shebang(script.source)
+        self._checkpoint = checkpoint
+        if complaint := self._enter(len(code), self._compile, (code, script.sha)):
+            raise CommandError(complaint)
+        self._scripts.add(script.sha)
+
+    def load_library(self, code: bytes, checkpoint: Callable[[], None]) -> tuple[FunctionRecord, ...]:
+        """Run the code of a library, and return what it registers; raises CommandError, AbortError."""
+        sha = sha1hex(code)
+        self._checkpoint = checkpoint
+        registered = self._enter(len(code), self._load, (without_shebang(code), sha))
+        if isinstance(registered, bytes):
+            raise CommandError(registered)
+        self._libraries.add(sha)
+        functions = [
+            FunctionRecord(name, each[b"description"], tuple(flag for flag in FLAGS if each[b"flags"][flag]))
+            for name, each in registered.items()
+        ]
+        return tuple(sorted(functions, key=lambda each: each.name))
+
+    def serve(self, host: Host, checkpoint: Callable[[], None]) -> None:
+        """Set what the next programs call; `checkpoint` comes about every millisecond while Lua computes."""
+        self._host, self._execute, self._checkpoint = host, host.call, checkpoint
+
+    def release(self) -> None:
+        """Forget the host, which may be large."""
+        self._host = self._execute = self._checkpoint = cast("Any", None)
+
+    def run(self, program: Program, words: list[bytes], key_count: int, proto: int, size: int) -> bytes:
+        """Return a program's reply; raises CommandError, AbortError.
+
+        `words` are its keys and then its other arguments; they have at most `size` bytes.
+        """
+        sha, source, _flags, function = program
+        if function is None:
+            if sha not in self._scripts:
+                self.compile(program, self._checkpoint)
+        elif sha not in self._libraries:
+            self.load_library(source, self._checkpoint)
+        if self._bridge is not None:
+            arguments = self._bridge, self._execute, _IN_SCRIPT, sha, function, proto, key_count, words
+            return self._enter(size, native.run, arguments) or self._abort(None)
+        if len(words) > WORDS_MAX:
+            return self._enter(size, self._run, (sha, function, proto, key_count, encode_request(words)))
+        return self._enter(size, self._run, (sha, function, proto, key_count, False, *words))
+
+    def _enter(self, size: int, function: Callable[..., _Result], arguments: tuple[object, ...]) -> _Result:
+        """Call a function in Lua, whose arguments have `size` bytes."""
+        if self._memory_used() + size > self.memory_bytes_max:
+            self._abort(None)
+        _IN_SCRIPT[0] = 1
+        try:
+            result = function(*arguments)
+        except self._lua_error:  # the sandbox catches all but a lack of memory in its own code
+            self._is_spoilt = True
+            raise self._failure or AbortError(error(OUT_OF_MEMORY)) from None
+        finally:
+            _IN_SCRIPT[0] = 0
+            failure, self._failure = self._failure, None
+        if failure is not None:
+            raise failure
+        return result
+
+    def _call(self, proto: int, request: bytes, *words: bytes) -> bytes | None:
+        """The callback for redis.call, guarded like the others; it is too frequent for their detours."""
+        if self._failure is not None:
+            return None
+        _IN_SCRIPT[0] = 0
+        try:
+            reply = self._execute(proto, split_request(request) if request else list(words))
+            if self._memory_used() + len(reply) > self.memory_bytes_max:
+                self._abort(None)
+        except BaseException as failure:  # noqa: BLE001 - raised again by `_enter`
+            self._failure = failure
+            return None
+        finally:
+            _IN_SCRIPT[0] = 1
+        return reply
+
+    def _guarded(self, callback: Callable[..., Any]) -> Callable[..., Any]:
+        def guarded(*arguments: object) -> Any:
+            if self._failure is not None:
+                return None
+            _IN_SCRIPT[0] = 0
+            try:
+                result = callback(*arguments)
+                if (
+                    self._memory_used() + (len(result) if type(result) is bytes else 0)
+                    > self.memory_bytes_max
+                ):
+                    self._abort(None)
+            except BaseException as failure:  # noqa: BLE001 - raised again by `_enter`
+                self._failure = failure
+                return None
+            finally:
+                _IN_SCRIPT[0] = 1
+            return True if result is None else result
+
+        return guarded
+
+    def _abort(self, reason: bytes | None) -> NoReturn:
+        """The script has met a limit; None: that on memory."""
+        self._is_spoilt = True
+        raise AbortError(error(b"ERR %b. Not executed" % reason if reason else OUT_OF_MEMORY))
+
+
+def _no_attributes(_target: object, _name: object, _is_setting: bool) -> None:
+    raise AttributeError
+
+
+def _source(module: bytes) -> bytes:
+    return (files("redraft.transactions.scripting") / "lua" / f"{module.decode()}.lua").read_bytes()
+
+
+def _log(level: int, message: bytes) -> None:
+    log.log(_LOG_LEVELS[level], "script: %r", message[:LOG_LINE_BYTES_MAX].decode(errors="replace"))
+
+
+def _pack_float(layout: bytes, digits: bytes) -> bytes:
+    """The number comes as text, since lupa would turn -0 into an integer."""
+    try:
+        return struct.pack(layout, float(digits))
+    except OverflowError:
+        return struct.pack(layout, math.copysign(math.inf, float(digits)))

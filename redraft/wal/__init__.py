@@ -1,8 +1,0 @@
-"""The write-ahead log of a node, shared by all its groups: segments, recovery and garbage collection."""
-
-from redraft.wal.file_system import FileSystem, OsFileSystem
-from redraft.wal.group_log import GroupLog
-from redraft.wal.options import WalOptions
-from redraft.wal.write_ahead_log import WriteAheadLog
-
-__all__ = ["FileSystem", "GroupLog", "OsFileSystem", "WalOptions", "WriteAheadLog"]
