@@ -14,6 +14,7 @@ import random
 from redraft.base.config import Config
 from redraft.base.limits import TICK_MS
 from redraft.node.blocking.blocked_keys import BlockedKeys
+from redraft.node.chores import chores_of
 from redraft.node.control.cluster_users import ClusterUsers
 from redraft.node.control.controller import Controller
 from redraft.node.control.crash_loops import CrashLoops
@@ -70,10 +71,6 @@ from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.topology.map_builder import topology_group
 
-EXPIRE_KEYS_MS = 100.0
-"""How often a leader looks for expired keys."""
-BALANCE_MS = 500.0
-"""How often a leader considers handing a group to the node that should lead it."""
 _ROUTINE = frozenset((Ping, Pong, LoadReport))
 """Messages that let a node doze on."""
 
@@ -109,7 +106,7 @@ class Node:
         self.work = work = PendingWork(gateways, leaders)
         self.health = health = Health(context, node_log, replicas)
         self.heartbeat = heartbeat = Heartbeat(context, links, leaders, health, work.stepped)
-        self._raft_timers = RaftTimers(
+        self.raft_timers = RaftTimers(
             context, gateways, liveness=self.liveness, heartbeat=heartbeat, work=work
         )
         self.read_rounds = ReadRounds(heartbeat, self.liveness)
@@ -160,9 +157,9 @@ class Node:
         )
         self.hosted.before_release = self.snapshots.cancel
         self.hosted.before_log_loss = self.archiver.before_log_loss
-        self._weigher = Weigher(context, replicas, self.snapshots.checkpoints)
+        self.weigher = Weigher(context, replicas, self.snapshots.checkpoints)
         self.reloads = Reloads(self.hosted, self.snapshots)
-        self._steady_wall_clock = SteadyWallClock(startup.metadata)
+        self.steady_wall_clock = SteadyWallClock(startup.metadata)
         self.prefetcher = Prefetcher(read_threads or store.worker, context.now_ms)
         self.memory = MemoryBudget(
             context,
@@ -199,7 +196,7 @@ class Node:
             long_reads=long_reads,
             prefetcher=self.prefetcher,
             step_aside=self.leader_balance.step_aside,
-            steady_wall_clock=self._steady_wall_clock,
+            steady_wall_clock=self.steady_wall_clock,
             change_feed=self.change_feed,
             key_usage=self.key_usage,
         )
@@ -320,8 +317,9 @@ class Node:
         self.flush = self._flush_cycle.run
         """Does all that follows from the inputs since the last flush; says when to be called again."""
         self.doze = Doze()
-        self._beat_ms = self._expired_ms = self._balanced_ms = 0.0
-        self._raft_timers.campaign_early()
+        self._chores = chores_of(self)
+        self._beat_ms = 0.0
+        self.raft_timers.campaign_early()
 
     # ---- inputs ----
 
@@ -344,7 +342,7 @@ class Node:
                 replica.raft.peer_reset(peer)
                 self.work.to_collect[replica] = None
             self.work.to_pump[self.gateways[group]] = None
-        self._raft_timers.campaign_early(peer)
+        self.raft_timers.campaign_early(peer)
         self.snapshots.sender.on_link_up(peer)
         self.users.report_to(peer)
         self.change_feed.link_up(peer)
@@ -395,7 +393,7 @@ class Node:
         self.links.tick()
         work.tick()
         awake.tick(now_ms)
-        self._raft_timers.tick(now_ms)
+        self.raft_timers.tick(now_ms)
         self._log.maintain(now_ms)
         if now_ms - self._beat_ms >= self.context.config.heartbeat_ms - TICK_MS / 2:
             self._beat_ms = now_ms
@@ -403,52 +401,13 @@ class Node:
                 if gateway.route is not None:
                     self.heartbeat.watch(gateway.route[0])
             self.heartbeat.beat(now_ms)
-        if awake.replicas:
+        if awake.replicas or not self.context.scheduler.idle:
             self.doze.rouse(now_ms)
         if not self.doze.skips_chores(now_ms):
-            self._do_chores(now_ms)
+            self.context.scheduler.tick()
+            self._chores.run(now_ms)
 
-    def _do_chores(self, now_ms: float) -> None:
-        work, awake = self.work, self.context.awake
-        self.divisions.tick()
-        self.requests.tick(self.context.request_clock.now_ms())
-        if work.to_free:
-            self._free_memory()
-        if now_ms - self._expired_ms >= EXPIRE_KEYS_MS:
-            self._expired_ms = now_ms
-            self.health.measure()
-            self.key_usage.resize()
-            self.prefetcher.tick(now_ms)
-            self._raft_timers.tick_clocks(now_ms)
-        self.heartbeat.tick()
-        self.reloads.tick()
-        self.context.pacer.tick(now_ms, awake.replicas)
-        self.snapshots.tick(now_ms)
-        self._weigher.tick(now_ms)
-        self.memory.tick(now_ms)
-        if now_ms - self._balanced_ms >= BALANCE_MS:
-            self._balanced_ms = now_ms
-            self.health.measure_lag()
-            self.crash_loops.review(now_ms)
-            self._steady_wall_clock.tick(self.heartbeat.wall_ms(), now_ms, lambda: self.ready)
-            self.leader_balance.balance()
-        self.blocked_keys.tick()
-        self.key_usage.tick(now_ms)
-        self.eviction.tick()
-        self.change_feed.tick(now_ms)
-        self.publisher.tick(now_ms)
-        self.migrations.tick(now_ms)
-        self.splits.tick(now_ms)
-        self.work.timers.tick()
-        self.context.transactions.tick(now_ms)
-        self.topology.tick(now_ms)
-        self.users.advance()
-        self.reconciler.tick(now_ms)
-        self.controller.tick(now_ms)
-        self.semantics_upgrade.tick(now_ms)
-        self.operations.tick(now_ms)
-
-    def _free_memory(self) -> None:
+    def free_memory(self) -> None:
         """Free what replicas no longer use, a bit in each tick: all at once would hold up the clients."""
         work = self.work
         for gateway in work.to_free:
@@ -466,23 +425,22 @@ class Node:
             and not (
                 self.work.to_free
                 or self.work.to_apply
-                or self._raft_timers.was_thrifty
+                or self.raft_timers.was_thrifty
                 or self.links.has_deferred
             )
             and self.snapshots.idle
             and self.memory.idle
             and self.migrations.idle
-            and self.splits.idle
             and self.divisions.idle
             and self.users.idle
-            and not self.work.timers.next_tick
+            and self.context.scheduler.idle
             and self.context.transactions.idle
         )
 
     def doze_if_possible(self) -> bool:
         """After a tick: begin or go on to doze if there is nothing to do; return whether the node dozes."""
         doze, now_ms = self.doze, self.context.now_ms()
-        if self.context.awake.replicas or not self._raft_timers.allow_sleep(now_ms):
+        if self.context.awake.replicas or not self.raft_timers.allow_sleep(now_ms):
             doze.rouse(now_ms)
         elif not doze.has_skipped:
             feed = self.change_feed
@@ -522,5 +480,6 @@ class Node:
         return self.leader_balance.hand_over()
 
     def close(self) -> None:
-        """Close files."""
+        """Close files, and drop the tasks."""
         self.snapshots.close()
+        self.context.scheduler.close()

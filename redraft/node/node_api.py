@@ -63,6 +63,7 @@ class NodeApi:
         self.awake_replicas = node.context.awake.replicas
         """Includes all in which a transaction has not ended."""
         node.context.awake.ask(_due_for_recovery_ms)
+        self.scheduler = node.context.scheduler
         self.timers = node.work.timers
         self.wall_ms = node.heartbeat.wall_ms
 
@@ -224,5 +225,5 @@ class NodeApi:
 
 
 def _due_for_recovery_ms(replica: Replica) -> float:
-    votes = replica.applier.keyspace.transactions.votes.values()
+    votes = replica.transactions.votes.values()
     return ALWAYS if any(vote.phase is not Phase.REFUSED for vote in votes) else NEVER

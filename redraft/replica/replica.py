@@ -12,6 +12,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from redraft.base.entry_settings import EntrySettings
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK
 from redraft.commands import semantics
@@ -27,9 +29,13 @@ from redraft.replica.request_batch import (
     encode_payload,
     encode_split,
 )
-from redraft.replica.state.splits import SplitStep
+from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
 from redraft.replica.wait_queue import WaitQueue
+from redraft.storage.engine.interface import DurableEngine, is_durable
+from redraft.storage.keyspace.group_votes import GroupVotes
+from redraft.storage.keyspace.slot_ownership import OutgoingMigration
 from redraft.topology.cluster_map import Group
+from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SMALL_ENTRY_BYTES: Final = 16 * 1024
@@ -163,6 +169,44 @@ class Replica:
         matched = [progress.match_index for progress in self.raft.progress.values()]
         return min(self.synced_index, self.applier.applied_index, *matched)
 
+    # ---- what the node may know of the state ----
+
+    @property
+    def disk(self) -> DurableEngine | None:
+        """The engine, if it keeps the state on disk.  It is replaced with the state."""
+        engine = self.applier.keyspace.engine
+        return engine if is_durable(engine) else None
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of the keys and values, wherever they are kept."""
+        return self.applier.keyspace.stored_bytes
+
+    @property
+    def key_count(self) -> int:
+        """The number of keys."""
+        return self.applier.keyspace.key_count
+
+    @property
+    def is_weighed(self) -> bool:
+        """Whether the size of each slot is known.  Stores of older releases have to be read for that."""
+        return self.applier.keyspace.weights.known
+
+    @property
+    def transactions(self) -> GroupVotes:
+        """The group's votes and locks in transactions over several groups."""
+        return self.applier.keyspace.transactions
+
+    def outgoing(self, migration: int) -> OutgoingMigration | None:
+        """Return what the group knows of a migration or split between its first entry and its last."""
+        return outgoing_of(self.applier.keyspace, migration)
+
+    def has_ended(self, migration: int) -> bool:
+        """Whether the group has applied the last entry of a migration or split."""
+        return is_over(self.applier.keyspace, migration)
+
+    # ---- leading ----
+
     def leadership_changed(self) -> bool:
         """Whether (term, leader) is another than at the last call; then drop what belonged to the old one."""
         leadership = (self.raft.term, self.raft.leader_id)
@@ -242,6 +286,10 @@ class Replica:
 
     def propose_split(self, clock_ms: int, step: SplitStep) -> int:
         """Propose a step of a split in place; returns the entry's index."""
+        keyspace = self.applier.keyspace
+        if step.action is Action.END and keyspace.weights.known:
+            slots = slots_in(step.slots)
+            step = replace(step, counts=(keyspace.count(slots), *keyspace.weights.of(slots)))
         return self.raft.propose(EntryKind.SPLIT, encode_split(clock_ms, step, self._semantics()))
 
     def follow_wall_clocks(self, median_wall_ms: float, now_ms: float) -> bool:

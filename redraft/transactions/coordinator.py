@@ -186,7 +186,7 @@ class Coordinator:
         elif (outcome := transaction.give_up(conflict)) is not None:
             transaction.then(outcome)
         elif transaction.should_pause:
-            self.node.timers.in_next_tick(partial(self.start, transaction))
+            self.node.scheduler.call_later(partial(self.start, transaction))
         else:
             self.start(transaction)
 

@@ -119,7 +119,7 @@ class Fiber:
                 begin(self._resume)
         self._is_running = False
 
-    def wait(self, begin: Callable[[Resume], None]) -> Any:
+    def wait(self, begin: Callable[[Resume], object]) -> Any:
         """Call `begin` outside the fiber, with a callback; return what that is called with."""
         parent = self._greenlet.parent
         assert parent is not None
@@ -132,7 +132,7 @@ class Fiber:
 
     def pause(self) -> None:
         """Wait for the node's next tick."""
-        self.wait(lambda resume: self._node.timers.in_next_tick(partial(resume, None)))
+        self.wait(lambda resume: self._node.scheduler.call_later(partial(resume, None)))
 
     def wait_for_latch(self, keys: Collection[bytes]) -> None:
         """Latch keys, after this node's other transactions on them."""

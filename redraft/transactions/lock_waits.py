@@ -80,12 +80,12 @@ class LockWaits:
         replica = self._node.replicas.get(group)
         if replica is None:
             return self._node.semantics >= RELEASE_0_2
-        return replica.applier.keyspace.transactions.locks(slots, keys)
+        return replica.transactions.locks(slots, keys)
 
     def stalled_by(self, group: int, slots: Collection[int], keys: Keys) -> int:
         """Return a group without a leader whose vote keeps some of these keys locked; 0 if none is known."""
         replica = self._node.replicas.get(group)
-        votes = replica.applier.keyspace.transactions.holders(slots, keys) if replica is not None else ()
+        votes = replica.transactions.holders(slots, keys) if replica is not None else ()
         return next((each for vote in votes for each in vote.groups if not self._node.has_leader(each)), 0)
 
     def cause(self, group: int, slots: Collection[int], keys: Keys, locked: bytes = SLOT_LOCKED) -> bytes:
@@ -139,7 +139,7 @@ class LockWaits:
 
     def applied(self, replica: Replica) -> Sequence[int]:
         """Wake the transactions whose turn it is now; return the followers at which commands may wait."""
-        group, votes = replica.group.group_id, replica.applier.keyspace.transactions
+        group, votes = replica.group.group_id, replica.transactions
         if votes.releases == self._releases.get(group, 0):
             return ()
         self._releases[group] = votes.releases

@@ -162,7 +162,7 @@ def read_keyspace(fiber: Fiber, coordinator: Coordinator, transaction: Transacti
     )
     known = {group: transaction.indexes.get(group, 0) for group in slots}
     for group in known.keys() & node.replicas.keys():
-        known[group] = max(known[group], node.replicas[group].applier.keyspace.transactions.commits)
+        known[group] = max(known[group], node.replicas[group].transactions.commits)
 
     def ask(words: Sequence[bytes]) -> list[bytes]:
         return _check(

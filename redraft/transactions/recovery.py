@@ -60,7 +60,7 @@ class Recovery:
         self._searched_ms = now_ms
         seen, self._seen = self._seen, {}
         for group, replica in list(self._node.awake_replicas.items()):
-            votes = replica.applier.keyspace.transactions.votes
+            votes = replica.transactions.votes
             if not votes or not replica.can_propose:
                 continue
             for transaction_id, vote in list(votes.items()):

@@ -8,10 +8,11 @@ from unittest.mock import Mock
 import pytest
 
 from redraft.base.limits import TICK_MS
+from redraft.node.chores import OFTEN_MS
 from redraft.node.control import leader_balance
 from redraft.node.doze import DOZE_TICK_MS, QUIET_MS, SHIFT_MS_MAX, until_next_tick_ms
 from redraft.node.driver import Driver
-from redraft.node.node import EXPIRE_KEYS_MS, Node
+from redraft.node.node import Node
 from redraft.raft.core import FOLLOWER
 from redraft.replica.group_clock import SLEW_MS_MAX, STEP_LASTS_MS, GroupClock
 from tests.node.cluster_in_memory import Cluster, follower
@@ -111,7 +112,7 @@ def test_key_of_a_resting_group_expires_on_time() -> None:
     assert cluster.run(5000, until=lambda: rests(cluster))
     assert cluster.nodes[leader].health.used_bytes() - empty == keyspace.used_bytes > 0
     assert cluster.run(8000, until=lambda: not keyspace.key_count)
-    assert 8000 <= cluster.now - began <= 8000 + EXPIRE_KEYS_MS + 3 * TICK_MS
+    assert 8000 <= cluster.now - began <= 8000 + OFTEN_MS + 3 * TICK_MS
     assert cluster.nodes[leader].health.used_bytes() == empty
 
 

@@ -26,6 +26,7 @@ from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchWindow
 from redraft.node.requests.latches import Latches
 from redraft.node.runtime.context import Clients, NoClients, NodeContext, NoTransactions
 from redraft.node.runtime.machine_share import MachineShare
+from redraft.node.runtime.scheduler import Scheduler
 from redraft.node.runtime.timers import Timers
 from redraft.node.status import keyspace_fields
 from redraft.node.storage.saves import Saves
@@ -224,7 +225,7 @@ class FakeNode:
         node_context = NodeContext(self.config, node_id, 1, FakeClock(self))
         self.questions = PeerQuestions(node_context, Links(self.now_ms), self)
         self.transactions: Any = NoTransactions()
-        self.timers = Timers()
+        self.timers, self.scheduler = Timers(), Scheduler(self.now_ms)
         self.latches = Latches({}, BatchWindow(self.timers, self.now_ms, WRITE_CLIENTS_MAX), self.submit)
         self.replicas = {group: FakeReplica(context.keyspace) for group, context in self.contexts.items()}
         self.awake_replicas = self.replicas
@@ -360,7 +361,7 @@ class FakeNode:
 
     def tick(self, now_ms: float) -> None:
         """Tell the coordinator the time."""
-        self.timers.tick()
+        self.scheduler.tick()
         self.latches.tick()
         self.transactions.tick(now_ms)
 

@@ -240,7 +240,7 @@ class Divisions:
     def _is_ready(self, parent: Replica, record: GroupRecord) -> bool:
         """Whether nothing is about to replace either state, and a store has BEGIN and the slots' weights."""
         assert record.birth is not None
-        if not parent.applier.keyspace.weights.known:
+        if not parent.is_weighed:
             return False
         own = self._context.node_id
         if parent.raft.configuration.sole_voter == own and record.initial_voters != (own,):

@@ -176,7 +176,7 @@ class LoadReporter:
 
 
 def _stored_bytes(replica: Replica) -> int:
-    return replica.applier.keyspace.stored_bytes if replica.group.group_id != TOPOLOGY_GROUP else 0
+    return replica.stored_bytes if replica.group.group_id != TOPOLOGY_GROUP else 0
 
 
 def _measured(known: ReplicaLoad | None, applier: Applier, passed_s: float, keep: float) -> ReplicaLoad:

@@ -14,21 +14,22 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct, field
 
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.control.divisions import divides_in_place
+from redraft.node.runtime.questions import Submit, ask
+from redraft.node.runtime.scheduler import defer, sleep, wait_until
 from redraft.node.transport.keyspace_messages import SplitAnswer, SplitQuestion
-from redraft.replica.request import Request
-from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
+from redraft.replica.state.splits import Action, SplitStep
 from redraft.replica.state.stored_reads import INDEX_REQUEST
-from redraft.storage.engine.interface import is_durable
 from redraft.topology.group_changes import SplitDecided
 from redraft.topology.slot_migrations import EndMigration
-from redraft.topology.slots import format_ranges, slots_in
+from redraft.topology.slots import format_ranges
 
 if TYPE_CHECKING:
     from redraft.node.control.divisions import Divisions
@@ -44,8 +45,6 @@ if TYPE_CHECKING:
 
 ANSWER_MS: Final = 200.0
 """How long the answers of a minority are waited for."""
-ASK_MS: Final = 50.0
-"""How often the question is repeated."""
 READY_BYTES: Final = 4 << 20
 """A replica with more in its memtable writes a checkpoint before it answers."""
 CHECKPOINTS_MAX: Final = 3
@@ -54,42 +53,20 @@ CHECKPOINTS_MAX: Final = 3
 log = logging.getLogger("redraft.node")
 
 
-class _ChildRead(Request):
-    """A linearizable read: its answer shows that the group has committed an entry."""
-
-    __slots__ = ("_then",)
-    reroutes = False
-
-    def __init__(self, group: int, then: Callable[[bool], None]) -> None:
-        super().__init__(group, INDEX_REQUEST, 1, 2, write=False)
-        self._then = then
-
-    def complete(self, replies: list[bytes]) -> None:
-        """See `Request.complete`."""
-        self._then(replies[0].startswith(b"$"))
-
-
 class _Split(Struct):
-    """What this node has learned of one split, while it leads the parent in one term."""
+    """One split, while this node leads the parent in one term."""
 
+    record: MigrationRecord
     replica: Replica
     term: int
     phase: str = "asking"
-    asked_ms: float = -math.inf
-    ready_ms: float = math.inf
-    """Since when a majority is ready."""
     answers: dict[int, bool] = field(default_factory=dict)
-    proposed_index: int = 0
-    announced_index: int = 0
-    is_reading: bool = False
-    child_has_committed: bool = False
-
-    def child_answered(self, has_committed: bool) -> None:
-        self.is_reading, self.child_has_committed = False, has_committed
+    """Whether each voter that has answered can divide its state."""
+    is_logged: bool = False
 
 
 class SplitDriver:
-    """One node's."""
+    """Runs a task for each split whose parent this node leads."""
 
     __slots__ = (
         "_checkpoints", "_client", "_context", "_divisions", "_heartbeat", "_links", "_prepared", "_replicas",
@@ -107,7 +84,7 @@ class SplitDriver:
         links: Links,
         heartbeat: Heartbeat,
         work: PendingWork,
-        submit: Callable[[Request], None],
+        submit: Submit,
         client: TopologyClient,
     ) -> None:
         self._context = context
@@ -125,103 +102,99 @@ class SplitDriver:
         self._splits: dict[int, _Split] = {}
         """By the id of the migration's record."""
 
-    @property
-    def idle(self) -> bool:
-        """Whether no group that this node leads is being split."""
-        return not self._splits
-
-    def tick(self, now_ms: float) -> None:
-        """Take the next step of each split."""
-        before, self._splits = self._splits, {}
+    def follow_topology(self) -> None:
+        """Start the splits that this node has to carry out."""
         for record in self._topology.current.migrations:
-            replica = self._replicas.get(record.source) if record.in_place else None
-            if replica is None or not replica.can_propose or self._context.semantics < RELEASE_0_3:
-                continue
-            split = before.get(record.migration_id)
-            if split is None or split.replica is not replica or split.term != replica.raft.term:
-                split = _Split(replica, replica.raft.term)
-            self._splits[record.migration_id] = split
-            if split.proposed_index <= replica.applier.applied_index:
-                self._advance(split, record, now_ms)
+            if record.in_place and record.migration_id not in self._splits:
+                replica = self._replicas.get(record.source)
+                if replica is not None and replica.can_propose and self._context.semantics >= RELEASE_0_3:
+                    split = self._splits[record.migration_id] = _Split(record, replica, replica.raft.term)
+                    self._context.scheduler.spawn(self._run, split, only_while=partial(self._refresh, split))
 
-    def _advance(self, split: _Split, record: MigrationRecord, now_ms: float) -> None:
-        keyspace, number = split.replica.applier.keyspace, record.migration_id
-        outgoing = outgoing_of(keyspace, number)
-        if is_over(keyspace, number):
-            split.phase = "ending"
-            self._client.put(EndMigration(number) if record.accepted else SplitDecided(number, in_place=True))
-        elif outgoing is None:
-            action = self._choose(split, record, now_ms)
-            if action is not None and not self._context.stopping:
-                self._propose(split, record, action)
-        elif outgoing.split is None:
-            self._client.put(SplitDecided(number, in_place=False))
-        else:
+    def _refresh(self, split: _Split) -> bool:
+        """Take the split's newest record, and return whether this node still has to carry it out."""
+        replica, record = split.replica, self._topology.current.migration(split.record.migration_id)
+        if record is None or not record.in_place or self._replicas.get(record.source) is not replica:
+            return False
+        split.record = record
+        return replica.can_propose and replica.raft.term == split.term
+
+    def _run(self, split: _Split) -> None:
+        """Carry out a split.  The task is cancelled when the topology no longer has it."""
+        replica, number = split.replica, split.record.migration_id
+        defer(partial(self._splits.pop, number))
+        while replica.outgoing(number) is None and not replica.has_ended(number):
+            self._propose(split, self._choose(split))  # BEGIN has no effect while keys are locked.
+        if (outgoing := replica.outgoing(number)) is not None:
+            if outgoing.split is None:
+                self._client.insist(SplitDecided(number, in_place=False))
             split.phase = "handing over"
-            self._announce(split, outgoing.index)
-            if not record.accepted:
-                self._client.put(SplitDecided(number, in_place=True))
-            self._end_if_safe(split, record)
+            for peer in replica.raft.progress:  # Followers should divide now, not with the next message.
+                replica.raft.send_commit_index(peer)
+            self._work.stepped(replica)
+        self._client.insist(SplitDecided(number, in_place=True), lambda: split.record.accepted)
+        if not replica.has_ended(number):
+            self._await_first_commit(split.record.target)
+            # The parent's clients would otherwise wait at END for this node's own division.
+            wait_until(lambda: not self._divisions.is_expected(split.record.target))
+            self._propose(split, Action.END)
+        split.phase = "ending"
+        self._client.insist(EndMigration(number))
 
-    def _choose(self, split: _Split, record: MigrationRecord, now_ms: float) -> Action | None:
-        """Return how a split begins; None if it has to wait."""
-        raft, records = split.replica.raft, self._topology.records
-        founders = set(records[record.target].initial_voters)
-        if record.accepted:  # `redraft recover` has taken a replica that had not got BEGIN
-            return Action.BEGIN
-        if record.cancelled:
-            return Action.DECLINE
-        if founders != set(raft.configuration.voters) or not raft.is_settled:
-            return None if founders == set(records[record.source].voters) else Action.DECLINE
-        answers = split.answers
-        if (
-            raft.node_id not in answers
-            and (own := self._answer(record.source, record.migration_id)) is not None
-        ):
-            answers[raft.node_id] = own
-        if not all(answers.values()):
-            return Action.DECLINE
-        awaited = sorted(founders.intersection(self._links.by_peer).difference(answers))
-        if now_ms - split.asked_ms >= ASK_MS:
-            split.asked_ms = now_ms
-            for peer in awaited:
-                self._links.send(peer, record.source, SplitQuestion(record.migration_id))
-        if raft.node_id not in answers or not raft.configuration.is_quorum(set(answers)):
-            return None
-        split.ready_ms = min(split.ready_ms, now_ms)
-        return Action.BEGIN if not awaited or now_ms - split.ready_ms >= ANSWER_MS else None
+    def _choose(self, split: _Split) -> Action:
+        """Ask the voters until it is clear how the split begins."""
+        raft, answers, ready_ms = split.replica.raft, split.answers, math.inf
+        while True:
+            wait_until(lambda: not self._context.stopping)
+            record, groups = split.record, self._topology.records
+            founders = set(groups[record.target].initial_voters)
+            if record.accepted:  # `redraft recover` has taken a replica that had not got BEGIN.
+                return Action.BEGIN
+            if record.cancelled or not all(answers.values()):
+                return Action.DECLINE
+            if founders == set(raft.configuration.voters) and raft.is_settled:
+                awaited = self._ask_voters(split, founders)
+                if (
+                    raft.node_id in answers
+                    and all(answers.values())
+                    and raft.configuration.is_quorum(set(answers))
+                ):
+                    ready_ms = min(ready_ms, self._context.now_ms())
+                    if not awaited or self._context.now_ms() - ready_ms >= ANSWER_MS:
+                        return Action.BEGIN
+            elif founders != set(groups[record.source].voters):
+                return Action.DECLINE
+            sleep()
 
-    def _announce(self, split: _Split, index: int) -> None:
-        """Let the followers apply BEGIN now, and not with the next message."""
-        if split.announced_index < index:
-            split.announced_index, raft = index, split.replica.raft
-            for peer in raft.progress:
-                raft.send_commit_index(peer)
-            self._work.stepped(split.replica)
+    def _ask_voters(self, split: _Split, voters: set[int]) -> list[int]:
+        """Ask the voters that have not answered, and return those of them that are reachable peers."""
+        group, number, own = split.record.source, split.record.migration_id, self._context.node_id
+        if own not in split.answers and (answer := self._answer(group, number)) is not None:
+            split.answers[own] = answer
+        awaited = sorted(voters.intersection(self._links.by_peer).difference(split.answers))
+        for peer in awaited:
+            self._links.send(peer, group, SplitQuestion(number))
+        return awaited
 
-    def _end_if_safe(self, split: _Split, record: MigrationRecord) -> None:
-        if not split.child_has_committed:
-            if not split.is_reading:
-                split.is_reading = True
-                self._submit(_ChildRead(record.target, split.child_answered))
-        elif not self._divisions.is_expected(record.target):  # or the parent's clients would wait for it
-            self._propose(split, record, Action.END)
+    def _await_first_commit(self, child: int) -> None:
+        """Wait until the new group answers a linearizable read, which needs a committed entry."""
+        while not ask(self._submit, child, INDEX_REQUEST, write=False).is_done:
+            sleep()
 
-    def _propose(self, split: _Split, record: MigrationRecord, action: Action) -> None:
-        replica, keyspace = split.replica, split.replica.applier.keyspace
-        counts: tuple[int, ...] = ()
-        if action is Action.END and keyspace.weights.known:
-            slots = slots_in(record.slots)
-            counts = (keyspace.count(slots), *keyspace.weights.of(slots))
-        if not split.proposed_index:
+    def _propose(self, split: _Split, action: Action) -> None:
+        """Propose a step, and wait until it is applied."""
+        replica, record = split.replica, split.record
+        if not split.is_logged:
+            split.is_logged = True
             how = "by a migration" if action is Action.DECLINE else "in place"
             slots_text = format_ranges(record.slots)
             log.info(
                 "group %d: slots %s are moving to group %d %s", record.source, slots_text, record.target, how
             )
-        step = SplitStep(action, record.migration_id, record.target, record.slots, counts)
-        split.proposed_index = replica.propose_split(self._heartbeat.group_clock_ms(replica), step)
+        step = SplitStep(action, record.migration_id, record.target, record.slots)
+        index = replica.propose_split(self._heartbeat.group_clock_ms(replica), step)
         self._work.stepped(replica)
+        wait_until(lambda: replica.applier.applied_index >= index)
 
     # ---- the question ----
 
@@ -230,10 +203,10 @@ class SplitDriver:
         replica = self._replicas.get(group)
         if replica is None or replica.raft.is_uninitialized or self._context.checkpoints_fail:
             return None
-        engine = replica.applier.keyspace.engine
-        if not (is_durable(engine) and engine.copies_by_links):
+        engine = replica.disk
+        if engine is None or not engine.copies_by_links:
             return divides_in_place(replica)
-        if not replica.applier.keyspace.weights.known:
+        if not replica.is_weighed:
             return None  # until the weigher has read the keys
         last, durable_index, count = self._prepared.get(group, (0, 0, 0))
         if last != migration:

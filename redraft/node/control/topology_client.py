@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from redraft.node.runtime.scheduler import sleep
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import TopologyRequest, reason_of
 from redraft.topology.state import Command, Settled
@@ -27,6 +28,12 @@ class TopologyClient:
         self._context = context
         self._submit = submit
         self._unanswered: set[Command] = set()
+
+    def insist(self, command: Command, has_effect: Callable[[], bool] = lambda: False) -> None:
+        """Repeat a command from a task until it has its effect, or until the task is cancelled."""
+        while not has_effect():
+            self.put(command)
+            sleep()
 
     def put(self, command: Command) -> None:
         """Put a command to the topology group unless it is under way already; a refusal is only logged."""

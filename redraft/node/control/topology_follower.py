@@ -186,7 +186,7 @@ class TopologyFollower:
         declined = [each for each in unborn if each in self.records and self.records[each].birth is None]
         self._lifecycle.follow(changed, gone, declined)
         if any(self._gateways[each.group_id].group.voters[0] != each.voters[0] for each in changed):
-            self._work.timers.in_next_tick(self.leaders_reordered)
+            self._context.scheduler.call_later(self.leaders_reordered)
         if change.nodes or change.rest.replication_factor != before.replication_factor:
             changed.insert(0, topology_group(self.current))
         for group in changed:

@@ -91,7 +91,7 @@ class Eviction:
         """A replica asks for room."""
         replica = self._gateways[group].replica
         if replica is not None and replica.can_propose:
-            begun = _Shrinking(replica.raft.term, 0, replica.applier.keyspace.stored_bytes)
+            begun = _Shrinking(replica.raft.term, 0, replica.stored_bytes)
             shrinking = self.shrinking.setdefault(group, begun)
             shrinking.target, shrinking.asked_ms = message.stored_bytes, self._context.now_ms()
             self.advance(group)

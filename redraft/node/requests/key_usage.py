@@ -62,7 +62,7 @@ class KeyUsage:
         """Whether this node has a replica, by slot."""
         self._slot_ranges: list[Sequence[tuple[int, int]]] = []
         self._replicas_version = -1
-        self._keys = context.awake.total(attrgetter("applier.keyspace.key_count"))
+        self._keys = context.awake.total(attrgetter("key_count"))
         self._is_needed = False
         """Whether eviction goes by it."""
         self._seed = 0

@@ -13,6 +13,7 @@ from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.measurements import Measurements
 from redraft.node.runtime.pacer import Pacer
 from redraft.node.runtime.request_clock import RequestClock
+from redraft.node.runtime.scheduler import Scheduler
 from redraft.node.transport.node_messages import Published
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, not_executed
@@ -118,6 +119,7 @@ class NodeContext:
         "now_ms",
         "pacer",
         "request_clock",
+        "scheduler",
         "semantics",
         "share",
         "started_ms",
@@ -132,6 +134,7 @@ class NodeContext:
         """Counts the starts of this node, so that messages of an earlier process are recognized."""
         self.clock = clock
         self.now_ms = clock.now_ms
+        self.scheduler = Scheduler(clock.now_ms)
         self.request_clock = RequestClock(clock.now_ms)
         self.checkpoints_fail = False
         """Whether an engine on disk can't write (`redraft.node.storage.checkpoints`)."""

@@ -40,7 +40,7 @@ class Health:
     def __init__(self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica]) -> None:
         self._context = context
         self._replicas = replicas
-        self._stored_bytes = context.awake.total(attrgetter("applier.keyspace.stored_bytes"))
+        self._stored_bytes = context.awake.total(attrgetter("stored_bytes"))
         self._used_bytes = context.awake.total(attrgetter("applier.keyspace.used_bytes"))
         self._disk_full = False
         self._log = node_log
@@ -124,7 +124,7 @@ class Health:
         """Return the size of each group here that has keys which may be evicted."""
         policy = self._context.config.maxmemory_policy
         return {
-            group: replica.applier.keyspace.stored_bytes
+            group: replica.stored_bytes
             for group, replica in self._replicas.items()
             if self._context.evicts
             and group != TOPOLOGY_GROUP

@@ -1,4 +1,4 @@
-"""Timers that are shorter than a tick, which the flush cycle runs; and actions for the next tick."""
+"""Timers that are shorter than a tick, which the flush cycle runs.  They delay and hurry batches."""
 
 from __future__ import annotations
 
@@ -13,23 +13,12 @@ SOON: Final = -math.inf
 class Timers:
     """One node's; an action has one timer at most."""
 
-    __slots__ = ("_at_ms", "due_ms", "next_tick")
+    __slots__ = ("_at_ms", "due_ms")
 
     def __init__(self) -> None:
         self._at_ms: dict[Action, float] = {}
         self.due_ms = math.inf
         """No timer is due before this time."""
-        self.next_tick: list[Action] = []
-
-    def in_next_tick(self, action: Action) -> None:
-        """Run an action a moment later."""
-        self.next_tick.append(action)
-
-    def tick(self) -> None:
-        """Run the actions that have waited for a tick."""
-        actions, self.next_tick = self.next_tick, []
-        for action in actions:
-            action()
 
     def start(self, action: Action, at_ms: float) -> None:
         """Run an action at a time, unless its timer is running already."""

@@ -73,7 +73,7 @@ class LogCompactor:
         A larger group takes longer to copy, so each group that is being copied adds its size.
         """
         copied = sum(
-            replica.applier.keyspace.stored_bytes
+            replica.stored_bytes
             for group, replica in self._replicas.items()
             if any(pin(group) is not None for pin in self._copies)
         )

@@ -338,4 +338,4 @@ class SnapshotSender:
 
 
 def _is_mostly_garbage(source: SnapshotSource) -> bool:
-    return source.size > GARBAGE_FACTOR * source.replica.applier.keyspace.stored_bytes + GARBAGE_BYTES
+    return source.size > GARBAGE_FACTOR * source.replica.stored_bytes + GARBAGE_BYTES

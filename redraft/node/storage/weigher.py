@@ -59,7 +59,7 @@ class Weigher:
         self._checkpoints = checkpoints
         self._weighing: _Weighing | None = None
         self._next_ms = 0.0
-        context.awake.ask(lambda replica: NEVER if replica.applier.keyspace.weights.known else ALWAYS)
+        context.awake.ask(lambda replica: NEVER if replica.is_weighed else ALWAYS)
 
     def tick(self, now_ms: float) -> None:
         """Take the next step, if the worker has time.  Before release 0.3 the result could not be stored."""

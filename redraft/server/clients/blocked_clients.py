@@ -433,10 +433,10 @@ class BlockedClient:
             if woken is not None or node.now_ms() >= due_ms or (was_locked and not self._locked()):
                 self._try_all(woken)
             else:
-                node.timers.in_next_tick(retry)
+                node.scheduler.call_later(retry)
 
         self._retry = retry
-        node.timers.in_next_tick(retry)
+        node.scheduler.call_later(retry)
 
     # ---- waiting ----
 
@@ -455,7 +455,7 @@ class BlockedClient:
             else:
                 registered[group] = blocked_keys.wait(group, share, self._since_ms, self._wake)
         if self._since_ms == JUST_NOW and not self._found_nothing:
-            self._node.timers.in_next_tick(self._confirm_absence)
+            self._node.scheduler.call_later(self._confirm_absence)
         self._since_ms = min(self._since_ms, self._node.now_ms())
 
     def _wake(self, place: BlockedRequest) -> None:

@@ -32,11 +32,11 @@ _BY_REPLICA: Final[tuple[tuple[str, str, Callable[[Replica], float]], ...]] = (
         lambda each: each.raft.commit_index - each.applier.applied_index,
     ),
     ("log_bytes", "The size of the replica's log.", lambda each: each.raft.log.bytes),
-    ("keys", "Keys in the replica.", lambda each: each.applier.keyspace.key_count),
+    ("keys", "Keys in the replica.", lambda each: each.key_count),
     (
         "size_bytes",
         "The estimated size of the replica's keys.",
-        lambda each: each.applier.keyspace.stored_bytes,
+        lambda each: each.stored_bytes,
     ),
     ("writes_total", "Commands applied from the log, on every replica.", lambda each: each.applier.writes),
     ("reads_total", "Reads that this replica has answered.", lambda each: each.applier.reads),

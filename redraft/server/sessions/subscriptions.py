@@ -81,7 +81,7 @@ def in_slices(connection: Session, size: int, change: Callable[[slice], None], s
     end = start + SLICE_NAMES
     change(slice(start, end))
     if end < size:
-        connection.front.node.timers.in_next_tick(partial(in_slices, connection, size, change, end))
+        connection.front.node.scheduler.call_later(partial(in_slices, connection, size, change, end))
 
 
 def _confirmation(connection: Session, verb: bytes) -> bytes:

@@ -42,12 +42,7 @@ def split_despite_a_transaction() -> Iterator[None]:
 
 @mutation("END is proposed only when the new group has committed an entry")
 def split_ends_before_new_group_commits() -> Iterator[None]:
-    def end(driver: SplitDriver, split: Any, record: Any) -> None:
-        split.child_has_committed = True
-        original(driver, split, record)
-
-    original = SplitDriver._end_if_safe
-    with replaced(SplitDriver, _end_if_safe=end):
+    with replaced(SplitDriver, _await_first_commit=lambda *_: None):
         yield
 
 

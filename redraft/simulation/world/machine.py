@@ -413,9 +413,11 @@ class Process:
         return self._server
 
     def close_connections(self) -> None:
-        """Close the sockets of its clients, as it has ended."""
+        """Close the sockets of its clients and drop its tasks, as it has ended."""
         if self._server is not None:
             self._server.close()
+        if hasattr(self, "node"):  # It may have died while it started.
+            self.node.context.scheduler.close()
 
     def execute_for(self, group: int, index: int, duration_ms: int) -> None:
         """Be busy with a command, on this machine shorter or longer than on others."""

@@ -1,0 +1,61 @@
+"""The table of a node's periodic work, apart from Raft's elections and heartbeats.
+
+A dozing node runs the table only twice a second (`redraft.node.doze`).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from redraft.node.runtime.periodic import EVERY_TICK, Periodic
+
+if TYPE_CHECKING:
+    from redraft.node.node import Node
+
+OFTEN_MS: Final = 100.0
+SELDOM_MS: Final = 500.0
+
+
+def chores_of(node: Node) -> Periodic:
+    """Return the table."""
+    context, now_ms, wall_ms = node.context, node.context.now_ms, node.heartbeat.wall_ms
+    return Periodic([
+        # Requests
+        (EVERY_TICK, lambda: node.requests.tick(context.request_clock.now_ms())),
+        (EVERY_TICK, node.free_memory),
+        (OFTEN_MS, lambda: node.prefetcher.tick(now_ms())),
+        # Health and clocks
+        (OFTEN_MS, node.health.measure),
+        (OFTEN_MS, lambda: node.raft_timers.tick_clocks(now_ms())),
+        (EVERY_TICK, node.heartbeat.tick),
+        (EVERY_TICK, lambda: context.pacer.tick(now_ms(), context.awake.replicas)),
+        (SELDOM_MS, node.health.measure_lag),
+        (SELDOM_MS, lambda: node.steady_wall_clock.tick(wall_ms(), now_ms(), lambda: node.ready)),
+        # Storage
+        (EVERY_TICK, node.reloads.tick),
+        (EVERY_TICK, lambda: node.snapshots.tick(now_ms())),
+        (EVERY_TICK, lambda: node.weigher.tick(now_ms())),
+        (EVERY_TICK, lambda: node.memory.tick(now_ms())),
+        # Blocked clients
+        (EVERY_TICK, node.blocked_keys.tick),
+        # Keys and messages
+        (OFTEN_MS, node.key_usage.resize),
+        (EVERY_TICK, lambda: node.key_usage.tick(now_ms())),
+        (EVERY_TICK, node.eviction.tick),
+        (EVERY_TICK, lambda: node.change_feed.tick(now_ms())),
+        (EVERY_TICK, lambda: node.publisher.tick(now_ms())),
+        # Transactions
+        (EVERY_TICK, lambda: context.transactions.tick(now_ms())),
+        # Slots, placement and the topology
+        (EVERY_TICK, node.divisions.tick),
+        (EVERY_TICK, lambda: node.migrations.tick(now_ms())),
+        (EVERY_TICK, node.splits.follow_topology),
+        (SELDOM_MS, lambda: node.crash_loops.review(now_ms())),
+        (SELDOM_MS, node.leader_balance.balance),
+        (EVERY_TICK, lambda: node.topology.tick(now_ms())),
+        (EVERY_TICK, node.users.advance),
+        (EVERY_TICK, lambda: node.reconciler.tick(now_ms())),
+        (EVERY_TICK, lambda: node.controller.tick(now_ms())),
+        (EVERY_TICK, lambda: node.semantics_upgrade.tick(now_ms())),
+        (EVERY_TICK, lambda: node.operations.tick(now_ms())),
+    ])  # fmt: skip

@@ -1,0 +1,26 @@
+"""Runs a table of periodic work.  Work that waits for something particular is a task (`scheduler`)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+from typing import Final
+
+from redraft.node.runtime.scheduler import Action
+
+EVERY_TICK: Final = 0.0
+
+
+class Periodic:
+    """Calls each action of a table, in the table's order, whenever its period in milliseconds has passed."""
+
+    def __init__(self, table: Sequence[tuple[float, Action]]) -> None:
+        self._table = table
+        self._due_ms = [-inf] * len(table)
+
+    def run(self, now_ms: float) -> None:
+        """Call the actions that are due."""
+        for row, (period_ms, action) in enumerate(self._table):
+            if now_ms >= self._due_ms[row]:
+                self._due_ms[row] = now_ms + period_ms
+                action()

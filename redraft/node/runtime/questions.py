@@ -1,0 +1,95 @@
+"""The one way in which the node's own work sends a command to a group and learns the outcome."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum, auto
+
+from msgspec import Struct
+
+from redraft.commands.errors import NOT_EXECUTED
+from redraft.commands.reply import REFUSED
+from redraft.node.runtime.scheduler import Event
+from redraft.replica.request import Request
+
+Submit = Callable[[Request], None]
+
+
+class Status(Enum):
+    """What has become of a command."""
+
+    DONE = auto()
+    FAILED = auto()
+    """The group has executed it, and the reply is the command's own error."""
+    MOVED = auto()
+    """It was not executed, because the group is gone or does not serve its slots."""
+    UNAVAILABLE = auto()
+    """It was not executed, for lack of a leader, memory or disk space, and may be sent again."""
+    UNKNOWN = auto()
+    """No quorum has answered in time.  It may still be executed."""
+
+
+class Answer(Struct, gc=False):
+    """A group's reply to a `Question`."""
+
+    reply: bytes
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the command has succeeded."""
+        return self.reply[0] not in b"-!"
+
+    @property
+    def status(self) -> Status:
+        """What the reply says about the command."""
+        if self.is_done:
+            return Status.DONE
+        if self.reply == REFUSED:
+            return Status.MOVED
+        if self.reply.startswith(NOT_EXECUTED):
+            return Status.UNAVAILABLE
+        return Status.UNKNOWN if self.reply.startswith(b"-TIMEOUT") else Status.FAILED
+
+    @property
+    def bulk(self) -> bytes:
+        """The content of a bulk string."""
+        return self.reply[self.reply.index(b"\n") + 1 : -2]
+
+
+class Question(Request):
+    """One command for one group; `then` gets the answer.  `Request` explains the options."""
+
+    __slots__ = ("_then", "author", "reroutes", "uses_reserve")
+
+    def __init__(
+        self,
+        group: int,
+        data: bytes,
+        then: Callable[[Answer], object],
+        *,
+        write: bool,
+        proto: int = 2,
+        author: int = 0,
+        reroutes: bool = False,
+        uses_reserve: bool = False,
+    ) -> None:
+        # Every step of a transaction comes here, so the call of Request.__init__ is saved.
+        self.group, self.data, self.count, self.proto, self.write = group, data, 1, proto, write
+        self.submitted_ms, self.author, self.reroutes, self.uses_reserve = 0.0, author, reroutes, uses_reserve
+        self._then = then
+
+    def complete(self, replies: list[bytes]) -> None:
+        """Pass the only reply on."""
+        self._then(Answer(replies[0]))
+
+
+def send(submit: Submit, group: int, data: bytes, *, write: bool) -> Event[Answer]:
+    """Send a command, and return the event for its answer.  An answer always comes, if only a timeout."""
+    answered: Event[Answer] = Event()
+    submit(Question(group, data, answered.set, write=write))
+    return answered
+
+
+def ask(submit: Submit, group: int, data: bytes, *, write: bool) -> Answer:
+    """Send a command from a task, and wait for its answer."""
+    return send(submit, group, data, write=write).result()

@@ -1,0 +1,236 @@
+"""The node's scheduler: work that has to wait runs as a task, and reads as straight code.
+
+A task is a function with a stack of its own (a greenlet), so it can wait at any depth, even inside a Lua
+script.  It runs in the node's thread and gives up control only in `wait`, on which the other ways to wait
+are built.  Nothing needs a lock, and a simulation is deterministic.
+
+Always true:
+
+- A task runs inside the call that spawns it, sets its event or cancels it, as a callback would.  An exception
+  that it does not handle is raised from that call.
+- Tasks wake in the order in which they began to wait.  Deadlines are checked once per tick.
+- A cancelled task never returns from a wait.
+
+A waiting task keeps about 20 KB, so plain commands and idle clients have none.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable
+from itertools import count
+from math import inf
+from typing import Any, Final, Generic, TypeVar, cast
+
+from greenlet import getcurrent, greenlet
+
+SPARE_STACKS_MAX: Final = 16
+"""Stacks are reused, because making one takes as long as a short script."""
+NEAR_MS: Final = 100.0
+"""The node ticks at its full rate while a deadline is this near."""
+
+Action = Callable[[], object]
+_Value = TypeVar("_Value")
+
+
+class Cancelled(BaseException):
+    """Unwinds a cancelled task."""
+
+
+class Event(Generic[_Value]):
+    """Something that tasks wait for.  It is either `set` once, with a value, or `notify` is called often."""
+
+    __slots__ = ("is_set", "value", "waiters")
+    value: _Value
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self.waiters: dict[Task, None] = {}
+
+    def set(self, value: _Value) -> None:
+        """Wake the waiting tasks.  Later waits return at once."""
+        self.is_set, self.value = True, value
+        if self.waiters:
+            self.notify()
+
+    def notify(self) -> None:
+        """Wake the tasks that are waiting now."""
+        waiters, self.waiters = self.waiters, {}
+        for task in list(waiters):
+            if task in waiters:  # An earlier task may have cancelled it.
+                task.resume(True)
+
+    def result(self) -> _Value:
+        """Wait until the event is set, and return its value."""
+        while not self.is_set:
+            wait(self)
+        return self.value
+
+
+class Task:
+    """One run of a function, from `Scheduler.spawn`."""
+
+    __slots__ = ("deferred", "is_cancelled", "is_waiting", "only_while", "scheduler", "stack")
+
+    def __init__(self, scheduler: Scheduler, stack: Any, only_while: Callable[[], bool] | None) -> None:
+        self.scheduler = scheduler
+        self.stack = stack
+        self.only_while = only_while
+        self.is_cancelled = self.is_waiting = False
+        self.deferred: list[Action] = []
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether its function has returned or was unwound."""
+        return self not in self.scheduler.tasks
+
+    def cancel(self) -> None:
+        """End the task now if it is waiting, and otherwise at its next wait."""
+        self.is_cancelled = True
+        if self.is_waiting:
+            self.resume()
+
+    def resume(self, result: object = False) -> None:
+        """Run the task until it waits or ends.  Only this module calls it."""
+        self.stack.parent = getcurrent()
+        self.stack.switch(result)
+
+
+class Scheduler:
+    """Holds the tasks and deadlines of one node."""
+
+    def __init__(self, now_ms: Callable[[], float]) -> None:
+        self.now_ms = now_ms
+        self.tasks: dict[Task, None] = {}
+        self._spare_stacks: deque[Any] = deque(maxlen=SPARE_STACKS_MAX)
+        self._deadlines: list[tuple[float, int]] = []
+        """A heap of times and timer numbers.  A cancelled timer stays here for a while, without an action."""
+        self._actions: dict[int, Action] = {}
+        self._timer_numbers = count(1)
+
+    def spawn(
+        self,
+        function: Callable[..., object],
+        *arguments: object,
+        only_while: Callable[[], bool] | None = None,
+    ) -> Task:
+        """Run a function as a task until it first waits.
+
+        The task is cancelled if `only_while` returns False when one of its waits ends.
+        """
+        stack = self._spare_stacks.pop() if self._spare_stacks else _new_stack()
+        task = stack.task = Task(self, stack, only_while)
+        self.tasks[task] = None
+
+        def run() -> None:
+            try:  # noqa: SIM105 - suppress() would cost every transaction three calls
+                function(*arguments)
+            except Cancelled:
+                pass
+            del self.tasks[task], stack.task
+            while task.deferred:
+                task.deferred.pop()()
+            self._spare_stacks.append(stack)
+
+        task.resume(run)
+        return task
+
+    def call_later(self, action: Action, delay_ms: float = 0.0) -> int:
+        """Run an action at the first tick after a delay, and return the number of its timer."""
+        timer = next(self._timer_numbers)
+        self._actions[timer] = action
+        heapq.heappush(self._deadlines, (self.now_ms() + delay_ms, timer))
+        return timer
+
+    def cancel_timer(self, timer: int) -> None:
+        """Drop the action of a timer, unless it has run."""
+        self._actions.pop(timer, None)
+
+    def tick(self) -> None:
+        """Run the actions that are due.  Timers that they start wait for the next tick."""
+        deadlines, actions, now_ms = self._deadlines, self._actions, self.now_ms()
+        if len(deadlines) > 2 * len(actions):
+            deadlines[:] = sorted(each for each in deadlines if each[1] in actions)
+        due = []
+        while deadlines and deadlines[0][0] <= now_ms:
+            due.append(heapq.heappop(deadlines)[1])
+        for timer in due:
+            if (action := actions.pop(timer, None)) is not None:
+                action()
+
+    @property
+    def idle(self) -> bool:
+        """Whether no deadline needs frequent ticks."""
+        return not self._actions or self._deadlines[0][0] > self.now_ms() + NEAR_MS
+
+    def close(self) -> None:
+        """Drop all tasks, as the end of the process would.  The garbage collector can't free their stacks."""
+        for task in self.tasks:
+            task.is_cancelled, task.deferred = True, []
+        for task in list(self.tasks):
+            task.cancel()
+
+
+def _new_stack() -> Any:
+    stack = greenlet(_run_each)
+    stack.switch()
+    return stack
+
+
+def _run_each() -> None:
+    """Run one task after another.  In between the stack refers to nothing, so that it can be freed."""
+    while True:
+        cast("greenlet", getcurrent().parent).switch()()
+
+
+# ---- what a task calls ----
+
+
+def current_task() -> Task:
+    """Return the task that is running."""
+    task: Task = getcurrent().task
+    return task
+
+
+def wait(event: Event[Any] | None, timeout_ms: float = inf) -> bool:
+    """Wait for an event, at most until the first tick after a timeout.  Return whether the event came."""
+    task, has_come = current_task(), event is not None and event.is_set
+    if not (has_come or task.is_cancelled):
+        waiters = {} if event is None else event.waiters
+        waiters[task], task.is_waiting = None, True
+        timer = task.scheduler.call_later(task.resume, timeout_ms) if timeout_ms < inf else 0
+        try:
+            has_come = task.stack.parent.switch()
+        finally:
+            del waiters[task]
+            task.is_waiting = False
+            if timer:
+                task.scheduler.cancel_timer(timer)
+    if task.is_cancelled or not (task.only_while is None or task.only_while()):
+        raise Cancelled
+    return has_come
+
+
+def sleep(delay_ms: float = 0.0) -> None:
+    """Wait for the first tick after a delay."""
+    wait(None, delay_ms)
+
+
+def wait_until(condition: Callable[[], object], timeout_ms: float = inf) -> bool:
+    """Check a condition that has no event now and at every tick.  Return whether it held in time."""
+    now_ms = current_task().scheduler.now_ms
+    until_ms = now_ms() + timeout_ms
+    while not condition():
+        if now_ms() >= until_ms:
+            return False
+        sleep()
+    return True
+
+
+def defer(action: Action) -> None:
+    """Run an action when the task returns or is cancelled.  The last one deferred runs first.
+
+    Unlike a `finally` block, it does not run when a simulated process dies.  It must not wait.
+    """
+    current_task().deferred.append(action)
