@@ -21,6 +21,7 @@ from redraft.base.limits import CLIENTS_CRON_MS, LEADERS_REFRESH_MS, SENTINEL_RE
 from redraft.commands.table.all_commands import scan_table
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.node_api import NodeApi
+from redraft.node.runtime.periodic import EVERY_TICK, Periodic
 from redraft.node.transport.client_messages import (
     CatchUp,
     ChangedSettings,
@@ -68,7 +69,25 @@ class FrontEnd(Services):
         self._commands_seen = 0
         self.tick_interval_ms: Callable[[], float] = lambda: IDLE_TICK_MS
         """Returns how long the driver may have slept before this tick."""
-        self._cron_ms = self._ticked_ms = self._refreshed_ms = self.now_ms
+        self._ticked_ms = self.now_ms
+        self._chores = Periodic([
+            # The cluster and its other nodes
+            (LEADERS_REFRESH_MS, self.refresh),
+            (LEADERS_REFRESH_MS, self.peer_subscriptions.tick),
+            (EVERY_TICK, lambda: node.questions.tick(self.now_ms)),
+            (EVERY_TICK, self.peer_clients.tick),
+            (EVERY_TICK, lambda: self.key_events.tick(self.now_ms)),
+            (EVERY_TICK, lambda: self.sentinel_port.tick(self.now_ms) if self.config.sentinel_port else None),
+            (CLIENTS_CRON_MS, self.machine_settings.tick),
+            # Clients
+            (EVERY_TICK, lambda: self.pause.tick(self.now_ms)),
+            (EVERY_TICK, self.rdb_sync.tick),
+            (EVERY_TICK, lambda: self.clients.wait_timers.tick(self.now_ms)),
+            (CLIENTS_CRON_MS, self._sample),
+            (CLIENTS_CRON_MS, lambda: self.listeners.check(self.now_ms)),
+            (CLIENTS_CRON_MS, self.memory.check),
+            (CLIENTS_CRON_MS, self.clients.close_idle),
+        ])  # fmt: skip
         self.fast_path = FastPath(self)
         reactor.add_filter(self.fast_path.receive)
         reactor.add_flush(self._flush)
@@ -186,29 +205,14 @@ class FrontEnd(Services):
         """Run what is due; to be called every few milliseconds."""
         clients = self.clients
         now = clients.now_ms = self.node.now_ms()
-        if now - self._refreshed_ms >= LEADERS_REFRESH_MS:
-            self._refreshed_ms = now
-            self.refresh()
-            self.peer_subscriptions.tick()
-        self.node.questions.tick(now)
-        self.peer_clients.tick()
-        self.pause.tick(now)
-        self.rdb_sync.tick()
-        clients.wait_timers.tick(now)
-        self.key_events.tick(now)
-        if clients.config.sentinel_port:
-            self.sentinel_port.tick(now)
+        self._chores.run(now)
         self.latency_events.add(b"event-loop", int(now - self._ticked_ms - self.tick_interval_ms()))
         self._ticked_ms = now
         if clients.scheduled or self.redirects.waiting or self.reply_cache.waiting:
             self.reactor.wake()
-        if now - self._cron_ms >= CLIENTS_CRON_MS:
-            self._cron_ms = now
-            self.counters.sample(now, self.stats.commands, self.node.used_bytes())
-            self.listeners.check(now)
-            self.memory.check()
-            self.machine_settings.tick()
-            clients.close_idle()
+
+    def _sample(self) -> None:
+        self.counters.sample(self.now_ms, self.stats.commands, self.node.used_bytes())
 
     # ---- what the node reports and asks ----
 
