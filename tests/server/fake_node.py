@@ -33,6 +33,7 @@ from redraft.node.storage.saves import Saves
 from redraft.node.transport.node_messages import Published
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
+from redraft.replica.replica import Replica
 from redraft.replica.request import Request, deliver, postpone_rest
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import execute_batch
@@ -144,6 +145,8 @@ class FakeClock:
 
 class FakeReplica:
     """What transactions ask of a replica."""
+
+    transactions = Replica.transactions
 
     can_propose = True
     is_current = False
