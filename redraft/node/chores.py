@@ -48,7 +48,8 @@ def chores_of(node: Node) -> Periodic:
         (EVERY_TICK, lambda: context.transactions.tick(now_ms())),
         # Slots, placement and the topology
         (EVERY_TICK, node.divisions.tick),
-        (EVERY_TICK, lambda: node.migrations.tick(now_ms())),
+        (EVERY_TICK, node.migrations.follow_topology),
+        (SELDOM_MS, node.migrations.forget_finished),
         (EVERY_TICK, node.splits.follow_topology),
         (SELDOM_MS, lambda: node.crash_loops.review(now_ms())),
         (SELDOM_MS, node.leader_balance.balance),

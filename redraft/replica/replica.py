@@ -29,12 +29,15 @@ from redraft.replica.request_batch import (
     encode_payload,
     encode_split,
 )
+from redraft.replica.state.migration.slot_copy import Progress, SlotCopy
+from redraft.replica.state.migration.write_history import WriteHistory, observe
 from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
 from redraft.replica.wait_queue import WaitQueue
 from redraft.storage.engine.interface import DurableEngine, is_durable
 from redraft.storage.keyspace.group_votes import GroupVotes
-from redraft.storage.keyspace.slot_ownership import OutgoingMigration
+from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
 from redraft.topology.cluster_map import Group
+from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -196,6 +199,26 @@ class Replica:
     def transactions(self) -> GroupVotes:
         """The group's votes and locks in transactions over several groups."""
         return self.applier.keyspace.transactions
+
+    @property
+    def ownership(self) -> SlotOwnership | None:
+        """The group's slots and migrations; None if no slot has ever moved."""
+        return self.applier.keyspace.ownership
+
+    def keep_history(self, migration: MigrationRecord | None) -> None:
+        """Remember the writes to the slots of a migration from now on, or those of none."""
+        if migration is None:
+            self.applier.keyspace.tracker = None
+        else:
+            self._history_of(migration)
+
+    def begin_copy(self, migration: MigrationRecord, progress: Progress | None) -> SlotCopy:
+        """Begin to read the slots of a migration, or go on where another leader has stopped."""
+        return SlotCopy(self.applier.keyspace, self._history_of(migration), progress)
+
+    def _history_of(self, migration: MigrationRecord) -> WriteHistory:
+        slots = (slot for low, high in migration.slots for slot in range(low, high + 1))
+        return observe(self.applier.keyspace, migration.migration_id, slots, self.applier.applied_index)
 
     def outgoing(self, migration: int) -> OutgoingMigration | None:
         """Return what the group knows of a migration or split between its first entry and its last."""

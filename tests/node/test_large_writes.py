@@ -219,10 +219,10 @@ def test_upload_is_deleted_where_its_slot_has_migrated(monkeypatch: pytest.Monke
     asked: list[RecordedRequest] = []
     original = SlotMigration._put
 
-    def put(migration: SlotMigration, group: int, what: str, *arguments: object, **more: object) -> None:
+    def put(migration: SlotMigration, group: int, what: str, *arguments):
         if what == "FREEZE" and not asked:  # the first parts come before it in the log
             asked.append(cluster.ask(leader, [b"SET", b"k", value], write=True, group=source))
-        original(migration, group, what, *arguments, **more)  # type: ignore[arg-type]
+        return original(migration, group, what, *arguments)
 
     monkeypatch.setattr(SlotMigration, "_put", put)
     cluster.change(1, BeginMigration(((slot, slot),), source, 3 - source))

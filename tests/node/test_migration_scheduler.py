@@ -34,13 +34,13 @@ def test_migration_loses_no_write_when_its_leader_changes_during_the_freeze(
     asked: list[RecordedRequest] = []
     original = SlotMigration._put
 
-    def put(migration: SlotMigration, group: int, what: str, *arguments: object, **more: object) -> None:
+    def put(migration: SlotMigration, group: int, what: str, *arguments):
         if what == "FREEZE" and not asked:
             node = cluster.nodes[source]
             assert migration.replica is node.replicas[1]
             node.leader_balance.transfer(node.replicas[1].group, heir)
             asked.append(cluster.ask(source, [b"SET", KEY, b"new"], write=True))
-        original(migration, group, what, *arguments, **more)  # type: ignore[arg-type]
+        return original(migration, group, what, *arguments)
 
     monkeypatch.setattr(SlotMigration, "_put", put)
     cluster.change(1, BeginMigration(SLOTS, 1, 2))
@@ -64,8 +64,7 @@ def test_migration_to_a_full_target_leaves_no_slots_frozen(
         original_measure(health)
         health.over_memory = over[0]
 
-    def put(migration: SlotMigration, group: int, what: str, *arguments: object, **more: object) -> None:
-        original_put(migration, group, what, *arguments, **more)  # type: ignore[arg-type]
+    def put(migration: SlotMigration, group: int, what: str, *arguments):
         if what == "FREEZE":
             history = migration.replica.applier.keyspace.tracker
             assert history is not None
@@ -73,6 +72,7 @@ def test_migration_to_a_full_target_leaves_no_slots_frozen(
             over[0] = True
             for node in cluster.nodes.values():
                 node.health.measure()
+        return original_put(migration, group, what, *arguments)
 
     monkeypatch.setattr(Health, "measure", measure)
     monkeypatch.setattr(SlotMigration, "_put", put)
@@ -198,5 +198,6 @@ def test_deposed_leader_may_hear_of_the_acceptance_before_it_hears_of_its_succes
     known = node.migrations._known_members
     (record,) = known.topology.migrations
     known.topology = replace(known.topology, migrations=(replace(record, accepted=True),))
-    node.migrations.tick(cluster.now + migration_scheduler.CHECK_MS)
+    node.migrations.follow_topology()
+    node.context.scheduler.tick()
     assert node.migrations.status()[0]["keys"] == 1

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 from redraft.accel.by_slot import SlotSet
 from redraft.commands.context import Context
 from redraft.node.balancer import gathering
-from redraft.node.control.migration_driver import Phase, SlotMigration
+from redraft.node.control.migration_driver import IMPORT_BYTES, IMPORT_KEYS, SlotMigration
 from redraft.node.control.reconciler import Reconciler
+from redraft.node.runtime.scheduler import defer, wait_until
 from redraft.replica.state import execute
 from redraft.replica.state.migration import migration_commands
 from redraft.replica.state.migration.slot_copy import SlotCopy
@@ -58,9 +59,10 @@ def frozen_slots_still_read() -> Iterator[None]:
 
 @mutation("all writes before the freeze are copied before the target accepts")
 def last_writes_not_copied() -> Iterator[None]:
-    def hand_over(migration: SlotMigration) -> None:
-        migration._stop_copying()
-        original(migration)
+    def hand_over(migration: SlotMigration, copy: SlotCopy, clock_ms: int) -> bool:
+        while copy.changed:
+            copy.step(IMPORT_KEYS, IMPORT_BYTES)
+        return original(migration, copy, clock_ms)
 
     original = SlotMigration._hand_over
     with replaced(SlotMigration, _hand_over=hand_over):
@@ -69,7 +71,7 @@ def last_writes_not_copied() -> Iterator[None]:
 
 @mutation("a migration stops when the source's leader changes")
 def migration_continues_after_leader_change() -> Iterator[None]:
-    with replaced(SlotMigration, _is_over=lambda migration: migration._closed):
+    with replaced(SlotMigration, _start=lambda migration: migration._context.scheduler.spawn(migration._run)):
         yield
 
 
@@ -117,14 +119,16 @@ def migration_progress_ahead_of_its_writes() -> Iterator[None]:
 
 @mutation("the source serves the slots again only after the target has committed its refusal")
 def slots_unfrozen_before_target_refuses() -> Iterator[None]:
-    def tick(migration: SlotMigration, now_ms: float) -> None:
-        if migration.record.cancelled and migration._phase is Phase.FROZEN and not migration._closed:
-            migration._decide(accepted=False)
-            migration._waiting = False
-        original(migration, now_ms)
+    def hand_over(migration: SlotMigration, copy: SlotCopy, clock_ms: int) -> bool:
+        def unfreeze_if_cancelled() -> None:
+            wait_until(lambda: migration.record.cancelled)
+            migration._clean_up(accepted=False)
 
-    original = SlotMigration.tick
-    with replaced(SlotMigration, tick=tick):
+        defer(migration._context.scheduler.spawn(unfreeze_if_cancelled).cancel)
+        return original(migration, copy, clock_ms)
+
+    original = SlotMigration._hand_over
+    with replaced(SlotMigration, _hand_over=hand_over):
         yield
 
 

@@ -40,8 +40,6 @@ class Progress(msgspec.Struct, array_like=True, frozen=True):
 class SlotCopy:
     """One leader's part of a copy; the source must have applied all that earlier leaders can have sent."""
 
-    __slots__ = ("_copier", "_history", "_keyspace", "_outdated", "_tracker", "keys", "repeated_slots")
-
     def __init__(self, keyspace: Keyspace, history: WriteHistory, progress: Progress | None = None) -> None:
         self._keyspace = keyspace
         self._history = history
@@ -58,6 +56,7 @@ class SlotCopy:
         self.repeated_slots = len(self._outdated)
         self.keys = keyspace.count(tracker.slots - ({cursor.slot} if cursor.low is not None else set()))
         """About how many have been copied once."""
+        self.total_keys = keyspace.count(history.slots)
         self._copier = SlotCopier(keyspace, tracker, cursor)
 
     def _repeat_changed_slots(self, cursor: Cursor, index: int) -> Cursor:
@@ -81,6 +80,11 @@ class SlotCopy:
     def changed(self) -> int:
         """About how many keys and members have to be sent again; 0 if and only if none have."""
         return self._tracker.remaining
+
+    @property
+    def collections_made(self) -> int:
+        """The source's last collection id, after which the target has to continue."""
+        return self._keyspace.collections_made
 
     def step(
         self, keys_max: int, bytes_max: int, *, only_changed: bool = False, may_wait: bool = True
