@@ -16,11 +16,11 @@ from typing import Any
 
 from redraft.base.config import Config
 from redraft.commands.semantics import NEWEST
+from redraft.node.hosting.replica_storage import MemoryStorage
 from redraft.node.node import Node
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.storage.replica_storage import MemoryStorage
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.raft.messages import LeaderClaims
 from redraft.replica.sessions import Session

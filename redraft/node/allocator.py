@@ -29,7 +29,7 @@ def keep_freed_memory() -> None:
 
 
 class ProcessHeap:
-    """Implements `redraft.node.storage.heap_feedback.Heap`."""
+    """Implements `redraft.node.memory.heap_feedback.Heap`."""
 
     def __init__(self) -> None:
         self._statm = os.open("/proc/self/statm", os.O_RDONLY | os.O_CLOEXEC)  # clients may use up the files

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from redraft.node.requests.read_rounds import ReadRounds
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.node_log import NodeLog
-    from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
+    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
     from redraft.raft.liveness import Liveness
     from redraft.raft.state import Output
     from redraft.replica.replica import Replica

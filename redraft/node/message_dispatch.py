@@ -60,13 +60,13 @@ from redraft.raft.messages import (
 if TYPE_CHECKING:
     from redraft.node.control.divisions import Divisions
     from redraft.node.control.topology_follower import TopologyFollower
+    from redraft.node.hosting.hosted_replicas import HostedReplicas
     from redraft.node.node import Node
     from redraft.node.peers.heartbeat import Heartbeat
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.requests.read_rounds import ReadRounds
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.hosted_replicas import HostedReplicas
-    from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
+    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.replica import Replica
 
 Handler: TypeAlias = Callable[[int, int, Any], None]

@@ -30,8 +30,13 @@ from redraft.node.control.topology_client import TopologyClient
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.doze import Doze
 from redraft.node.flush_cycle import FlushCycle
+from redraft.node.hosting.hosted_replicas import HostedReplicas
+from redraft.node.hosting.replica_loader import ReplicaLoader
+from redraft.node.hosting.replica_storage import ReplicaStorage
+from redraft.node.hosting.weigher import Weigher
 from redraft.node.keys.change_feed import ChangeFeed
 from redraft.node.keys.eviction import Eviction
+from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.message_dispatch import message_handlers
 from redraft.node.node_api import NodeApi
 from redraft.node.operations import Operations
@@ -55,15 +60,10 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.steady_wall_clock import SteadyWallClock
+from redraft.node.snapshots.log_archiver import LogArchiver
+from redraft.node.snapshots.reloads import Reloads
+from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.storage.hosted_replicas import HostedReplicas
-from redraft.node.storage.log_archiver import LogArchiver
-from redraft.node.storage.memory_budget import MemoryBudget
-from redraft.node.storage.reloads import Reloads
-from redraft.node.storage.replica_loader import ReplicaLoader
-from redraft.node.storage.replica_storage import ReplicaStorage
-from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
-from redraft.node.storage.weigher import Weigher
 from redraft.node.transport.node_messages import NO_GROUP, LoadReport
 from redraft.raft.messages import Ping, Pong
 from redraft.replica.replica import Replica

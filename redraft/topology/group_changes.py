@@ -10,7 +10,7 @@
     ForgetGroup  removes a dropping group that has no slots and no migration
 
 The log of a new group begins with its initial voters as the configuration.  Each of them creates its
-replica when it learns of the group (`redraft.node.storage.hosted_replicas`); nothing is sent for that.  The
+replica when it learns of the group (`redraft.node.hosting.hosted_replicas`); nothing is sent for that.  The
 state of the group begins without slots, and slots come by migrations only, so a replica that was created too
 late or in vain serves nothing.  A group that is split off in place has a `birth` instead: its initial voters
 are the parent's, and each makes the first state from its replica of the parent (docs/internals/splits.md).

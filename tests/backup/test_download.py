@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from redraft.base.errors import CorruptionError
-from redraft.node.storage import backup_holds, snapshot_sources
+from redraft.node.snapshots import backup_pins, snapshot_sources
 from redraft.storage.engine import btree
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.snapshot.format import Decoder
@@ -28,7 +28,7 @@ KEYS = {f"key:{number}": f"value {number}" for number in range(300)}
 
 @pytest.fixture
 def filled(site, monkeypatch):
-    monkeypatch.setattr(backup_holds, "READ_BYTES", 1000)
+    monkeypatch.setattr(backup_pins, "READ_BYTES", 1000)
     site.client().call("MSET", *(word for pair in KEYS.items() for word in pair))
     site.run(100)  # the groups execute it after the reply
     return site
@@ -151,7 +151,7 @@ def test_an_interrupted_backup_keeps_its_complete_groups(filled):
 def test_groups_are_copied_anew_when_the_node_has_let_go(filled, monkeypatch, caplog):
     calls = interrupt(filled)
     with monkeypatch.context() as patch:
-        patch.setattr(backup_holds, "HOLD_MS", 100)
+        patch.setattr(backup_pins, "HOLD_MS", 100)
         filled.client().call("SET", "b", 2)
         filled.run(700)
     filled.ship()
@@ -199,7 +199,7 @@ def test_a_large_backup_is_read_one_group_at_a_time(filled, monkeypatch, tmp_pat
 @pytest.mark.parametrize("on_disk", [False, True])
 def test_a_node_streams_without_a_file_and_as_the_command_of_0_2_reads(tmp_path, monkeypatch, on_disk):
     """That reads up to the size or an empty reply.  The rate is capped, so replies wait; writes go on."""
-    monkeypatch.setattr(backup_holds, "READ_BYTES", 1000)
+    monkeypatch.setattr(backup_pins, "READ_BYTES", 1000)
     settings = {"kind": partial(OnDisk, path=tmp_path), "engine": "btree"} if on_disk else {}
     with Site(tmp_path, snapshot_bytes_per_s=70_000, **settings) as site:
         client, node = site.client(), site.cluster.nodes[1]
@@ -237,7 +237,7 @@ def test_a_tree_may_outgrow_its_map_more_often_than_a_copy_may_fail(tmp_path, mo
     monkeypatch.setattr(btree, "MAP_BYTES_MIN", 1 << 16)
     monkeypatch.setattr(btree, "MAP_FACTOR", 2)
     monkeypatch.setattr(snapshot_sources, "STEP_KEYS", 1)
-    monkeypatch.setattr(backup_holds, "READ_BYTES", 4000)
+    monkeypatch.setattr(backup_pins, "READ_BYTES", 4000)
     monkeypatch.setattr(download, "RESTARTS_MAX", 0)
     kind = partial(OnDisk, path=tmp_path)
     with Site(tmp_path, size=1, kind=kind, engine="btree", engine_memory_bytes=64 << 10) as site:

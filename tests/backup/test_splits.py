@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from redraft.node.storage.replica_storage import DiskStorage
+from redraft.node.hosting.replica_storage import DiskStorage
 from redraft.server.node_commands import backup as backup_commands
 from redraft.storage.engine.rocksdb import RocksDBStore
 from redraft.tools.backup import state

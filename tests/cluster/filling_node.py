@@ -21,9 +21,10 @@ from typing import Any
 
 from redraft.cli.main import main
 from redraft.node.control import divisions
-from redraft.node.storage import checkpoints, snapshot_receiver, snapshot_sender
-from redraft.node.storage.copy_check import CopyCheck
-from redraft.node.storage.snapshot_sinks import FilesSink
+from redraft.node.hosting import checkpoints
+from redraft.node.snapshots import snapshot_receiver, snapshot_sender
+from redraft.node.snapshots.copy_check import CopyCheck
+from redraft.node.snapshots.snapshot_sinks import FilesSink
 from redraft.storage.engine.btree import BTreeStore
 from redraft.storage.engine.rocksdb import RocksDBStore
 from redraft.storage.engine.rocksdb_compaction import Compactions

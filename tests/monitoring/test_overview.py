@@ -10,7 +10,7 @@ from redraft.accel.usage import uses_of
 from redraft.base.units import format_count, format_ms, format_size
 from redraft.cli.admin.top_view import TopView
 from redraft.node.runtime.measurements import SlotUses
-from redraft.node.storage import digest_scheduler
+from redraft.node.snapshots import digest_scheduler
 from redraft.server.monitoring import overview
 from redraft.server.monitoring.screen import screen_of
 from tests.monitoring.watched_cluster import WatchedCluster

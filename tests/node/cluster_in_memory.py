@@ -22,10 +22,10 @@ from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request
 from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.node.flush_cycle import NextFlush
+from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
 from redraft.node.node import Node
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.storage.replica_storage import MemoryStorage, ReplicaStorage
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.raft.log_view import CompactedError
 from redraft.replica.request import Request

@@ -16,7 +16,7 @@ import random
 import sys
 from pathlib import Path
 
-from redraft.node.storage.replica_storage import DiskStorage
+from redraft.node.hosting.replica_storage import DiskStorage
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import encode_checkpoint

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.node.storage.replica_storage import DiskStorage, ReplicaStorage
+from redraft.node.hosting.replica_storage import DiskStorage, ReplicaStorage
 from redraft.storage.engine.btree import BTreeStore
 from redraft.storage.engine.interface import is_durable
 from redraft.storage.snapshot.worker import Worker

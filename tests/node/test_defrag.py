@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.node.storage.replica_storage import DiskStorage, ReplicaStorage
+from redraft.node.hosting.replica_storage import DiskStorage, ReplicaStorage
 from redraft.storage.engine import btree
 from redraft.storage.snapshot.worker import Worker
 from tests.node.test_engines import SETTINGS, Mixed, contents, in_step

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from redraft.node.storage.digest_scheduler import BUSY
+from redraft.node.snapshots.digest_scheduler import BUSY
 from redraft.replica import digest
 from redraft.storage.engine.value_record import collection_id
 from tests.known_failures.scenarios import run_until_converged, stable_cluster

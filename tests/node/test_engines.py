@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.node.hosting.engine_conversion import SUFFIX_DAMAGED, convert_engines
+from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.node import Node
-from redraft.node.storage.digest_scheduler import BUSY
-from redraft.node.storage.engine_conversion import SUFFIX_DAMAGED, convert_engines
-from redraft.node.storage.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
+from redraft.node.snapshots.digest_scheduler import BUSY
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica

@@ -15,14 +15,9 @@ import pytest
 
 from redraft.base.limits import KIB
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.node.storage import (
-    snapshot_receiver,
-    snapshot_sender,
-    snapshot_sinks,
-    snapshot_sources,
-    transfer_directories,
-)
-from redraft.node.storage.snapshot_sinks import check_file_list
+from redraft.node.hosting import transfer_directories
+from redraft.node.snapshots import snapshot_receiver, snapshot_sender, snapshot_sinks, snapshot_sources
+from redraft.node.snapshots.snapshot_sinks import check_file_list
 from redraft.node.transport.snapshot_messages import SnapshotOffer, StoreFileList
 from redraft.raft.messages import InstallSnapshot
 from redraft.storage.engine.disk_store import StoreCorruptionError, damage_note

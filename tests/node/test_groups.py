@@ -8,7 +8,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.errors import DirectoryError
-from redraft.node.storage.replica_storage import MemoryStorage, ReplicaStorage
+from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
 from redraft.raft.entry import HardState
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier

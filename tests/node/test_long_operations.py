@@ -12,8 +12,8 @@ from redraft.accel.scan import key_slot
 from redraft.node.control import migration_driver
 from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.storage import follower_holds, snapshot_sources
-from redraft.node.storage.slice_size import SliceSize
+from redraft.node.snapshots import follower_pins, snapshot_sources
+from redraft.node.snapshots.slice_size import SliceSize
 from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot
 from redraft.replica.state.migration import slot_copier, write_history
 from redraft.storage.engine import btree, disk_engine
@@ -149,7 +149,7 @@ def test_log_is_not_held_beyond_its_limit(
     filled: Make, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The snapshot starts over, says so, and arrives once the link allows."""
-    monkeypatch.setattr("redraft.node.storage.log_compactor.PINNED_FACTOR", 0.25)
+    monkeypatch.setattr("redraft.node.snapshots.log_compactor.PINNED_FACTOR", 0.25)
     cluster = filled("btree", log_bytes_max=1 << 20)
     is_lost, sizes = True, []
     lose_chunks(cluster, 1, lambda _message: is_lost)
@@ -216,7 +216,7 @@ def test_slices_shrink_while_keys_are_slow_to_read() -> None:
 
 
 def test_log_is_not_held_for_a_dead_follower(filled: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(follower_holds, "ABSENCE_MS", LONG_MS)
+    monkeypatch.setattr(follower_pins, "ABSENCE_MS", LONG_MS)
     cluster = filled("hash")
     lose_chunks(cluster, 1, lambda _message: True)
     new, sender = add_replica(cluster), cluster.nodes[1].snapshots.sender
@@ -228,7 +228,7 @@ def test_log_is_not_held_for_a_dead_follower(filled: Make, monkeypatch: pytest.M
 
 def test_held_log_is_freed_on_a_full_disk(filled: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """The checkpoint that is tried again and again needs that room."""
-    monkeypatch.setattr(follower_holds, "ABSENCE_MS", LONG_MS)
+    monkeypatch.setattr(follower_pins, "ABSENCE_MS", LONG_MS)
     cluster = filled("btree")
     lose_chunks(cluster, 1, lambda _message: True)
     new, leader = add_replica(cluster), cluster.nodes[1]

@@ -11,9 +11,9 @@ from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.base.limits import KIB, MIB
 from redraft.base.system_memory import SystemMemory
-from redraft.node.storage import engine_caches, memory_budget
-from redraft.node.storage.heap_feedback import CHECK_MS, INTERPRETER_BYTES, HeapFeedback
-from redraft.node.storage.replica_storage import MemoryStorage, ReplicaStorage
+from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
+from redraft.node.memory import engine_caches, memory_budget
+from redraft.node.memory.heap_feedback import CHECK_MS, INTERPRETER_BYTES, HeapFeedback
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.simulation.campaign import Failure, run_seeds

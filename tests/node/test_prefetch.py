@@ -14,9 +14,9 @@ import pytest
 
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, LONG_READ_KEYS, SLICE_KEYS
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX
+from redraft.node.hosting.replica_storage import MemoryStorage
 from redraft.node.requests.prefetcher import KEPT_MS, Prefetcher
 from redraft.node.runtime.read_threads import ReadThreads
-from redraft.node.storage.replica_storage import MemoryStorage
 from redraft.replica.apply import Applier
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.cached_disk_engine import open_disk_engine

@@ -16,10 +16,10 @@ from redraft.base.address import Address
 from redraft.base.resp import encode_request
 from redraft.cli.main import INTERRUPTED, run
 from redraft.commands.semantics import OLDEST, RELEASE_0_3, RELEASE_0_4
+from redraft.node.hosting.replica_loader import align_log
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.initial_cluster import initial_cluster_of
-from redraft.node.storage.replica_loader import align_log
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.replica.apply import Applier

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from redraft.base.errors import CorruptionError
-from redraft.node.storage.engine_conversion import find_checkpoints
-from redraft.node.storage.quorum_recovery import Survivor, examine, lost_slots, recover
+from redraft.node.hosting.engine_conversion import find_checkpoints
+from redraft.node.hosting.quorum_recovery import Survivor, examine, lost_slots, recover
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.group_changes import SplitGroup

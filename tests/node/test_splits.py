@@ -11,8 +11,8 @@ from redraft.accel.scan import key_slot
 from redraft.commands.semantics import NEWEST, RELEASE_0_3
 from redraft.node.control.divisions import Divisions
 from redraft.node.control.split_driver import SplitDriver
-from redraft.node.storage import weigher
-from redraft.node.storage.checkpoints import Checkpoints
+from redraft.node.hosting import weigher
+from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.raft.entry import EntryKind
 from redraft.replica import snapshot_conversion
 from redraft.replica.digest import DigestBuilder

@@ -11,7 +11,7 @@ import pytest
 from redraft.base.limits import TICK_MS
 from redraft.node.requests.batch_delay import READ_CLIENTS_MAX
 from redraft.node.requests.thrifty import RACE_EVERY_MS
-from redraft.node.storage.log_compactor import LogCompactor
+from redraft.node.snapshots.log_compactor import LogCompactor
 from redraft.raft.messages import Ping
 from tests.node import cluster_in_memory
 from tests.node.cluster_in_memory import Cluster, Link, RecordedRequest

@@ -28,8 +28,8 @@ from redraft.node.runtime.context import Clients, NoClients, NodeContext, NoTran
 from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.scheduler import Scheduler
 from redraft.node.runtime.timers import Timers
+from redraft.node.snapshots.saves import Saves
 from redraft.node.status import keyspace_fields
-from redraft.node.storage.saves import Saves
 from redraft.node.transport.node_messages import Published
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier

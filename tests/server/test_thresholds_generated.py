@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from redraft.base.resp import encode_request
-from redraft.node.storage.replica_storage import MemoryStorage
+from redraft.node.hosting.replica_storage import MemoryStorage
 from tests.campaign import first_then_slow, runs, seeds
 from tests.commands import test_newer_streams as streams
 from tests.commands import test_oracle_field_expiry as fields

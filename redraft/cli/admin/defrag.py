@@ -13,7 +13,7 @@ from redraft.base.errors import RedraftError
 from redraft.cli.client.node_client import send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import fetch_report
-from redraft.node.storage.defrag import DefragProgress
+from redraft.node.hosting.defrag import DefragProgress
 
 POLL_S: Final = 0.1
 

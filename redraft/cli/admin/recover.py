@@ -12,11 +12,8 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.cli.admin.stopped_processes import open_processes
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.status_view import format_numbers
-from redraft.node.startup.data_directory import DataDirectory
-from redraft.node.startup.initial_cluster import initial_cluster_of, known_members_of
-from redraft.node.startup.machine_directory import machine_around
-from redraft.node.storage.engine_conversion import find_checkpoints
-from redraft.node.storage.quorum_recovery import (
+from redraft.node.hosting.engine_conversion import find_checkpoints
+from redraft.node.hosting.quorum_recovery import (
     Survivor,
     check_topology,
     examine,
@@ -24,6 +21,9 @@ from redraft.node.storage.quorum_recovery import (
     missing_groups,
     recover,
 )
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.initial_cluster import initial_cluster_of, known_members_of
+from redraft.node.startup.machine_directory import machine_around
 from redraft.node.transport.handshake import BootstrapStage
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker

@@ -33,6 +33,9 @@ from redraft.commands import semantics
 from redraft.node.allocator import ProcessHeap
 from redraft.node.control.acl_file import Users, configured_users
 from redraft.node.driver import Driver
+from redraft.node.hosting.engine_conversion import convert_engines
+from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
+from redraft.node.memory.memory_budget import NoCache, SharedCache
 from redraft.node.node import Node
 from redraft.node.runtime.clock import SystemClock
 from redraft.node.runtime.read_threads import ReadThreads
@@ -43,9 +46,6 @@ from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
 from redraft.node.startup.startup_state import AccessSettings, StartupState
 from redraft.node.startup.witness_file import WitnessFile
-from redraft.node.storage.engine_conversion import convert_engines
-from redraft.node.storage.memory_budget import NoCache, SharedCache
-from redraft.node.storage.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.transport.handshake import BootstrapStage
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor

@@ -37,13 +37,13 @@ from redraft.topology.records import GROUP_ID
 
 if TYPE_CHECKING:
     from redraft.node.control.topology_follower import TopologyFollower
+    from redraft.node.hosting.hosted_replicas import HostedReplicas
+    from redraft.node.hosting.replica_loader import ReplicaLoader
     from redraft.node.peers.group_leaders import GroupLeaders
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.node_log import NodeLog
-    from redraft.node.storage.hosted_replicas import HostedReplicas
-    from redraft.node.storage.replica_loader import ReplicaLoader
-    from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
+    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.apply import Applier
     from redraft.replica.replica import Replica
     from redraft.topology.records import Birth, GroupRecord, Topology

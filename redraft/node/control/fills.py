@@ -16,7 +16,7 @@ from msgspec import Struct
 
 if TYPE_CHECKING:
     from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.storage.snapshot_sender import SnapshotSender
+    from redraft.node.snapshots.snapshot_sender import SnapshotSender
     from redraft.replica.replica import Replica
 
 STALLED_MS: Final = 30_000.0

@@ -20,8 +20,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.control.topology_client import TopologyClient
-    from redraft.node.storage.hosted_replicas import HostedReplicas
-    from redraft.node.storage.replica_loader import ReplicaLoader
+    from redraft.node.hosting.hosted_replicas import HostedReplicas
+    from redraft.node.hosting.replica_loader import ReplicaLoader
     from redraft.topology.cluster_map import Group
     from redraft.topology.records import GroupRecord, Topology
 

@@ -39,11 +39,11 @@ if TYPE_CHECKING:
     from redraft.node.control.group_lifecycle import GroupLifecycle
     from redraft.node.control.topology_client import TopologyClient
     from redraft.node.control.topology_follower import TopologyFollower
+    from redraft.node.hosting.hosted_replicas import HostedReplicas
     from redraft.node.peers.heartbeat import Heartbeat
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.context import NodeContext
     from redraft.node.startup.startup_state import StartupState
-    from redraft.node.storage.hosted_replicas import HostedReplicas
     from redraft.raft.core import Raft
     from redraft.replica.replica import Replica
     from redraft.topology.records import GroupRecord, Topology

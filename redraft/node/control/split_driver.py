@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from redraft.node.control.divisions import Divisions
     from redraft.node.control.topology_client import TopologyClient
     from redraft.node.control.topology_follower import TopologyFollower
+    from redraft.node.hosting.checkpoints import Checkpoints
     from redraft.node.peers.heartbeat import Heartbeat
     from redraft.node.peers.peer_links import Links
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.checkpoints import Checkpoints
     from redraft.replica.replica import Replica
     from redraft.topology.records import MigrationRecord
 

@@ -212,7 +212,7 @@ class GroupGateway:
         if self.reads.has_executable:
             self.reads.execute(replica)  # those that were left for this turn
         if applier.keyspace.engine.write_stalled:
-            return False  # until a checkpoint has made room (`redraft.node.storage.checkpoints`)
+            return False  # until a checkpoint has made room (`redraft.node.hosting.checkpoints`)
         if self.entries.is_waiting:
             return False  # until threads have read what the next entry needs
         if applier.applied_index < replica.raft.commit_index:

@@ -137,7 +137,7 @@ class NodeContext:
         self.scheduler = Scheduler(clock.now_ms)
         self.request_clock = RequestClock(clock.now_ms)
         self.checkpoints_fail = False
-        """Whether an engine on disk can't write (`redraft.node.storage.checkpoints`)."""
+        """Whether an engine on disk can't write (`redraft.node.hosting.checkpoints`)."""
         self.started_ms = clock.now_ms()
         self.semantics = semantics.OLDEST
         """The semantics version that the cluster uses, and so the one of new entries."""

@@ -9,7 +9,7 @@ from typing import Final
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import not_upgraded
-from redraft.node.storage.backup_holds import BackupHolds
+from redraft.node.snapshots.backup_pins import BackupPins
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError, decode_answer
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import Handler, Reply, run_in_fiber
@@ -82,12 +82,12 @@ def _read(connection: Session, args: list[bytes]) -> Value | Reply:
     return run_in_fiber(connection, wait) if (data := read()) is None else data
 
 
-def _log(holds: BackupHolds, name: bytes, group: int, after: int, last: int) -> Value:
+def _log(holds: BackupPins, name: bytes, group: int, after: int, last: int) -> Value:
     entries = holds.read_log(name, group, after, last)
     return [after + len(entries), encode_entries(entries)]
 
 
-def _end(holds: BackupHolds, name: bytes) -> Value:
+def _end(holds: BackupPins, name: bytes) -> Value:
     holds.release(name)
     return OK
 

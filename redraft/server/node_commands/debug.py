@@ -11,7 +11,7 @@ from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.errors import NOT_FLOAT, unknown_subcommand
 from redraft.commands.reply import bulk, help_text
-from redraft.node.storage.reloads import Reloads
+from redraft.node.snapshots.reloads import Reloads
 from redraft.server.node_commands import config
 from redraft.server.node_commands.debug_keys import KeyInspector
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Push, Text, Value, encode

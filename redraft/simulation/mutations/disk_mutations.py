@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from typing import Any
 
 from redraft.node.control.topology_follower import TopologyFollower
-from redraft.node.storage import snapshot_sinks
-from redraft.node.storage.follower_holds import FollowerHolds
-from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
-from redraft.node.storage.snapshot_sinks import FilesSink, StreamSink
-from redraft.node.storage.transfer_directories import TransferDirectories
+from redraft.node.hosting.transfer_directories import TransferDirectories
+from redraft.node.snapshots import snapshot_sinks
+from redraft.node.snapshots.follower_pins import FollowerPins
+from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
+from redraft.node.snapshots.snapshot_sinks import FilesSink, StreamSink
 from redraft.replica import snapshot_conversion
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
@@ -151,7 +151,7 @@ def log_compacted_before_snapshot_is_durable() -> Iterator[None]:
 
 @mutation("the log after a snapshot is held while the snapshot is made")
 def log_not_held_while_snapshot_is_made() -> Iterator[None]:
-    with replaced(FollowerHolds, snapshot_begun=lambda _holds, _group, _peer, _index: None):
+    with replaced(FollowerPins, snapshot_begun=lambda _holds, _group, _peer, _index: None):
         yield
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from redraft.node.storage.replica_loader import ReplicaLoader
-from redraft.node.storage.snapshot_sender import SnapshotSender
+from redraft.node.hosting.replica_loader import ReplicaLoader
+from redraft.node.snapshots.snapshot_sender import SnapshotSender
 from redraft.raft import election, follower, membership, replication
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import HardState

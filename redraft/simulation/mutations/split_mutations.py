@@ -7,7 +7,7 @@ from typing import Any
 
 from redraft.node.control.divisions import Divisions
 from redraft.node.control.split_driver import SplitDriver
-from redraft.node.storage.replica_loader import ReplicaLoader
+from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.replica import apply, division
 from redraft.replica.apply import Applier
 from redraft.replica.state.splits import SplitStep, apply_step, outgoing_of

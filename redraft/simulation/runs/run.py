@@ -16,9 +16,10 @@ from typing import Any
 
 from redraft.accel.pykeepalive import BUSY_MAX_S
 from redraft.commands import semantics
+from redraft.node.hosting import transfer_directories
 from redraft.node.keys import change_feed
 from redraft.node.requests import thrifty
-from redraft.node.storage import snapshot_receiver, transfer_directories
+from redraft.node.snapshots import snapshot_receiver
 from redraft.simulation.checkers import leftovers, progress
 from redraft.simulation.checkers.availability import Availability
 from redraft.simulation.checkers.contacts import Contacts

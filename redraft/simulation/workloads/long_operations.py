@@ -18,7 +18,7 @@ from typing import Any, Final
 from redraft.base.limits import KIB
 from redraft.commands.reply import OK
 from redraft.node.control import migration_driver
-from redraft.node.storage import snapshot_scheduler, snapshot_sender, snapshot_sinks, snapshot_sources
+from redraft.node.snapshots import snapshot_scheduler, snapshot_sender, snapshot_sinks, snapshot_sources
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.workloads.single_commands import names_in_each_group, send
 from redraft.simulation.world.cluster import Cluster

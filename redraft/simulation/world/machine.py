@@ -27,10 +27,10 @@ from redraft.base.limits import TICK_MS
 from redraft.commands import semantics
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.flush_cycle import NextFlush
+from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.node import Node
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.storage.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.transport import link as transport_link
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor
 from redraft.node.transport.node_messages import NO_GROUP, Published

@@ -3,7 +3,7 @@
 So the counts of a keyspace can be divided by slots without reading a key.  The weights match the engine's
 contents, also in slots that are being imported.  They follow from the keys, and are not part of snapshots.  A
 checkpoint has them, unless release 0.2 wrote it or an older one: then they are not `known`, and count
-only changes until `redraft.node.storage.weigher` has read the keys.
+only changes until `redraft.node.hosting.weigher` has read the keys.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from redraft.base.limits import KIB
 from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.node.storage.snapshot_sources import NO_ROOM
+from redraft.node.snapshots.snapshot_sources import NO_ROOM
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
 from redraft.storage.engine.disk_store import fsync_path
 from redraft.storage.snapshot.format import SnapshotCorruptionError

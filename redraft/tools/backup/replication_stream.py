@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.base.resp import encode_request
-from redraft.node.storage.backup_holds import HOLD_MS
+from redraft.node.snapshots.backup_pins import HOLD_MS
 from redraft.raft.entry import Entry
 from redraft.storage.archive.frames import entries_of
 from redraft.tools.backup.download import held_backup

@@ -19,7 +19,7 @@ from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.base.limits import KIB, MIB, TICK_MS
-from redraft.node.storage.copy_check import CopyCheck
+from redraft.node.snapshots.copy_check import CopyCheck
 from redraft.node.transport.snapshot_messages import StoreFileList
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
 from redraft.storage.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
@@ -28,8 +28,8 @@ from redraft.storage.engine.interface import is_durable
 from redraft.storage.snapshot.worker import Lane
 
 if TYPE_CHECKING:
+    from redraft.node.hosting.transfer_directories import TransferDirectories
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.transfer_directories import TransferDirectories
     from redraft.replica.replica import Replica
     from redraft.storage.engine.disk_store import DiskStore, SentStore
     from redraft.storage.snapshot.format import Encoder, Header

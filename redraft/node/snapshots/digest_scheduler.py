@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from redraft.node.storage.slice_size import SLICE_MS
+from redraft.node.snapshots.slice_size import SLICE_MS
 from redraft.replica.digest import DigestBuilder
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
+    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.replica import Replica
 
 STEP_KEYS: Final = 200

@@ -14,8 +14,8 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import TICK_MS
+from redraft.node.hosting.memtables import Memtables
 from redraft.node.runtime.awake import ALWAYS, NEVER
-from redraft.node.storage.memtables import Memtables
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.storage.engine.interface import DurableEngine, is_durable
 

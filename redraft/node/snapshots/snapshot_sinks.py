@@ -18,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import MIB
-from redraft.node.storage.copy_check import CopyCheck
+from redraft.node.snapshots.copy_check import CopyCheck
 from redraft.replica.snapshot_conversion import SnapshotLoader, encode_checkpoint
 from redraft.storage.engine.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
 from redraft.storage.engine.interface import DurableEngine, is_durable
@@ -27,10 +27,10 @@ from redraft.storage.snapshot.store import SUFFIX_NEW
 from redraft.storage.snapshot.worker import Job, Lane
 
 if TYPE_CHECKING:
+    from redraft.node.hosting.replica_loader import ReplicaLoader
+    from redraft.node.hosting.replica_storage import Staged
+    from redraft.node.hosting.transfer_directories import TransferDirectories
     from redraft.node.runtime.pacer import Budget
-    from redraft.node.storage.replica_loader import ReplicaLoader
-    from redraft.node.storage.replica_storage import Staged
-    from redraft.node.storage.transfer_directories import TransferDirectories
     from redraft.node.transport.snapshot_messages import SnapshotOffer, StoreFileList
     from redraft.replica.apply import Applier
     from redraft.storage.engine.disk_store import SentStore

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from redraft.base.errors import CorruptionError, StorageFailedError
 
 if TYPE_CHECKING:
-    from redraft.node.storage.hosted_replicas import HostedReplicas
-    from redraft.node.storage.snapshot_scheduler import SnapshotScheduler
+    from redraft.node.hosting.hosted_replicas import HostedReplicas
+    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 
 
 class Reloads:

@@ -14,8 +14,8 @@ from redraft.storage.engine.interface import is_durable
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.backup_holds import BackupHolds
-    from redraft.node.storage.follower_holds import FollowerHolds
+    from redraft.node.snapshots.backup_pins import BackupPins
+    from redraft.node.snapshots.follower_pins import FollowerPins
     from redraft.replica.replica import Replica
     from redraft.storage.snapshot.store import SnapshotStore
 
@@ -37,8 +37,8 @@ class LogCompactor:
         replicas: Mapping[int, Replica],
         store: SnapshotStore,
         *,
-        followers: FollowerHolds,
-        backups: BackupHolds,
+        followers: FollowerPins,
+        backups: BackupPins,
         archived_index: Pin,
     ) -> None:
         self._context = context

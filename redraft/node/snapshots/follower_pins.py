@@ -20,7 +20,7 @@ from redraft.raft.progress import Progress, ProgressState
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.snapshot_sender import SnapshotSender
+    from redraft.node.snapshots.snapshot_sender import SnapshotSender
     from redraft.replica.replica import Replica
 
 ABSENCE_MS: Final = 60_000.0
@@ -44,7 +44,7 @@ class _Hold(Struct):
         return self.index if progress is None or self.index is None else max(self.index, progress.match_index)
 
 
-class FollowerHolds:
+class FollowerPins:
     """One node's, by group and follower."""
 
     __slots__ = ("_context", "_holds", "_links", "_replicas", "_sender")

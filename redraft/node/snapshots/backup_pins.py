@@ -17,7 +17,7 @@ from redraft.node.runtime.measurements import LongOperation
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.snapshot_sources import SnapshotSource, SnapshotSources
+    from redraft.node.snapshots.snapshot_sources import SnapshotSource, SnapshotSources
     from redraft.raft.entry import Entry
     from redraft.replica.replica import Replica
 
@@ -41,7 +41,7 @@ class _Hold(Struct):
         self.stream = None
 
 
-class BackupHolds:
+class BackupPins:
     """By the name that a backup has given itself.  Methods raise CommandError; -GONE: copy the group anew."""
 
     def __init__(

@@ -20,8 +20,8 @@ from redraft.storage.engine.btree import BTreeStore
 from redraft.storage.engine.disk_engine import DiskEngine
 
 if TYPE_CHECKING:
+    from redraft.node.hosting.checkpoints import Checkpoints
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.checkpoints import Checkpoints
     from redraft.replica.replica import Replica
     from redraft.storage.snapshot.worker import Worker
 

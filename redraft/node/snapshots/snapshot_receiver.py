@@ -14,10 +14,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import MIB, SNAPSHOT_RECEIVES_MAX, SNAPSHOT_STALLED_MS
+from redraft.node.hosting.transfer_directories import KEEP_MS
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.storage.snapshot_sinks import FilesSink, SnapshotSink, StreamSink, check_file_list
-from redraft.node.storage.snapshot_sources import file_format_of, sent_store_of
-from redraft.node.storage.transfer_directories import KEEP_MS
+from redraft.node.snapshots.snapshot_sinks import FilesSink, SnapshotSink, StreamSink, check_file_list
+from redraft.node.snapshots.snapshot_sources import file_format_of, sent_store_of
 from redraft.node.transport.snapshot_messages import TRANSFER_ID_MIN, SnapshotOffer, SnapshotRefusal
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
@@ -25,10 +25,10 @@ from redraft.storage.snapshot.format import Header, SnapshotCorruptionError
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
+    from redraft.node.hosting.hosted_replicas import HostedReplicas
+    from redraft.node.hosting.replica_loader import ReplicaLoader
     from redraft.node.peers.peer_links import Links
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.hosted_replicas import HostedReplicas
-    from redraft.node.storage.replica_loader import ReplicaLoader
     from redraft.replica.apply import Applier
     from redraft.replica.replica import Replica
     from redraft.storage.snapshot.store import SnapshotStore

@@ -16,8 +16,8 @@ from typing import Final
 
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.progress import ProgressLog
-from redraft.node.storage.replica_storage import generations, remove_directory, remove_leftovers
-from redraft.node.storage.transfer_directories import INCOMING, OUTGOING
+from redraft.node.hosting.replica_storage import generations, remove_directory, remove_leftovers
+from redraft.node.hosting.transfer_directories import INCOMING, OUTGOING
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
 from redraft.storage.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
 from redraft.storage.engine.disk_store import damage_note

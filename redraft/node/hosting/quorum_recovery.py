@@ -10,7 +10,7 @@ A group without a replica on this node is lost.  A new group with another id rep
 the old one would start with the slots that it had initially, which may have been migrated since.
 A group that is being split off is not lost if its parent is here and still has its keys: the split goes on.
 If only the parent knows of that split, the topology is told first: the slots are frozen for good.
-If the logs disagree about other slots, they get the commands of `redraft.node.storage.recovered_slots`.
+If the logs disagree about other slots, they get the commands of `redraft.node.hosting.recovered_slots`.
 
 The processes of a machine become the cluster together.  Each keeps its groups; of two replicas of a group,
 the one that is further counts and the other is dropped.  The process with the furthest log of the topology
@@ -33,11 +33,11 @@ import msgspec
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.limits import MIB
 from redraft.commands.semantics import OLDEST, RELEASE_0_4
+from redraft.node.hosting.engine_conversion import open_engine_at
+from redraft.node.hosting.recovered_slots import Holding, SlotRepair, plan_repair
+from redraft.node.hosting.replica_loader import align_log
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.initial_cluster import InitialCluster
-from redraft.node.storage.engine_conversion import open_engine_at
-from redraft.node.storage.recovered_slots import Holding, SlotRepair, plan_repair
-from redraft.node.storage.replica_loader import align_log
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.replica.apply import Applier

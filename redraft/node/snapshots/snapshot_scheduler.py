@@ -20,27 +20,27 @@ import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
+from redraft.node.hosting.checkpoints import Checkpoints
+from redraft.node.hosting.defrag import Defrag
 from redraft.node.runtime.awake import ALWAYS, NEVER
-from redraft.node.storage.backup_holds import BackupHolds
-from redraft.node.storage.checkpoints import Checkpoints
-from redraft.node.storage.defrag import Defrag
-from redraft.node.storage.digest_scheduler import Digests
-from redraft.node.storage.follower_holds import FollowerHolds
-from redraft.node.storage.log_compactor import LogCompactor, Pin
-from redraft.node.storage.saves import Saves
-from redraft.node.storage.slice_size import SliceSize
-from redraft.node.storage.snapshot_receiver import SnapshotReceiver
-from redraft.node.storage.snapshot_sender import SnapshotSender
-from redraft.node.storage.snapshot_sources import NO_ROOM, SnapshotSources
+from redraft.node.snapshots.backup_pins import BackupPins
+from redraft.node.snapshots.digest_scheduler import Digests
+from redraft.node.snapshots.follower_pins import FollowerPins
+from redraft.node.snapshots.log_compactor import LogCompactor, Pin
+from redraft.node.snapshots.saves import Saves
+from redraft.node.snapshots.slice_size import SliceSize
+from redraft.node.snapshots.snapshot_receiver import SnapshotReceiver
+from redraft.node.snapshots.snapshot_sender import SnapshotSender
+from redraft.node.snapshots.snapshot_sources import NO_ROOM, SnapshotSources
 from redraft.replica.snapshot_conversion import SnapshotBuilder
 from redraft.storage.engine.interface import is_durable
 
 if TYPE_CHECKING:
+    from redraft.node.hosting.hosted_replicas import HostedReplicas
+    from redraft.node.hosting.replica_loader import ReplicaLoader
     from redraft.node.peers.peer_links import Links
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.hosted_replicas import HostedReplicas
-    from redraft.node.storage.replica_loader import ReplicaLoader
     from redraft.replica.replica import Replica
     from redraft.storage.snapshot.store import SnapshotStore, SnapshotWriter
 
@@ -127,8 +127,8 @@ class SnapshotScheduler:
         self.defrag = Defrag(context, hosted.replicas, self.checkpoints, store.worker)
         self.saves = Saves(context)
         self.digests = Digests(self, context)
-        self.backups = BackupHolds(context, hosted.replicas, self.sources)
-        self._followers = FollowerHolds(context, hosted.replicas, self.sender, links)
+        self.backups = BackupPins(context, hosted.replicas, self.sources)
+        self._followers = FollowerPins(context, hosted.replicas, self.sender, links)
         self._compactor = LogCompactor(
             context,
             hosted.replicas,

@@ -14,7 +14,7 @@ from redraft.base.limits import MIB
 from redraft.storage.engine.disk_store import StoreCorruptionError
 
 if TYPE_CHECKING:
-    from redraft.node.storage.transfer_directories import TransferDirectories
+    from redraft.node.hosting.transfer_directories import TransferDirectories
     from redraft.storage.snapshot.worker import Lane
 
 CACHED_BYTES: Final = 64 * MIB

@@ -36,10 +36,10 @@ from redraft.topology.state import TOPOLOGY_GROUP
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from redraft.node.hosting.replica_storage import ReplicaStorage, Staged
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.node_log import NodeLog
     from redraft.node.startup.startup_state import StartupState
-    from redraft.node.storage.replica_storage import ReplicaStorage, Staged
     from redraft.raft.liveness import Liveness
     from redraft.raft.log_view import LogView
     from redraft.replica.apply import Applier

@@ -2,7 +2,7 @@
 
 The receiver says how much it has, so nothing is sent twice after a broken link.  A transfer has a source
 (`snapshot_sources`): a store's files if the follower takes them, else the common format.  It keeps that
-source during an election; `follower_holds` decides when it is given up, and keeps the log after it.
+source during an election; `follower_pins` decides when it is given up, and keeps the log after it.
 
 Invariants: one window of bytes is under way to a peer, and a chunk for each transfer beyond that; all
 transfers together follow the pacer; SNAPSHOT_SENDS_MAX make progress at once, and the others wait.
@@ -20,7 +20,7 @@ from redraft.base.plurals import counted
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
-from redraft.node.storage.snapshot_sources import FilesSource
+from redraft.node.snapshots.snapshot_sources import FilesSource
 from redraft.node.transport.snapshot_messages import (
     TRANSFER_ID_MIN,
     SnapshotFloor,
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.snapshot_sources import SnapshotSource, SnapshotSources
+    from redraft.node.snapshots.snapshot_sources import SnapshotSource, SnapshotSources
     from redraft.replica.replica import Replica
 
 CHUNK_BYTES: Final = 128 * KIB

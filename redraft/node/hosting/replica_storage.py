@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from redraft.base.errors import CorruptionError, DirectoryError, StorageFailedError
-from redraft.node.storage.transfer_directories import INCOMING, OUTGOING, RETRY_MS, TransferDirectories
+from redraft.node.hosting.transfer_directories import INCOMING, OUTGOING, RETRY_MS, TransferDirectories
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoint

@@ -21,8 +21,8 @@ from redraft.storage.engine.value_record import EXPIRING, memory_bytes
 from redraft.topology.slots import SLOTS
 
 if TYPE_CHECKING:
+    from redraft.node.hosting.checkpoints import Checkpoints
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.storage.checkpoints import Checkpoints
     from redraft.replica.replica import Replica
     from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
 

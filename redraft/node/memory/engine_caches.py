@@ -15,8 +15,8 @@ from redraft.base.limits import KIB, MIB
 from redraft.storage.engine.interface import Cached, DurableEngine, is_durable
 
 if TYPE_CHECKING:
+    from redraft.node.hosting.checkpoints import Checkpoints
     from redraft.node.runtime.awake import Awake
-    from redraft.node.storage.checkpoints import Checkpoints
     from redraft.replica.replica import Replica
 
 EVICTED_SHARE: Final = 16

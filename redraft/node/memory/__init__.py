@@ -1,0 +1,1 @@
+"""The memory budget of a node, and the caches that share it."""

@@ -1,0 +1,1 @@
+"""Writing, sending and receiving snapshots, and compacting the log behind them."""

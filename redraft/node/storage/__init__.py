@@ -1,1 +1,0 @@
-"""A node's replicas on disk: loading, snapshots, checkpoints and log compaction."""
