@@ -8,17 +8,19 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from redraft.node.runtime.periodic import EVERY_TICK, Periodic
+from redraft.node.startup.topology_cache import SAVE_MS
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
 
 OFTEN_MS: Final = 100.0
 SELDOM_MS: Final = 500.0
+SECOND_MS: Final = 1000.0
 
 
 def chores_of(node: Node) -> Periodic:
     """Return the table."""
-    context, now_ms, wall_ms = node.context, node.context.now_ms, node.heartbeat.wall_ms
+    context, now_ms = node.context, node.context.now_ms
     return Periodic([
         # Requests
         (EVERY_TICK, lambda: node.requests.tick(context.request_clock.now_ms())),
@@ -26,11 +28,11 @@ def chores_of(node: Node) -> Periodic:
         (OFTEN_MS, lambda: node.prefetcher.tick(now_ms())),
         # Health and clocks
         (OFTEN_MS, node.health.measure),
-        (OFTEN_MS, lambda: node.raft_timers.tick_clocks(now_ms())),
+        (OFTEN_MS, node.raft_timers.follow_clocks),
         (EVERY_TICK, node.heartbeat.tick),
         (EVERY_TICK, lambda: context.pacer.tick(now_ms(), context.awake.replicas)),
         (SELDOM_MS, node.health.measure_lag),
-        (SELDOM_MS, lambda: node.steady_wall_clock.tick(wall_ms(), now_ms(), lambda: node.ready)),
+        (SECOND_MS, node.steady_wall_clock.compare),
         # Storage
         (EVERY_TICK, node.reloads.tick),
         (EVERY_TICK, lambda: node.snapshots.tick(now_ms())),
@@ -53,10 +55,9 @@ def chores_of(node: Node) -> Periodic:
         (EVERY_TICK, node.splits.follow_topology),
         (SELDOM_MS, lambda: node.crash_loops.review(now_ms())),
         (SELDOM_MS, node.leader_balance.balance),
-        (EVERY_TICK, lambda: node.topology.tick(now_ms())),
-        (EVERY_TICK, node.users.advance),
-        (EVERY_TICK, lambda: node.reconciler.tick(now_ms())),
-        (EVERY_TICK, lambda: node.controller.tick(now_ms())),
-        (EVERY_TICK, lambda: node.semantics_upgrade.tick(now_ms())),
-        (EVERY_TICK, lambda: node.operations.tick(now_ms())),
+        (SAVE_MS, node.topology.cache.try_to_save),
+        (OFTEN_MS, node.reconciler.take_steps),
+        (EVERY_TICK, node.controller.tick),
+        (EVERY_TICK, node.semantics_upgrade.switch_if_known),
+        (SECOND_MS, node.operations.current),
     ])  # fmt: skip

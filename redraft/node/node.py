@@ -159,7 +159,9 @@ class Node:
         self.hosted.before_log_loss = self.archiver.before_log_loss
         self.weigher = Weigher(context, replicas, self.snapshots.checkpoints)
         self.reloads = Reloads(self.hosted, self.snapshots)
-        self.steady_wall_clock = SteadyWallClock(startup.metadata)
+        self.steady_wall_clock = SteadyWallClock(
+            startup.metadata, context.now_ms, heartbeat.wall_ms, lambda: self.ready
+        )
         self.prefetcher = Prefetcher(read_threads or store.worker, context.now_ms)
         self.memory = MemoryBudget(
             context,
@@ -432,7 +434,6 @@ class Node:
             and self.memory.idle
             and self.migrations.idle
             and self.divisions.idle
-            and self.users.idle
             and self.context.scheduler.idle
             and self.context.transactions.idle
         )
@@ -476,7 +477,7 @@ class Node:
         if not self.context.stopping:
             self.context.stopping = True
             self.heartbeat.open_round()  # the peers hear of it, and hand nothing back
-            self.topology.stop()
+            self.topology.cache.try_to_save()
         return self.leader_balance.hand_over()
 
     def close(self) -> None:

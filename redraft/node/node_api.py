@@ -41,7 +41,7 @@ class NodeApi:
         self.leader_of = node.leaders.leader_of
         self.objection = node.topology.objection
         self.take_groups_with_other_leaders = node.leaders.take_changed
-        self.save_topology = node.topology.save
+        self.save_topology = node.topology.cache.save
         self.heartbeat = node.heartbeat
         self.users = node.users
         self.publisher = node.publisher

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from redraft.base.progress import BYTES, SAMPLE_S, Countdown, Operation, TimeLeft
+from redraft.base.progress import BYTES, Countdown, Operation, TimeLeft
 from redraft.storage.engine.disk_engine import DiskEngine
 
 if TYPE_CHECKING:
@@ -16,21 +16,12 @@ KINDS: Final = ("snapshot", "migration", "rebalance", "backup", "digest", "defra
 
 
 class Operations:
-    """Takes a sample every second, so that the first who asks gets an estimate."""
-
-    __slots__ = ("_countdowns", "_node", "_sampled_ms", "_times_left")
+    """The node calls `current` every second, so that the first who asks gets an estimate."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._times_left: dict[tuple[str, str], TimeLeft] = {}
         self._countdowns: dict[str, Countdown] = {}
-        self._sampled_ms = 0.0
-
-    def tick(self, now_ms: float) -> None:
-        """Take a sample if one is due."""
-        if now_ms - self._sampled_ms >= 1000 * SAMPLE_S:
-            self._sampled_ms = now_ms
-            self.current()
 
     def current(self) -> list[Operation]:
         """Return what is under way."""
@@ -64,7 +55,7 @@ class Operations:
             yield Operation("digest", f"group {group}", done, total, "keys", group)
         yield from self._count_down("rebalance", node.controller.remaining().moves, "replicas")
         yield from self._count_down("defrag", len(snapshots.defrag.progress.waiting), "groups")
-        engines = (replica.applier.keyspace.engine for replica in awake.values())
+        engines = (replica.disk for replica in awake.values())
         on_disk = (each for each in engines if isinstance(each, DiskEngine))
         deleted = sum(
             max(each.written_tombstones - each.collected_tombstones, each.has_garbage) for each in on_disk

@@ -114,9 +114,9 @@ class RaftTimers:
         if replica.batches:  # they may have waited for a transfer that was given up
             self._work.to_pump[self._gateways[replica.group.group_id]] = None
 
-    def tick_clocks(self, now_ms: float) -> None:
+    def follow_clocks(self) -> None:
         """At the leaders: remove the keys that have expired, and follow the wall clocks."""
-        awake = self._context.awake
+        awake, now_ms = self._context.awake, self._context.now_ms()
         offset_ms = self._heartbeat.wall_ms() - now_ms
         if abs(offset_ms - self._wall_offset_ms) > AGREES_MS:
             self._wall_offset_ms = offset_ms

@@ -12,7 +12,7 @@ One key has a whole topology.  From the semantics of release 0.3 on, numbered ke
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -21,7 +21,6 @@ from redraft.commands.semantics import RELEASE_0_3
 from redraft.raft.log_view import LogView
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
-from redraft.replica.request import Request
 from redraft.replica.request_batch import RequestBatch
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import payload, string_body
@@ -30,7 +29,6 @@ from redraft.topology.changes import ChangeAllowance, change_of, decode_change, 
 from redraft.topology.records import Topology, decode_topology, encode_topology
 from redraft.topology.scripts import ScriptCommand
 from redraft.topology.state import (
-    TOPOLOGY_GROUP,
     Command,
     Join,
     Refused,
@@ -52,20 +50,6 @@ def topology_request(command: Command | ScriptCommand) -> bytes:
     """Return a command as a request to the topology group."""
     encoded = encode_command(command)
     return _LENGTH.pack(len(encoded)) + encoded
-
-
-class TopologyRequest(Request):
-    """One command to the topology group; `then` is called with the reply."""
-
-    __slots__ = ("_then",)
-
-    def __init__(self, command: Command, then: Callable[[bytes], None]) -> None:
-        super().__init__(TOPOLOGY_GROUP, topology_request(command), 1, 2, write=True)
-        self._then = then
-
-    def complete(self, replies: list[bytes]) -> None:
-        """Pass the reply on."""
-        self._then(replies[0])
 
 
 def decode_requests(data: bytes) -> Iterator[bytes]:

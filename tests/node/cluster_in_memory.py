@@ -24,12 +24,13 @@ from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
 from redraft.node.node import Node
+from redraft.node.runtime.questions import topology_question
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.raft.log_view import CompactedError
 from redraft.replica.request import Request
-from redraft.replica.topology_applier import TopologyRequest, reason_of, topology_of
+from redraft.replica.topology_applier import reason_of, topology_of
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Member, initial_map
@@ -379,7 +380,7 @@ class Cluster:
     def change(self, at: int, command: Command) -> bytes:
         """Send a command to the topology group through a node, and let time pass until it is answered."""
         replies: list[bytes] = []
-        self.nodes[at].requests.submit(TopologyRequest(command, replies.append))
+        self.nodes[at].requests.submit(topology_question(command, replies.append))
         assert self.run(20_000, until=lambda: bool(replies)), "no answer"
         return replies[0]
 

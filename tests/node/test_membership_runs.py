@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from redraft.replica.topology_applier import TopologyRequest
+from redraft.node.runtime.questions import topology_question
 from redraft.topology.records import Topology
 from redraft.topology.state import Place, Remove
 from tests.campaign import seeds
@@ -72,7 +72,7 @@ class Run:
     def put(self, command: Place | Remove) -> None:
         at = self.rng.choice(sorted(self.cluster.nodes))
         if self.cluster.nodes[at].topology.objection(command) is None:
-            self.cluster.nodes[at].requests.submit(TopologyRequest(command, lambda _reply: None))
+            self.cluster.nodes[at].requests.submit(topology_question(command, lambda _reply: None))
 
     def crash(self) -> None:
         down = sorted(self.cluster.disks.keys() - self.cluster.nodes.keys() - self.gone)

@@ -9,7 +9,7 @@ from redraft.accel.scan import key_slot
 from redraft.node.control import migration_scheduler
 from redraft.node.control.migration_driver import FULL_MS, SlotMigration
 from redraft.node.runtime.health import Health
-from redraft.replica.topology_applier import TopologyRequest
+from redraft.node.runtime.questions import topology_question
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
@@ -193,7 +193,7 @@ def test_deposed_leader_may_hear_of_the_acceptance_before_it_hears_of_its_succes
     cluster.elect()
     cluster.call(1, [b"SET", KEY, b"v"], write=True)
     node = cluster.nodes[cluster.leader(1)]
-    cluster.nodes[1].requests.submit(TopologyRequest(BeginMigration(SLOTS, 1, 2), lambda _reply: None))
+    cluster.nodes[1].requests.submit(topology_question(BeginMigration(SLOTS, 1, 2), lambda _reply: None))
     assert cluster.catch(5000, lambda: [each["phase"] for each in node.migrations.status()] == ["copying"])
     known = node.migrations._known_members
     (record,) = known.topology.migrations

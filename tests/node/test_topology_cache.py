@@ -46,8 +46,8 @@ class Following(TopologyCache):
         super().__init__(memory, node_id, hosted)
         self.current = FIRST
 
-    def follow(self, topology: Topology, now_ms: float) -> None:
-        self.update(self.current, change_of(self.current, topology), topology, now_ms)
+    def follow(self, topology: Topology) -> None:
+        self.update(self.current, change_of(self.current, topology), topology)
         self.current = topology
 
 
@@ -61,14 +61,14 @@ def test_topology_cache_delays_placements_that_do_not_concern_the_node(
     memory = MetadataInMemory()
     remembering = Following(memory, node_id, hosted)
     placed = after(Place(2, (2,)))
-    remembering.follow(placed, 0.0)
+    remembering.follow(placed)
     assert memory.topology == (placed if at_once else None)
-    remembering.tick(SAVE_MS)
+    remembering.try_to_save()
     assert memory.topology == placed
 
 
 def test_topology_cache_delays_changes_of_slots() -> None:
-    """The delay starts at the first change.  The newest topology is saved."""
+    """Only the newest topology is saved."""
     memory = MetadataInMemory()
     remembering = Following(memory)
     moves = [
@@ -77,27 +77,21 @@ def test_topology_cache_delays_changes_of_slots() -> None:
         EndMigration(FIRST.next_migration_id or 2),
     ]
     for number in range(1, 4):
-        remembering.follow(after(*moves[:number]), number * 10.0)
-    remembering.tick(10.0 + SAVE_MS - 1)
+        remembering.follow(after(*moves[:number]))
     assert memory.topology is None
-    remembering.tick(10.0 + SAVE_MS)
+    remembering.try_to_save()
     assert memory.topology == after(*moves)
     assert memory.topology.group(2) != FIRST.group(2), "the slots were migrated"
 
 
-def test_topology_cache_delays_each_change() -> None:
-    """A change after a save starts a new delay."""
-    memory = MetadataInMemory()
-    remembering = Following(memory)
-    remembering.follow(after(MOVE), 0.0)
-    remembering.tick(SAVE_MS)
-    memory.topology = None
-    moved = after(MOVE, MigrationAccepted(FIRST.next_migration_id or 2))
-    remembering.follow(moved, 5 * SAVE_MS)
-    remembering.tick(6 * SAVE_MS - 1)
-    assert memory.topology is None
-    remembering.tick(6 * SAVE_MS)
-    assert memory.topology == moved
+def test_node_saves_a_delayed_topology_within_its_period() -> None:
+    cluster = Cluster(groups=2)
+    cluster.elect()
+    cluster.change(1, MOVE)
+    topology = cluster.nodes[1].topology
+    assert cluster.run(5000, until=lambda: not topology.current.migrations)
+    cluster.run(SAVE_MS + 50)
+    assert cluster.memories[1].topology == topology.current
 
 
 def test_topology_cache_saves_when_the_node_stops() -> None:
@@ -118,19 +112,18 @@ def test_topology_cache_retries_on_a_full_disk(monkeypatch: pytest.MonkeyPatch) 
     """The node continues, for an outdated map costs only a redirect."""
     memory = MetadataInMemory()
     remembering = Following(memory)
-    remembering.follow(after(MOVE), 0.0)
+    remembering.follow(after(MOVE))
 
     def full(_topology: Topology) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     with monkeypatch.context() as disk:
         disk.setattr(memory, "save_topology", full)
-        remembering.tick(SAVE_MS)
+        remembering.try_to_save()
         with pytest.raises(OSError, match="No space"):
             remembering.save()
-    remembering.tick(2 * SAVE_MS - 1)
     assert memory.topology is None
-    remembering.tick(2 * SAVE_MS)
+    remembering.try_to_save()
     assert memory.topology == after(MOVE)
 
 
@@ -151,12 +144,12 @@ def test_topology_cache_saves_other_changes_at_once(command: Command) -> None:
     """Changes of members, groups and placements, also if a change of slots is still delayed."""
     memory = MetadataInMemory()
     remembering = Following(memory)
-    remembering.follow(after(MOVE), 0.0)
+    remembering.follow(after(MOVE))
     changed = after(replace(MOVE, slots=((100, 199),)), command)
-    remembering.follow(changed, 1.0)
+    remembering.follow(changed)
     assert memory.topology == changed
     memory.topology = None
-    remembering.tick(2 * SAVE_MS)
+    remembering.try_to_save()
     assert memory.topology is None, "a topology was saved again"
 
 

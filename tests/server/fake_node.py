@@ -201,7 +201,7 @@ class FakeNode:
         **settings: Any,
     ) -> None:
         self.config = Config(**settings)
-        self.share = MachineShare(self)  # type: ignore[arg-type]  # it reads only `config`
+        self.share = MachineShare(1, lambda: self.config)
         self.map: ClusterMap = initial_map("c", members, groups=groups, replication_factor=3)
         self.node_id = node_id
         self.group_of_slot: Sequence[int] = self.map.group_of_slot

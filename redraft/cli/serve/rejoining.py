@@ -17,9 +17,9 @@ import trio
 
 from redraft.base.config import Config
 from redraft.base.errors import DirectoryError, RedraftError, RemovedError, reason_of
+from redraft.node.runtime.questions import topology_question
 from redraft.node.startup.data_directory import DataDirectory, describe_failure
 from redraft.node.transport.handshake import Refusal, RefusalKind, RemoteRefusalError
-from redraft.replica.topology_applier import TopologyRequest
 from redraft.topology.state import Forget
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class Rejoining:
         while epoch is None or node.topology.current.epoch < epoch:
             await trio.sleep(POLL_S)
             if epoch is None:
-                node.requests.submit(TopologyRequest(ASK_EPOCH, send.send_nowait))
+                node.requests.submit(topology_question(ASK_EPOCH, send.send_nowait))
                 wake()
                 reply = await replies.receive()
                 epoch = int(reply[1:]) if reply.startswith(b":") else None

@@ -28,8 +28,8 @@ from redraft.base.config import Config
 from redraft.base.config_loader import load_config
 from redraft.base.errors import ConfigError
 from redraft.base.process_config import process_config
+from redraft.node.runtime.questions import topology_question
 from redraft.node.transport.client_messages import ChangedSettings
-from redraft.replica.topology_applier import TopologyRequest
 from redraft.topology.machines import machine_of, processes_of
 from redraft.topology.state import Remove
 
@@ -158,5 +158,5 @@ def _ask_for_removal(node: Node) -> str:
     command = Remove(own, silent)
     if (refusal := node.topology.objection(command)) is not None:
         return refusal.reason
-    node.requests.submit(TopologyRequest(command, lambda _reply: None))
+    node.requests.submit(topology_question(command, lambda _reply: None))
     return ""

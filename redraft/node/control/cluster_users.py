@@ -16,9 +16,9 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Generator, Iterator
-from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -29,9 +29,11 @@ from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import describe
 from redraft.commands.errors import not_upgraded
 from redraft.node.control.acl_file import TOO_LARGE, Users, is_too_large
+from redraft.node.runtime.questions import ask
+from redraft.node.runtime.scheduler import Event, wait, wait_until
 from redraft.node.transport.node_messages import NO_GROUP, AclVersion
 from redraft.replica.request import Request
-from redraft.replica.topology_applier import ACL_VERSION_KEY, TopologyRequest, reason_of
+from redraft.replica.topology_applier import ACL_VERSION_KEY, reason_of, topology_request
 from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.topology.users import CONFLICT, DEFAULT_USER, AclRecord, ChangeUsers
@@ -44,23 +46,8 @@ if TYPE_CHECKING:
 Edit = Callable[[Users], Users]
 """Returns the users after a change, or raises CommandError; is called again if another change came first."""
 
-_T = TypeVar("_T")
-_Steps = Generator[None, None, _T]
-"""Work that yields while it waits; it is continued at each tick, and after anything that it may wait for."""
-_ENDED: Final = object()
 
 log = logging.getLogger("redraft.node")
-
-
-class _VersionRead(Request):
-    __slots__ = ("_then",)
-
-    def __init__(self, then: Callable[[bytes], None]) -> None:
-        super().__init__(TOPOLOGY_GROUP, encode_request([b"GET", ACL_VERSION_KEY]), 1, 2, write=False)
-        self._then = then
-
-    def complete(self, replies: list[bytes]) -> None:
-        self._then(replies[0])
 
 
 class ClusterUsers:
@@ -87,8 +74,10 @@ class ClusterUsers:
         self._lease_end_ms = -math.inf
         self._is_reading = False
         self._reported: dict[int, int] = {}  # versions, by peer
-        self._running: list[Iterator[None]] = []
-        self._start(self._use_settings())
+        self._logins: list[tuple[bytes, float, Callable[[], None]]] = []
+        """The user, the deadline and the callback of each waiting login.  One task serves them all."""
+        self._news: Event[None] = Event()
+        context.scheduler.spawn(self._use_settings)
 
     @property
     def acl(self) -> AclRecord:
@@ -116,26 +105,11 @@ class ClusterUsers:
 
     # ---- inputs ----
 
-    @property
-    def idle(self) -> bool:
-        """Whether nothing waits."""
-        return not self._running
-
-    def advance(self) -> None:
-        """Continue all that waits."""
-        running, self._running = self._running, []
-        for steps in running:
-            self._start(steps)
-
-    def _start(self, steps: Iterator[None]) -> None:
-        if next(steps, _ENDED) is not _ENDED:
-            self._running.append(steps)
-
     def changed(self) -> None:
         """A new version is saved, and in force for this node's clients."""
         for peer in list(self._links.by_peer):
             self.report_to(peer)
-        self.advance()
+        self._news.notify()
 
     def enforce_unsaved(self, acl: AclRecord) -> None:
         """A version can't be saved.  It is not reported, but a full disk must not keep a deleted user in."""
@@ -151,19 +125,7 @@ class ClusterUsers:
     def on_version(self, peer: int, _group: int, message: AclVersion) -> None:
         """A peer reports its version."""
         self._reported[peer] = message.version
-        self.advance()
-
-    def _ask(self, make_request: Callable[[Callable[[bytes], None]], Request]) -> _Steps[bytes]:
-        replies: list[bytes] = []
-
-        def then(reply: bytes) -> None:
-            replies.append(reply)
-            self.advance()
-
-        self._submit(make_request(then))
-        while not replies:
-            yield
-        return replies[0]
+        self._news.notify()
 
     # ---- logins ----
 
@@ -177,45 +139,53 @@ class ClusterUsers:
 
     def confirm(self, name: bytes, then: Callable[[], None]) -> None:
         """Call `then` once `is_current`, or after LOGIN_WAIT_MS."""
-        self._start(self._confirm(name, then))
+        self._logins.append((name, self._context.request_clock.patient_ms() + LOGIN_WAIT_MS, then))
+        if len(self._logins) == 1:
+            self._context.scheduler.spawn(self._confirm_logins)
 
-    def _confirm(self, name: bytes, then: Callable[[], None]) -> _Steps[None]:
-        clock_ms = self._context.request_clock.patient_ms
-        deadline_ms = clock_ms() + LOGIN_WAIT_MS
-        while not self.is_current(name) and clock_ms() < deadline_ms:
-            if not (self._is_reading or self._awaits_settings(name)):
-                self._start(self._renew_lease())
-            yield
-        then()
+    def _confirm_logins(self) -> None:
+        logins = self._logins
+        while logins:
+            if not (self._is_reading or all(self._awaits_settings(name) for name, _, _ in logins)):
+                self._context.scheduler.spawn(self._renew_lease)
+            wait(self._news, 0)
+            now_ms, waiting, ended = self._context.request_clock.patient_ms(), [], []
+            for name, deadline_ms, then in logins:
+                if self.is_current(name) or now_ms >= deadline_ms:
+                    ended.append(then)
+                else:
+                    waiting.append((name, deadline_ms, then))
+            # A callback may bring a new login.  If none is left, that one starts a new list and task.
+            logins, self._logins = waiting, waiting or []
+            for then in ended:
+                then()
 
-    def _renew_lease(self) -> _Steps[None]:
+    def _renew_lease(self) -> None:
         self._is_reading = True
         end_ms = self._context.now_ms() + ACL_LEASE_MS
-        reply = yield from self._ask(_VersionRead)
-        if reply.startswith(b"$"):
-            version = int(reply.split(b"\r\n")[1] or 0)
-            while self.acl.version < version:
-                yield
+        answer = ask(self._submit, TOPOLOGY_GROUP, encode_request([b"GET", ACL_VERSION_KEY]), write=False)
+        if answer.is_done:
+            wait_until(lambda: self.acl.version >= int(answer.bulk or 0), changed=self._news)
             self._lease_end_ms, self._has_lost_topology = end_ms, False
         self._is_reading = False
-        self.advance()
+        self._news.notify()
 
     # ---- changes ----
 
     def change(self, edit: Edit, then: Callable[[bytes | None], None]) -> None:
         """Change the users.  `then` gets an error reply, or None once the change is in force everywhere."""
 
-        def steps() -> _Steps[None]:
+        def run() -> None:
             try:
-                yield from self._change(edit)
+                self._change(edit)
             except CommandError as failure:
                 then(failure.reply)
             else:
                 then(None)
 
-        self._start(steps())
+        self._context.scheduler.spawn(run)
 
-    def _change(self, edit: Edit) -> _Steps[None]:
+    def _change(self, edit: Edit) -> None:
         context = self._context
         if context.semantics < semantics.RELEASE_0_2:
             raise CommandError(not_upgraded(b"acl"))
@@ -228,25 +198,25 @@ class ClusterUsers:
                 raise CommandError(f"ERR {TOO_LARGE}. Not executed")
             closes = _is_open(before) and not _is_open(after)
             if closes and acl.is_open and not self.lacks_first_users:
-                yield from self._propose(ChangeUsers(acl.version, (), (), is_open=False))
+                self._propose(ChangeUsers(acl.version, (), (), is_open=False))
             else:
                 if closes:
-                    yield from self._require_all(acl.version)
-                if (yield from self._propose(_difference(acl.version, before, after))):
-                    yield from self._wait_for_members(acl.version + 1)
+                    self._require_all(acl.version)
+                if self._propose(_difference(acl.version, before, after)):
+                    self._wait_for_members(acl.version + 1)
                     return
             while self.acl.version == acl.version and context.request_clock.patient_ms() < deadline_ms:
-                yield
+                wait(self._news, 0)
         raise CommandError("TRYAGAIN Other changes of users came first. Not executed")
 
-    def _propose(self, command: ChangeUsers) -> _Steps[bool]:
+    def _propose(self, command: ChangeUsers) -> bool:
         """Return False if another change came first; raises CommandError."""
-        reply = yield from self._ask(partial(TopologyRequest, command))
+        reply = ask(self._submit, TOPOLOGY_GROUP, topology_request(command), write=True).reply
         if reason_of(reply) not in (None, CONFLICT):
             raise CommandError.of(reply)
         return reason_of(reply) is None
 
-    def _wait_for_members(self, version: int) -> _Steps[list[int]]:
+    def _wait_for_members(self, version: int) -> list[int]:
         """Wait until all have a committed version, or no lease on an older one; return those that lack it."""
         deadline_ms = self._context.now_ms() + ACL_CHANGE_WAIT_MS
         while True:
@@ -255,13 +225,13 @@ class ClusterUsers:
             missing = [member for member in members if versions.get(member, 0) < version]
             if not missing or self._context.now_ms() >= deadline_ms:
                 return missing
-            yield
+            wait(self._news, 0)
 
-    def _require_all(self, version: int) -> _Steps[None]:
+    def _require_all(self, version: int) -> None:
         """Wait until all members know that the cluster is not open; else open it, and raise CommandError."""
-        missing = yield from self._wait_for_members(version)
+        missing = self._wait_for_members(version)
         if missing:
-            yield from self._propose(ChangeUsers(version, (), (), is_open=True))
+            self._propose(ChangeUsers(version, (), (), is_open=True))
             raise CommandError(
                 f"ERR Node {', '.join(map(str, missing))} does not answer, and would go on letting everybody "
                 "in: start it or remove it before you restrict the default user. Not executed"
@@ -269,19 +239,18 @@ class ClusterUsers:
 
     # ---- the users of the settings ----
 
-    def _use_settings(self) -> _Steps[None]:
+    def _use_settings(self) -> None:
         """Make them a new cluster's first users; log how they differ from those of an existing one."""
         users = self._settings.users
         if users is None:
             return
         while self.lacks_first_users:
-            yield
+            wait(self._news, 0)
             if self._context.semantics >= semantics.RELEASE_0_2 and not self._context.stopping:
-                command = _difference(0, {}, users)
-                reply = yield from self._ask(partial(TopologyRequest, command))
-                while reason_of(reply) in (None, CONFLICT) and self.lacks_first_users:
-                    yield
-        yield from self._set_password()
+                with suppress(CommandError):
+                    self._propose(_difference(0, {}, users))
+                    wait_until(lambda: not self.lacks_first_users)
+        self._set_password()
         configured = {(user.name, describe(user)) for user in users.values()}
         differing = {
             name for name, _ in configured ^ {(each.name, describe(each)) for each in self.acl.users}
@@ -293,7 +262,7 @@ class ClusterUsers:
                 b", ".join(sorted(differing)).decode(errors="replace"),
             )
 
-    def _set_password(self) -> _Steps[None]:
+    def _set_password(self) -> None:
         """Give the default user the password of the settings if it has none; its permissions stay."""
 
         def edit(users: Users) -> Users:
@@ -304,25 +273,22 @@ class ClusterUsers:
 
         context, reported = self._context, b""
         while self.lacks_password:
-            yield
+            wait(self._news, 0)
             if context.stopping or context.semantics < semantics.RELEASE_0_2:
                 continue
             try:
-                yield from self._change(edit)
+                self._change(edit)
             except CommandError as failure:
                 if failure.reply != reported:
                     reported = failure.reply
                     log.warning(
                         "the requirepass password has not been applied yet: %s", reported[1:-2].decode()
                     )
-                retry_ms = context.now_ms() + ACL_CHANGE_WAIT_MS
-                while context.now_ms() < retry_ms and self.lacks_password:
-                    yield
+                wait_until(lambda: not self.lacks_password, ACL_CHANGE_WAIT_MS)
             else:
                 log.info("the default user had no password, and now uses the one in requirepass")
                 break
-        while self.lacks_password:  # the change is committed, but this node has not applied it yet
-            yield
+        wait_until(lambda: not self.lacks_password)  # This node may not have applied the change yet.
         self._hashes_to_set = ()
 
 

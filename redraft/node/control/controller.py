@@ -31,9 +31,11 @@ from redraft.node.balancer.split import TOO_LARGE, split_size
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.load_reporter import LoadReporter
+from redraft.node.runtime.questions import ask
+from redraft.node.runtime.scheduler import sleep, wait_until
 from redraft.node.transport.node_messages import NO_GROUP, LoadReport
-from redraft.replica.topology_applier import TopologyRequest, reason_of
-from redraft.topology.state import TOPOLOGY_GROUP, Command, Remove, apply
+from redraft.replica.topology_applier import reason_of, topology_request
+from redraft.topology.state import TOPOLOGY_GROUP, Remove, apply
 
 if TYPE_CHECKING:
     from redraft.base.config import Config
@@ -76,35 +78,7 @@ class DecisionRecord:
 
 
 class Controller:
-    """One node's: it always reports, and decides while the node leads the topology group."""
-
-    __slots__ = (
-        "_context",
-        "_has_arrival",
-        "_idle_as_of",
-        "_last_report",
-        "_leaders",
-        "_links",
-        "_load",
-        "_members",
-        "_members_since_ms",
-        "_moving",
-        "_nothing_remains_as_of",
-        "_planned_ms",
-        "_replicas",
-        "_reported_ms",
-        "_room_checks",
-        "_skipped",
-        "_startup",
-        "_stats",
-        "_submit",
-        "_topology",
-        "_unanswered",
-        "_warn_at_ms",
-        "held",
-        "recent",
-        "take_traffic",
-    )  # fmt: skip
+    """Reports this node's load, and decides while the node leads the topology group."""
 
     def __init__(
         self,
@@ -133,7 +107,6 @@ class Controller:
         self._unanswered = self._moving = 0
         self._has_arrival = False
         self._last_report: NodeReport | None = None
-        self._room_checks: list[tuple[float, Remove, Callable[[int], None]]] = []
         self._members: list[int] = []
         self._members_since_ms = 0.0
         self.recent: deque[DecisionRecord] = deque(maxlen=DECISIONS_KEPT)
@@ -160,13 +133,12 @@ class Controller:
             return
         self._stats.add_report(peer, report, self._context.now_ms())
 
-    def tick(self, now_ms: float) -> None:
+    def tick(self) -> None:
         """Report, and decide, when it is time or a replica has arrived."""
+        now_ms = self._context.now_ms()
         if now_ms - self._reported_ms >= REPORT_MS:
             self._reported_ms = now_ms
             self._report(now_ms)
-        if self._room_checks:
-            self._finish_room_check(now_ms)
         moving = len(self._topology.reconfiguring)
         self._has_arrival |= moving < self._moving
         self._moving = moving
@@ -194,21 +166,21 @@ class Controller:
 
     def check_room(self, removal: Remove, then: Callable[[int], None]) -> None:
         """Call `then` later with a node that has no room for the replicas that it would get, or with 0."""
-        until_ms = self._context.now_ms()
+        self._context.scheduler.spawn(lambda: then(self._find_full_node(removal)))
+
+    def _find_full_node(self, removal: Remove) -> int:
+        now_ms = self._context.now_ms
+        sleep()  # The caller expects a later answer.
         if self._context.semantics >= RELEASE_0_4:
-            until_ms += ROOM_CHECK_MS_MAX
             for peer in list(self._links.by_peer):
                 self._links.send(peer, NO_GROUP, LoadReport(b""))
-        self._room_checks.append((until_ms, removal, then))
-
-    def _finish_room_check(self, now_ms: float) -> None:
-        until_ms, removal, then = self._room_checks[0]
-        facts = self._facts(now_ms)
-        if len(facts.nodes) == len(facts.topology.nodes) or now_ms >= until_ms:
-            del self._room_checks[0]
-            release_0_3 = self._context.semantics >= RELEASE_0_3
-            after, _ = apply(facts.topology, removal, facts.topology.epoch + 1, release_0_3=release_0_3)
-            then(ClusterState(facts, self._thresholds()).place_all(after.groups))
+            wait_until(
+                lambda: len(self._facts(now_ms()).nodes) == len(self._topology.current.nodes),
+                ROOM_CHECK_MS_MAX,
+            )
+        facts, release_0_3 = self._facts(now_ms()), self._context.semantics >= RELEASE_0_3
+        after, _ = apply(facts.topology, removal, facts.topology.epoch + 1, release_0_3=release_0_3)
+        return ClusterState(facts, self._thresholds()).place_all(after.groups)
 
     # ---- deciding ----
 
@@ -232,7 +204,7 @@ class Controller:
             self.held, self._idle_as_of = tuple(plan.held), None if plan.decisions else news
             self._warn(now_ms)
             for decision in plan.decisions:
-                self._carry_out(decision)
+                self._context.scheduler.spawn(self._carry_out, decision)
 
     def _news(self) -> object:
         """Return what stays equal while only time passes.  This watches, also while it is switched off."""
@@ -293,10 +265,16 @@ class Controller:
         command = decision.action
         record = self._record(decision)
         objection = self._topology.objection(command)
-        if objection is not None:
-            self._answered(record, objection.reason)
-        else:
-            self._put(command, record)
+        refusal = objection.reason if objection is not None else None
+        if refusal is None:
+            self._unanswered += 1
+            refusal = reason_of(
+                ask(self._submit, TOPOLOGY_GROUP, topology_request(command), write=True).reply
+            )
+            self._unanswered -= 1
+        if refusal and refusal != record.outcome:
+            log.info("controller: refused: %s (%s)", refusal, record.decision.reason)
+        record.outcome = refusal or "done"
 
     def _record(self, decision: Decision) -> DecisionRecord:
         """Log and keep a decision; one that was refused just before is not logged again."""
@@ -309,21 +287,6 @@ class Controller:
         record = DecisionRecord(decision, wall_ms)
         self.recent.append(record)
         return record
-
-    def _put(self, command: Command, record: DecisionRecord) -> None:
-        self._unanswered += 1
-
-        def then(reply: bytes) -> None:
-            self._unanswered -= 1
-            self._answered(record, reason_of(reply))
-
-        self._submit(TopologyRequest(command, then))
-
-    def _answered(self, record: DecisionRecord, refusal: str | None) -> None:
-        outcome = refusal or "done"
-        if refusal and outcome != record.outcome:
-            log.info("controller: refused: %s (%s)", refusal, record.decision.reason)
-        record.outcome = outcome
 
     # ---- what can be seen ----
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.node.requests.group_gateway import GatewayServices, GroupGateway, UnusedGateway
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from redraft.topology.cluster_map import Group
     from redraft.topology.records import GroupRecord, Topology
 
+RETRY_MS: Final = 100.0
+"""How soon a replica that could not be opened is tried again."""
 FORGET_AFTER_MS: Final = 2000.0
 """A group is forgotten so much later than the longest that a request may wait for it: nodes learn at their
 own pace that it has no slots any more."""
@@ -33,18 +36,7 @@ log = logging.getLogger("redraft.node")
 
 
 class GroupLifecycle:
-    """One node's; owns its gateways."""
-
-    __slots__ = (
-        "_client",
-        "_dropping",
-        "_empty_since_ms",
-        "_gateways",
-        "_hosted",
-        "_loader",
-        "_services",
-        "_unopened",
-    )
+    """Owns the node's gateways."""
 
     def __init__(
         self,
@@ -60,8 +52,6 @@ class GroupLifecycle:
         self._hosted = hosted
         self._loader = loader
         self._client = client
-        self._unopened: dict[int, Group] = {}
-        """Groups whose replica here could not be opened yet."""
         self._dropping: dict[int, GroupRecord] = {}
         self._empty_since_ms: dict[int, float] = {}
 
@@ -97,7 +87,6 @@ class GroupLifecycle:
         The `declined` groups were to be split off in place, and start empty after all.
         """
         for number in gone:
-            self._unopened.pop(number, None)
             self._remove(number)
         for group in changed:
             number = group.group_id
@@ -105,9 +94,9 @@ class GroupLifecycle:
                 log.info("group %d was created on nodes %s", number, ", ".join(map(str, group.voters)))
                 gateway = self._gateways[number] = UnusedGateway(group, None, self._services)
                 self._services.work.touch(gateway)
-                self._open(group)
+                self._open(number)
             elif number in declined:
-                self._open(group)
+                self._open(number)
 
     def _remove(self, group: int) -> None:
         gateway = self._gateways.pop(group)
@@ -116,16 +105,12 @@ class GroupLifecycle:
         self._services.work.discard(gateway)
         self._services.read_rounds.discard(gateway)
 
-    def _open(self, group: Group) -> None:
-        if self._hosted.open(self._gateways[group.group_id].group):
-            self._unopened.pop(group.group_id, None)
-        else:
-            self._unopened[group.group_id] = group
+    def _open(self, group: int) -> None:
+        if group in self._gateways and not self._hosted.open(self._gateways[group].group):
+            self._services.context.scheduler.call_later(partial(self._open, group), RETRY_MS)
 
-    def tick(self, topology: Topology, now_ms: float) -> None:
-        """Open replicas that could not be opened before, and forget dropped groups when that is safe."""
-        for group in list(self._unopened.values()):
-            self._open(group)
+    def forget_dropped(self, topology: Topology, now_ms: float) -> None:
+        """Forget the dropped groups for which no request can be on its way any more."""
         if not self._hosted.replicas[TOPOLOGY_GROUP].can_propose:
             self._empty_since_ms.clear()
             return

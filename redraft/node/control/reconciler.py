@@ -48,10 +48,8 @@ if TYPE_CHECKING:
     from redraft.replica.replica import Replica
     from redraft.topology.records import GroupRecord, Topology
 
-RECONCILE_MS: Final = 100.0
-"""How often a node takes the next steps of groups that are being reconfigured."""
 CHECK_ALL_MS: Final = 5000.0
-"""How often it looks at all its groups: there should be nothing to do for the others."""
+"""How often a node looks at all its groups: there should be nothing to do for the others."""
 CAUGHT_UP_ENTRIES: Final = 64
 """A learner that lacks no more entries than this may become a voter: it has the rest in a moment."""
 ROUND_MS: Final = 500.0
@@ -66,28 +64,6 @@ log = logging.getLogger("redraft.node")
 
 class Reconciler:
     """Moves each group that this node leads towards its placement."""
-
-    __slots__ = (
-        "_address",
-        "_announced",
-        "_checked",
-        "_checked_ms",
-        "_client",
-        "_context",
-        "_crash_loops",
-        "_fills",
-        "_heartbeat",
-        "_hosted",
-        "_led_since_ms",
-        "_lifecycle",
-        "_ports",
-        "_reconciled_ms",
-        "_replicas",
-        "_round_ms",
-        "_rounds",
-        "_topology",
-        "_work",
-    )  # fmt: skip
 
     def __init__(
         self,
@@ -116,7 +92,7 @@ class Reconciler:
         self._fills = fills
         self._work = work
         self._crash_loops = crash_loops
-        self._reconciled_ms = self._checked_ms = 0.0
+        self._checked_ms = 0.0
         self._checked: Topology | None = None
         """The topology as of the last look."""
         self._rounds: dict[int, int] = {}
@@ -136,17 +112,15 @@ class Reconciler:
         is_placed = self._context.node_id in record.voters and not record.reconfiguring
         return NEVER if is_placed and is_settled(replica.raft.configuration, record.voters) else ALWAYS
 
-    def tick(self, now_ms: float) -> None:
+    def take_steps(self) -> None:
         """Take the steps that are due: of groups that are being reconfigured often, of the others rarely."""
-        if now_ms - self._reconciled_ms < RECONCILE_MS:
-            return
-        self._reconciled_ms = now_ms
+        now_ms = self._context.now_ms()
         topology, replicas = self._topology.current, self._replicas
         if now_ms - self._round_ms >= ROUND_MS:
             self._round_ms = now_ms
             self._rounds.clear()
         self._announce(topology)
-        self._lifecycle.tick(topology, now_ms)
+        self._lifecycle.forget_dropped(topology, now_ms)
         self._reconcile_topology_group(topology, replicas[TOPOLOGY_GROUP])
         changed = self._changed_groups(topology)
         check_all = now_ms - self._checked_ms >= CHECK_ALL_MS
@@ -190,7 +164,7 @@ class Reconciler:
         new = [each for each in record.voters if each not in present.voters and each not in present.learners]
         if not new or not record.reconfiguring:
             return True
-        led_ms = self._reconciled_ms - self._led_since_ms[record.group_id]
+        led_ms = self._context.now_ms() - self._led_since_ms[record.group_id]
         stays = raft.node_id in record.voters or set(record.voters).isdisjoint(present.voters)
         if not stays and led_ms < HAND_OVER_MS:
             return False
@@ -218,8 +192,8 @@ class Reconciler:
                 log.info("group %d has moved to other nodes: dropped the local replica", record.group_id)
         elif replica.leads:
             self._end_sessions(replica)
-            is_held = self._is_being_split(replica) or self._may_lose_last_copy(record, replica)
-            if not is_held and self._may_fill(record, replica):
+            must_wait = self._is_being_split(replica) or self._may_lose_last_copy(record, replica)
+            if not must_wait and self._may_fill(record, replica):
                 self._take_step(replica, record.voters, ())
             if record.reconfiguring and raft.is_settled and is_settled(raft.configuration, record.voters):
                 index = max(raft.configuration_index, raft.log.first_index - 1)

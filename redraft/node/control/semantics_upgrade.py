@@ -33,20 +33,6 @@ log = logging.getLogger("redraft.node")
 class SemanticsUpgrade:
     """Compares the version that the cluster uses with the newest one that all members know."""
 
-    __slots__ = (
-        "_context",
-        "_heartbeat",
-        "_is_new_cluster",
-        "_is_new_node",
-        "_known_since_ms",
-        "_lacks_first_users",
-        "_links",
-        "_replicas",
-        "_topology",
-        "_work",
-        "newest",
-    )  # fmt: skip
-
     def __init__(
         self,
         context: NodeContext,
@@ -86,9 +72,9 @@ class SemanticsUpgrade:
             and context.semantics < min([self.newest, *map(links.semantics, links.by_peer)])
         )
 
-    def tick(self, now_ms: float) -> None:
+    def switch_if_known(self) -> None:
         """At the leader of the topology group: switch when all members have known the version long enough."""
-        replica = self._replicas.get(TOPOLOGY_GROUP)
+        replica, now_ms = self._replicas.get(TOPOLOGY_GROUP), self._context.now_ms()
         version = self._known_by_all() if replica is not None and replica.can_propose else 0
         if replica is None or version <= replica.applier.semantics:
             self._known_since_ms = None

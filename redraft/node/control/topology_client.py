@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from redraft.node.runtime.questions import topology_question
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.request import Request
-from redraft.replica.topology_applier import TopologyRequest, reason_of
+from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Command, Settled
 
 if TYPE_CHECKING:
@@ -48,4 +49,4 @@ class TopologyClient:
             if reason is not None:
                 log.debug("%s: %s", command, reason)
 
-        self._submit(TopologyRequest(command, then))
+        self._submit(topology_question(command, then))

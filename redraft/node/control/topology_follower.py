@@ -44,13 +44,6 @@ log = logging.getLogger("redraft.node")
 class TopologyFollower:
     """The topology as one node goes by it."""
 
-    __slots__ = (
-        "_cache", "_context", "_gateways", "_lifecycle", "_links", "_metadata", "_replicas",
-        "_retry_ms", "_work",
-        "changed", "cluster", "group_of_slot", "known_members", "leaders_reordered", "reconfiguring",
-        "records", "removed", "settings_changed", "users_changed", "users_unsaved",
-    )  # fmt: skip
-
     def __init__(
         self,
         context: NodeContext,
@@ -73,7 +66,7 @@ class TopologyFollower:
         context.semantics = self.known_members.semantics = startup.metadata.semantics
         self._retry_ms = 0.0
         """When to try again to save a topology; 0 while none waits for that."""
-        self._cache = TopologyCache(startup.metadata, context.node_id, replicas)
+        self.cache = TopologyCache(startup.metadata, context.node_id, replicas)
         self.cluster = startup.known_members.map()
         self.group_of_slot = self.cluster.group_of_slot
         self.records: dict[int, GroupRecord] = {}
@@ -142,11 +135,12 @@ class TopologyFollower:
             return False
         try:
             self._lifecycle.remove_replicas(change.groups.gone(self.current.groups, GROUP_ID))
-            self._cache.update(self.current, change, topology, now_ms)
+            self.cache.update(self.current, change, topology)
         except (OSError, DirectoryError) as error:
             if not self._retry_ms:
                 log.error("the new topology can't be saved, and is not used yet: %s", error)
             self._retry_ms = now_ms + RETRY_MS
+            self._context.scheduler.call_later(self.applied, RETRY_MS)
             return False
         self._retry_ms = 0.0
         return True
@@ -195,22 +189,6 @@ class TopologyFollower:
                 self._replicas[group.group_id].group = group
                 self._context.awake.regrouped(self._replicas[group.group_id])
         self._context.clients.map_changed()
-
-    # ---- saving ----
-
-    def tick(self, now_ms: float) -> None:
-        """Save what of the topology has waited long enough, or could not be saved before."""
-        self._cache.tick(now_ms)
-        if self._retry_ms and now_ms >= self._retry_ms:
-            self.applied()
-
-    def stop(self) -> None:
-        """The node stops, and there may be no other tick: save what waits."""
-        self._cache.tick(self._context.now_ms(), stopping=True)
-
-    def save(self) -> None:
-        """Save what of the topology waits to be saved; raises OSError, and then it still waits."""
-        self._cache.save()
 
     # ---- questions ----
 

@@ -142,7 +142,7 @@ class NodeContext:
         self.semantics = semantics.OLDEST
         """The semantics version that the cluster uses, and so the one of new entries."""
         self.stopping = False
-        self.share = MachineShare(self)
+        self.share = MachineShare(node_id, lambda: self.config)
         self.measurements = Measurements()
         self.pacer = Pacer(
             clock.now_ms, lambda: self.config.snapshot_bytes_per_s, self.measurements.commit_times

@@ -14,17 +14,16 @@ from redraft.topology.machines import processes_of
 from redraft.topology.slots import slot_count
 
 if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
+    from redraft.base.config import Config
     from redraft.topology.records import Topology
 
 
 class MachineShare:
-    """One node's."""
+    """Divides the machine's limits by the present topology and settings."""
 
-    __slots__ = ("_context", "_counted", "_hosted", "_slots", "_topology", "room_bytes")
-
-    def __init__(self, context: NodeContext) -> None:
-        self._context = context
+    def __init__(self, node_id: int, config: Callable[[], Config]) -> None:
+        self._node_id = node_id
+        self._config = config
         self._topology: Callable[[], Topology] | None = None
         self._hosted: Collection[int] = ()
         self._counted: tuple[int, set[int]] | None = None  # the epoch and groups that `_slots` is of
@@ -39,16 +38,16 @@ class MachineShare:
     @property
     def maxclients(self) -> int:
         """The clients that this process serves at most."""
-        config = self._context.config
+        config = self._config()
         if config.processes < 2 or self._topology is None:
             return config.maxclients
-        members = len(processes_of(self._topology(), self._context.node_id))
+        members = len(processes_of(self._topology(), self._node_id))
         return -(-config.maxclients // max(1, min(members, config.processes)))
 
     @property
     def maxmemory(self) -> int:
         """The bytes that its keys may take, at least an even part; 0 for no limit."""
-        config = self._context.config
+        config = self._config()
         if config.processes < 2 or not config.maxmemory or self._topology is None:
             return config.maxmemory
         own, machine = self._count_slots(self._topology())
@@ -58,7 +57,7 @@ class MachineShare:
         """Return how many slots this process has, and how many its machine has."""
         hosted = set(self._hosted)
         if self._counted != (topology.epoch, hosted):
-            siblings = {each.node_id for each in processes_of(topology, self._context.node_id)}
+            siblings = {each.node_id for each in processes_of(topology, self._node_id)}
             own = others = 0
             for group in topology.groups:
                 if group.group_id in hosted:

@@ -11,6 +11,8 @@ from redraft.commands.errors import NOT_EXECUTED
 from redraft.commands.reply import REFUSED
 from redraft.node.runtime.scheduler import Event
 from redraft.replica.request import Request
+from redraft.replica.topology_applier import topology_request
+from redraft.topology.state import TOPOLOGY_GROUP, Command
 
 Submit = Callable[[Request], None]
 
@@ -81,6 +83,11 @@ class Question(Request):
     def complete(self, replies: list[bytes]) -> None:
         """Pass the only reply on."""
         self._then(Answer(replies[0]))
+
+
+def topology_question(command: Command, then: Callable[[bytes], object]) -> Question:
+    """Return a change of the topology as a request.  `then` gets the reply, for `reason_of` to read."""
+    return Question(TOPOLOGY_GROUP, topology_request(command), lambda answer: then(answer.reply), write=True)
 
 
 def send(submit: Submit, group: int, data: bytes, *, write: bool) -> Event[Answer]:

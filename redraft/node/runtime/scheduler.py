@@ -217,14 +217,16 @@ def sleep(delay_ms: float = 0.0) -> None:
     wait(None, delay_ms)
 
 
-def wait_until(condition: Callable[[], object], timeout_ms: float = inf) -> bool:
-    """Check a condition that has no event now and at every tick.  Return whether it held in time."""
+def wait_until(
+    condition: Callable[[], object], timeout_ms: float = inf, *, changed: Event[Any] | None = None
+) -> bool:
+    """Check a condition now, at every tick and at each `changed`.  Return whether it held in time."""
     now_ms = current_task().scheduler.now_ms
     until_ms = now_ms() + timeout_ms
     while not condition():
         if now_ms() >= until_ms:
             return False
-        sleep()
+        wait(changed, 0)
     return True
 
 

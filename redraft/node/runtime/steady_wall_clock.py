@@ -16,8 +16,6 @@ from redraft.replica.group_clock import STEP_LASTS_MS
 if TYPE_CHECKING:
     from redraft.node.startup.startup_state import NodeMetadata
 
-CHECK_MS: Final = 1000.0
-"""How often the clocks are compared."""
 DRIFT_MS: Final = 1000.0
 """A smaller difference is drift, and not saved."""
 LASTS_MS: Final = 3 * STEP_LASTS_MS
@@ -25,15 +23,22 @@ LASTS_MS: Final = 3 * STEP_LASTS_MS
 
 
 class SteadyWallClock:
-    """One node's; `tick` keeps its record."""
+    """Keeps the difference between the median wall clock and this node's monotonic clock."""
 
-    __slots__ = ("_checked_ms", "_differs_ms", "_metadata", "_offset_ms")
-
-    def __init__(self, metadata: NodeMetadata) -> None:
+    def __init__(
+        self,
+        metadata: NodeMetadata,
+        now_ms: Callable[[], float],
+        wall_ms: Callable[[], float],
+        is_ready: Callable[[], bool],
+    ) -> None:
+        """`is_ready` says whether all groups have leaders."""
+        self._now_ms = now_ms
+        self._wall_ms = wall_ms
+        self._is_ready = is_ready
         self._metadata = metadata
         self._offset_ms = metadata.wall_offset_ms
         """The wall clock minus the monotonic clock."""
-        self._checked_ms = 0.0
         self._differs_ms: float | None = None
         """Since when the clocks have differed from that."""
 
@@ -41,16 +46,14 @@ class SteadyWallClock:
         """Return the time at monotonic `now_ms`; None if the machine has just started."""
         return None if self._offset_ms is None else self._offset_ms + now_ms
 
-    def tick(self, wall_ms: float, now_ms: float, is_ready: Callable[[], bool]) -> None:
-        """Compare the clocks, given the median wall clock; `is_ready`: whether all groups have leaders."""
-        if now_ms - self._checked_ms < CHECK_MS:
-            return
-        self._checked_ms = now_ms
-        offset_ms = wall_ms - now_ms
+    def compare(self) -> None:
+        """Compare the clocks, and save a difference that has lasted."""
+        now_ms = self._now_ms()
+        offset_ms = self._wall_ms() - now_ms
         if self._offset_ms is None:
-            if is_ready():
+            if self._is_ready():
                 self._save(offset_ms)
-        elif abs(offset_ms - self._offset_ms) <= DRIFT_MS or not is_ready():
+        elif abs(offset_ms - self._offset_ms) <= DRIFT_MS or not self._is_ready():
             self._differs_ms = None
         elif self._differs_ms is None:
             self._differs_ms = now_ms

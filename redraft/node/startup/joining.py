@@ -18,6 +18,7 @@ import trio
 from redraft.base.address import Address
 from redraft.base.errors import PeerRefusedError
 from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS, PORT_MAX
+from redraft.node.runtime.questions import topology_question
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.initial_cluster import InitialCluster, JoinInfo
 from redraft.node.startup.replacement import being_removed, make_room
@@ -30,7 +31,7 @@ from redraft.node.transport.handshake import (
     RemoteRefusalError,
 )
 from redraft.node.transport.peers import Peers
-from redraft.replica.topology_applier import TopologyRequest, reason_of, topology_of
+from redraft.replica.topology_applier import reason_of, topology_of
 from redraft.topology.state import Command, Join, Refused, Remove
 
 if TYPE_CHECKING:
@@ -107,16 +108,10 @@ class JoinHandler:
         return make_room(members.topology, peer, alive, members.semantics)
 
     async def _put(self, command: Command) -> bytes:
-        answered, replies = trio.Event(), list[bytes]()
-
-        def then(reply: bytes) -> None:
-            replies.append(reply)
-            answered.set()
-
-        self._submit(TopologyRequest(command, then))
+        send, replies = trio.open_memory_channel[bytes](1)
+        self._submit(topology_question(command, send.send_nowait))
         self._wake()
-        await answered.wait()
-        return replies[0]
+        return await replies.receive()
 
 
 async def join_cluster(bootstrap: Bootstrap, peers: Peers, member: Address) -> InitialCluster:

@@ -25,13 +25,11 @@ from redraft.topology.records import GroupRecord, Topology
 log = logging.getLogger("redraft.node")
 
 SAVE_MS: Final = 1000.0
-"""Delay after which changes are saved that the node need not wait for."""
+"""How often the changes are saved that the node need not wait for."""
 
 
 class TopologyCache:
     """The saved topology, and a newer one that is still to be saved."""
-
-    __slots__ = ("_due_ms", "_hosted", "_metadata", "_node_id", "_unsaved")
 
     def __init__(self, metadata: NodeMetadata, node_id: int, hosted: Container[int]) -> None:
         """`hosted` are the groups that have a replica here, at any time."""
@@ -39,25 +37,20 @@ class TopologyCache:
         self._node_id = node_id
         self._hosted = hosted
         self._unsaved: Topology | None = None
-        self._due_ms = 0.0
 
-    def update(self, before: Topology, change: Change, topology: Topology, now_ms: float) -> None:
+    def update(self, before: Topology, change: Change, topology: Topology) -> None:
         """The node is about to use a topology instead of `before`.  Save it, unless the change can wait."""
         if self._can_wait(before, change):
-            if self._unsaved is None:
-                self._due_ms = now_ms + SAVE_MS
             self._unsaved = topology
         else:
             self._save(topology)
 
-    def tick(self, now_ms: float, *, stopping: bool = False) -> None:
-        """Save a delayed topology if it is due or the node is stopping.  A full disk delays it further."""
-        if self._unsaved is not None and (stopping or now_ms >= self._due_ms):
-            try:
-                self.save()
-            except OSError as error:
-                log.warning("the newest topology could not be saved yet: %s", error)
-                self._due_ms = now_ms + SAVE_MS
+    def try_to_save(self) -> None:
+        """Save a delayed topology now.  A full disk delays it further."""
+        try:
+            self.save()
+        except OSError as error:
+            log.warning("the newest topology could not be saved yet: %s", error)
 
     def save(self) -> None:
         """Save a delayed topology now.  Raises OSError, and keeps it for a retry."""

@@ -10,7 +10,8 @@ import random
 from collections.abc import Callable
 from functools import partial
 
-from redraft.replica.topology_applier import TopologyApplier, TopologyRequest, reason_of, topology_of
+from redraft.node.runtime.questions import topology_question
+from redraft.replica.topology_applier import TopologyApplier, reason_of, topology_of
 from redraft.simulation.world.cluster import Cluster, member_at
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
@@ -212,7 +213,9 @@ class Administration:
         topology, command = process.node.topology, pending.command
         objection = topology.objection(command)
         if objection is None:
-            process.node.requests.submit(TopologyRequest(command, partial(self._on_reply, pending, attempt)))
+            process.node.requests.submit(
+                topology_question(command, partial(self._on_reply, pending, attempt))
+            )
         elif (
             not isinstance(command, Remove)
             or command.node_id not in self._lost

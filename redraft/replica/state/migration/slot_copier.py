@@ -32,7 +32,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 READ_KEYS_MIN: Final = 16
 READ_KEYS_MAX: Final = 500
 """Keys read at once.  Those that a step does not use are read again, so fewer are read after that."""
-STEP_SLOTS_MAX: Final = 1024
+STEP_SLOTS_MAX: Final = 4096
 """Slots, which may all be empty, that one step starts."""
 AHEAD_BYTES: Final = 4 << 20
 AHEAD_SLOTS: Final = 256
