@@ -8,7 +8,7 @@ process of which machine it is.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -16,15 +16,14 @@ import msgspec
 from redraft.base.databases import name_of
 from redraft.raft.core import Role
 from redraft.raft.messages import DISK_FULL, OVER_MEMORY
-from redraft.storage.keyspace.database_counts import totals
+from redraft.replica import statistics
+from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import LOCKING, Phase
-from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.machines import by_machine
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
-    from redraft.replica.apply import Applier
     from redraft.topology.cluster_map import Group, Member
     from redraft.topology.records import NodeRecord
 
@@ -166,13 +165,9 @@ def _group_status(node: Node, group: Group, moving: set[int]) -> dict[str, Any]:
         "applied_index": applier.applied_index,
         "last_index": raft.last_index,
         "first_index": raft.log.first_index,
-        "keys": applier.keyspace.key_count,
-        "expires": applier.keyspace.volatile_count,
-        "used_bytes": applier.keyspace.used_bytes,
-        "stored_bytes": applier.keyspace.stored_bytes,
-        "expired_keys": applier.keyspace.expired_keys,
+        **statistics.status_fields(replica),
         "sessions": len(applier.sessions),
-        "locks": _locks_status(node, applier),
+        "locks": _locks_status(node, replica),
         "log_bytes": raft.log.bytes,
         **node.snapshots.status(group.group_id),
         "replicas": [
@@ -184,9 +179,9 @@ def _group_status(node: Node, group: Group, moving: set[int]) -> dict[str, Any]:
     }
 
 
-def _locks_status(node: Node, applier: Applier) -> list[dict[str, Any]]:
+def _locks_status(node: Node, replica: Replica) -> list[dict[str, Any]]:
     """The oldest transactions with locks; `keys` is null for one that has all keys of its slots."""
-    votes = applier.keyspace.transactions.votes
+    votes = replica.transactions.votes
     locking = [(name, vote) for name, vote in votes.items() if vote.phase in LOCKING]
     return [
         {
@@ -207,8 +202,6 @@ def _locks_status(node: Node, applier: Applier) -> list[dict[str, Any]]:
 def info_of(node: Node) -> dict[str, dict[str, object]]:
     """Return INFO's fields by section: sums over the replicas here, and a line per group under `raft`."""
     replicas = {group: replica for group, replica in node.replicas.items() if group != TOPOLOGY_GROUP}
-    appliers = [replica.applier for replica in replicas.values()]
-    keyspaces = [applier.keyspace for applier in appliers]
     raft: dict[str, object] = {
         "raft_node_id": node.context.node_id,
         "raft_groups": len(node.topology.cluster.groups),
@@ -239,27 +232,6 @@ def info_of(node: Node) -> dict[str, dict[str, object]]:
             "aof_last_write_status": "err" if node.health.is_full else "ok",
             **node.archiver.info(),
         },
-        "stats": {
-            "expired_keys": sum(applier.keyspace.expired_keys for applier in appliers),
-            "expired_subkeys": sum(applier.keyspace.expired_fields for applier in appliers),
-            "evicted_keys": sum(applier.evicted_keys for applier in appliers),
-            "keyspace_hits": sum(keyspace.hits for keyspace in keyspaces),
-            "keyspace_misses": sum(keyspace.misses for keyspace in keyspaces),
-        },
-        "keyspace": keyspace_fields(keyspaces),
+        **statistics.info_sections(replicas.values()),
         "raft": raft,
-    }
-
-
-def keyspace_fields(keyspaces: Iterable[Keyspace]) -> dict[str, object]:
-    """Return a field for each database that has keys."""
-    keys, expiring, hashes = Counter[int](), Counter[int](), Counter[int]()
-    for keyspace in keyspaces:
-        hashes.update(totals(keyspace.databases.with_fields, keyspace.importing))
-        for database, (count, with_deadline) in keyspace.counts_by_database.items():
-            keys[database] += count
-            expiring[database] += with_deadline
-    return {
-        f"db{each}": f"keys={keys[each]},expires={expiring[each]},avg_ttl=0,subexpiry={hashes[each]}"
-        for each in sorted(+keys)
     }

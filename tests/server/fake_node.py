@@ -29,7 +29,6 @@ from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.scheduler import Scheduler
 from redraft.node.runtime.timers import Timers
 from redraft.node.snapshots.saves import Saves
-from redraft.node.status import keyspace_fields
 from redraft.node.transport.node_messages import Published
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
@@ -37,6 +36,7 @@ from redraft.replica.replica import Replica
 from redraft.replica.request import Request, deliver, postpone_rest
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import execute_batch
+from redraft.replica.statistics import keyspace_fields
 from redraft.replica.topology_applier import decode_requests
 from redraft.replica.wait_queue import WaitQueue
 from redraft.storage.engine.hash_engine import HashEngine

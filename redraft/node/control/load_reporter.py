@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.node.balancer.slot_choice import median_slot
-from redraft.storage.keyspace.keyspace import KEY_BYTES
+from redraft.replica import statistics
 from redraft.topology.slots import SlotRanges
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -142,13 +142,15 @@ class LoadReporter:
         replica, reads = self._replicas[group], round(load.reads_per_s, 1)
         if not replica.can_propose:
             return GroupReport(group, 0, reads=reads) if reads else None
-        keyspace, configuration = replica.applier.keyspace, replica.raft.configuration
+        configuration = replica.raft.configuration
         # Release 0.2 reports only the unwritten bytes of a group on disk, and sizes are compared.
-        size = keyspace.stored_bytes if self._context.semantics >= RELEASE_0_3 else keyspace.used_bytes
+        size = (
+            replica.stored_bytes if self._context.semantics >= RELEASE_0_3 else statistics.used_bytes(replica)
+        )
         return GroupReport(
             group,
             replica.raft.term,
-            keyspace.key_count,
+            replica.key_count,
             size,
             round(load.writes_per_s, 1),
             reads,
@@ -159,18 +161,13 @@ class LoadReporter:
 
     def _median(self, replica: Replica, now_ms: float) -> tuple[int, float]:
         """Slots are weighed by their bytes if known, else by their keys: 5 ms for all of a cluster."""
-        group, keyspace = replica.group, replica.applier.keyspace
-        if not keyspace.key_count:
+        group = replica.group
+        if not replica.key_count:
             return 0, 0.0
         known = self._medians.get(group.group_id)
         if known is None or known.slots != group.slots or now_ms - known.measured_ms >= MEDIAN_MS:
             slots = [slot for first, last in group.slots for slot in range(first, last + 1)]
-            sizes = list(map(keyspace.engine.slot_size, slots))
-            if (weights := keyspace.weights).known:
-                sizes = [
-                    keys * KEY_BYTES + weights.of((slot,))[1] for slot, keys in zip(slots, sizes, strict=True)
-                ]
-            slot, share = median_slot(slots, sizes)
+            slot, share = median_slot(slots, statistics.slot_sizes(replica, slots))
             known = self._medians[group.group_id] = _Median(group.slots, now_ms, slot, round(share, 4))
         return known.slot, known.upper_share
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
 from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, STOPPING
+from redraft.replica import statistics
 from redraft.replica.request_batch import uses_reserve
-from redraft.replica.state.eviction import has_evictable_keys
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -41,7 +41,7 @@ class Health:
         self._context = context
         self._replicas = replicas
         self._stored_bytes = context.awake.total(attrgetter("stored_bytes"))
-        self._used_bytes = context.awake.total(attrgetter("applier.keyspace.used_bytes"))
+        self._used_bytes = context.awake.total(statistics.used_bytes)
         self._disk_full = False
         self._log = node_log
         self._rejected_bytes = 0
@@ -102,10 +102,7 @@ class Health:
         config, limit = self._context.config, self._context.share.maxmemory
         if excess <= limit * LARGE_EXCESS or not config.maxmemory_policy.startswith("volatile"):
             return False
-        keyspaces = (replica.applier.keyspace for replica in self._replicas.values())
-        return excess > sum(
-            each.stored_bytes * each.volatile_count // max(1, each.key_count) for each in keyspaces
-        )
+        return excess > sum(map(statistics.volatile_bytes, self._replicas.values()))
 
     def measure_lag(self) -> None:
         """See whether the replicas apply what is committed; after a start that may take long."""
@@ -126,9 +123,7 @@ class Health:
         return {
             group: replica.stored_bytes
             for group, replica in self._replicas.items()
-            if self._context.evicts
-            and group != TOPOLOGY_GROUP
-            and has_evictable_keys(replica.applier.keyspace, policy)
+            if self._context.evicts and group != TOPOLOGY_GROUP and statistics.can_evict(replica, policy)
         }
 
     @property

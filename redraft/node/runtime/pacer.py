@@ -169,8 +169,8 @@ class Pacer:
         counts = self._counts
         has_clients, grown = False, 0
         for group, replica in replicas.items():
-            applier = replica.applier
-            commands = applier.reads + (0 if applier.keyspace.importing else applier.writes)
+            applier, is_importing = replica.applier, replica.ownership and replica.ownership.incoming
+            commands = applier.reads + (0 if is_importing else applier.writes)
             size = replica.raft.log.bytes
             before, counts[group] = counts.get(group), (commands, size)
             if before is not None and group != TOPOLOGY_GROUP:

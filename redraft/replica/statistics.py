@@ -1,0 +1,79 @@
+"""The sizes and counts of a replica's keys, for status reports and for decisions on memory and balance."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+
+from redraft.replica.replica import Replica
+from redraft.replica.state.eviction import has_evictable_keys
+from redraft.storage.keyspace.database_counts import totals
+from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
+
+
+def used_bytes(replica: Replica) -> int:
+    """Return the memory that the keys take, without caches."""
+    return replica.applier.keyspace.used_bytes
+
+
+def volatile_bytes(replica: Replica) -> int:
+    """Return the size of the keys with an expiry time, assuming that they are of average size."""
+    keyspace = replica.applier.keyspace
+    return keyspace.stored_bytes * keyspace.volatile_count // max(1, keyspace.key_count)
+
+
+def can_evict(replica: Replica, policy: str) -> bool:
+    """Whether there are keys that a policy may evict."""
+    return has_evictable_keys(replica.applier.keyspace, policy)
+
+
+def slot_sizes(replica: Replica, slots: Sequence[int]) -> list[int]:
+    """Return the bytes of each slot, or the number of its keys while the bytes are not known."""
+    keyspace = replica.applier.keyspace
+    counts = list(map(keyspace.engine.slot_size, slots))
+    if not keyspace.weights.known:
+        return counts
+    return [
+        keys * KEY_BYTES + keyspace.weights.of((slot,))[1] for slot, keys in zip(slots, counts, strict=True)
+    ]
+
+
+def status_fields(replica: Replica) -> dict[str, int]:
+    """Return what REDRAFT STATUS shows of a group's keys."""
+    keyspace = replica.applier.keyspace
+    return {
+        "keys": keyspace.key_count,
+        "expires": keyspace.volatile_count,
+        "used_bytes": keyspace.used_bytes,
+        "stored_bytes": keyspace.stored_bytes,
+        "expired_keys": keyspace.expired_keys,
+    }
+
+
+def info_sections(replicas: Collection[Replica]) -> dict[str, dict[str, object]]:
+    """Return what INFO shows of the keys of some replicas."""
+    keyspaces = [replica.applier.keyspace for replica in replicas]
+    return {
+        "stats": {
+            "expired_keys": sum(keyspace.expired_keys for keyspace in keyspaces),
+            "expired_subkeys": sum(keyspace.expired_fields for keyspace in keyspaces),
+            "evicted_keys": sum(replica.applier.evicted_keys for replica in replicas),
+            "keyspace_hits": sum(keyspace.hits for keyspace in keyspaces),
+            "keyspace_misses": sum(keyspace.misses for keyspace in keyspaces),
+        },
+        "keyspace": keyspace_fields(keyspaces),
+    }
+
+
+def keyspace_fields(keyspaces: Iterable[Keyspace]) -> dict[str, object]:
+    """Return a field for each database that has keys."""
+    keys, expiring, hashes = Counter[int](), Counter[int](), Counter[int]()
+    for keyspace in keyspaces:
+        hashes.update(totals(keyspace.databases.with_fields, keyspace.importing))
+        for database, (count, with_deadline) in keyspace.counts_by_database.items():
+            keys[database] += count
+            expiring[database] += with_deadline
+    return {
+        f"db{each}": f"keys={keys[each]},expires={expiring[each]},avg_ttl=0,subexpiry={hashes[each]}"
+        for each in sorted(+keys)
+    }
