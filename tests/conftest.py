@@ -122,6 +122,8 @@ def pytest_make_collect_report(
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark live tests, and keep tests that share fixtures in one worker; xdist reads the marks next."""
+    if PURE_REASON and "fast_path" in item.nodeid:
+        item.add_marker(pytest.mark.skip(reason="the fast path needs the C extension"))
     if item.path.parent in LIVE:
         item.add_marker("live")
     fixtures = getattr(item, "fixturenames", ())

@@ -111,7 +111,7 @@ static bool matches_any(PyObject *patterns, slice key) {
     return matches;
 }
 
-/* `Permit` in redraft/accel/pipeline_plan.py has the rule.  False after an exception too. */
+/* `Permit` in tests/accel/pipeline_model.py has the rule.  False after an exception too. */
 static bool is_permitted(const overlay *o, PyObject *id, const request *r) {
     if (o->permits == Py_None) return true;
     PyObject *alternatives = PyTuple_GetItem(o->permits, PyLong_AsSsize_t(id));

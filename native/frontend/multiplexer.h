@@ -2,7 +2,7 @@
  * The multiplexer: reads the commands of many clients, joins them into a bundle for each group, and sends the replies.
  *
  * module.c has the Python type and the clients, receive.c the way in, plan.c divides a pipeline, reply.c is the way
- * out.  Sockets never block, so the interpreter's lock is kept.  redraft/accel/pymultiplexer.py is the specification,
+ * out.  Sockets never block, so the interpreter's lock is kept.  tests/accel/multiplexer_model.py is the specification,
  * and documents the methods.  Functions that return -1 or NULL have set an exception.
  */
 #ifndef REDRAFT_MULTIPLEXER_H

@@ -1,5 +1,5 @@
 /*
- * Divides a client's pipeline into steps.  redraft/accel/pipeline_plan.py is the specification.
+ * Divides a client's pipeline into steps.  tests/accel/pipeline_model.py is the specification.
  *
  * The scanner has checked the requests.  Functions return 1 if a command is taken, and 0 if the pipeline is left to
  * Python.

@@ -2,7 +2,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import Any
 
 from redraft.accel.key_indexes import PythonKeyIndexes
-from redraft.accel.pipeline_plan import Permit
+from redraft.accel.multiplexer import Permit
 
 KeyIndexes = PythonKeyIndexes
 

@@ -19,7 +19,6 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from redraft.base.databases import has_prefix
-from redraft.base.resp import encode_request
 
 KIND_SLOW, KIND_READ, KIND_WRITE = 0, 1, 2
 """How a command can be routed: on the slow path; to its keys' group as a read; or as a write."""
@@ -338,11 +337,3 @@ def words_and_keys(data: bytes) -> Iterator[tuple[int, list[bytes], range]]:
         words = [data[begin:end] for begin, end in islice(bounds, argc)]
         command, _kind, keys = _keys(words[0], argc)
         yield command, words, keys
-
-
-def add_prefix(data: bytes, prefix: bytes) -> bytes:
-    """Return plain commands with the prefix of a database before each key."""
-    return b"".join(
-        encode_request([prefix + word if at in keys else word for at, word in enumerate(words)])
-        for _command, words, keys in words_and_keys(data)
-    )

@@ -47,7 +47,7 @@ from redraft.transactions.workspace_usage import WorkspaceUsage
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from redraft.accel.pipeline_plan import Permit
+    from redraft.accel.multiplexer import Permit
     from redraft.commands.command import Command
     from redraft.commands.splitmix import SplitMix64
     from redraft.node.node_api import NodeApi

@@ -1,4 +1,4 @@
-"""The multiplexer in C does what its Python twin does."""
+"""The multiplexer in C does what its model does."""
 
 from __future__ import annotations
 
@@ -10,20 +10,23 @@ from select import EPOLLIN, EPOLLOUT, EPOLLRDHUP
 
 import pytest
 
-from redraft.accel import multiplexer, pymultiplexer
-from redraft.accel.pipeline_plan import ANSWERED, Profile, Watch
-from redraft.accel.pymultiplexer import MEMBER, Bundled, Multiplexer
+from redraft.accel import multiplexer
+from redraft.accel.multiplexer import ANSWERED, MEMBER, Bundled, Multiplexer, Profile, Watch
+from redraft.accel.native import NATIVE
 from redraft.accel.scan import SLOTS, configure
 from redraft.base.databases import prefix_of
 from redraft.base.resp import encode_request
 from redraft.commands.table.all_commands import COMMANDS, scan_table
 from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES
+from tests.accel import multiplexer_model
+
+pytestmark = pytest.mark.skipif(NATIVE is None, reason="needs the C extension")
 
 GROUPS = array("H", [(1, 2, 0xFFFE)[slot % 3] if slot % 29 else 0 for slot in range(SLOTS)])
 ONE_GROUP = array("H", [1]) * SLOTS
 CLIENTS = 6
 BOTH = pytest.mark.parametrize(
-    "kind", [multiplexer.Multiplexer, pymultiplexer.Multiplexer], ids=["chosen", "python"]
+    "kind", [multiplexer.Multiplexer, multiplexer_model.Multiplexer], ids=["c", "model"]
 )
 
 
@@ -143,7 +146,7 @@ def test_multiplexer_equals_its_twin(seed: int) -> None:
             stack.enter_context(ours).setblocking(False)
             stack.enter_context(theirs).setblocking(False)
             ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
-        expected = transcript(pymultiplexer.Multiplexer, seed, pairs)
+        expected = transcript(multiplexer_model.Multiplexer, seed, pairs)
         for found, wanted in zip(transcript(multiplexer.Multiplexer, seed, pairs), expected, strict=True):
             assert found == wanted
 

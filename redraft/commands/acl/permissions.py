@@ -15,7 +15,7 @@ from functools import cache, cached_property
 from typing import Final, NamedTuple
 
 from redraft.accel.glob import compile_pattern
-from redraft.accel.pipeline_plan import Permit
+from redraft.accel.multiplexer import Permit
 from redraft.base.resp import CommandError
 from redraft.commands.acl.categories import commands_of
 from redraft.commands.acl.rules import hash_password

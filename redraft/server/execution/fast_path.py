@@ -21,8 +21,7 @@ from functools import partial
 from itertools import accumulate, islice
 from typing import cast
 
-from redraft.accel.multiplexer import MEMBER, Bundled, Events, Multiplexer
-from redraft.accel.pipeline_plan import ANSWERED, SCRIPTS, Role
+from redraft.accel.multiplexer import ANSWERED, MEMBER, SCRIPTS, Bundled, Events, Multiplexer, Role
 from redraft.base.limits import (
     BUNDLE_BYTES,
     CLIENT_READ_BYTES,

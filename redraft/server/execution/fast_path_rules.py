@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from redraft.accel.pipeline_plan import Profile, Role, Watch
+from redraft.accel.multiplexer import Profile, Role, Watch
 from redraft.base.databases import prefix_of
 from redraft.base.limits import CLIENT_READ_BYTES
 from redraft.commands.command import Command, CommandKind

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from redraft.accel.pipeline_plan import Role
+from redraft.accel.multiplexer import Role
 from redraft.accel.words import split_request
 from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError, error

@@ -16,7 +16,7 @@ from redraft.transactions.outcomes import Outcome
 from redraft.transactions.scripting.programs import NO_WRITES
 
 if TYPE_CHECKING:
-    from redraft.accel.pipeline_plan import Permit
+    from redraft.accel.multiplexer import Permit
     from redraft.server.protocol.selected_database import Databases
     from redraft.transactions.scripting.programs import Program
     from redraft.transactions.transaction import WatchedKey

@@ -1,88 +1,19 @@
-"""Divides a client's pipeline for the multiplexer: the specification of `native/frontend/plan.c`.
-
-    a command with the keys of one group    a request for that group
-    MULTI ... EXEC with those of one group  one request (`redraft.commands.transaction`)
-    MULTI without its EXEC                  answered at once, and kept until the rest comes
-    WATCH with the keys of one group        a request for that group; the commands after it wait for its reply
-    a local command, such as PING           a request for the node
-    a local command that must wait          executed *afterwards*: when the group has replied
-    a script that comes alone               a request for the node, as it was sent
-
-The caller's tables say which command is what, and what the client may do.
-
-Always true: a pipeline is planned as a whole, up to a WATCH, or not at all; one that would get an error from
-the node is not planned.  Commands wait for afterwards only at the end of a pipeline for one group.
-"""
+"""A model of how the multiplexer plans a pipeline (`native/frontend/plan.c`)."""
 
 from __future__ import annotations
 
-from array import array
-from collections.abc import Callable, Sequence
-from enum import IntEnum
-from typing import Final, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 from msgspec import Struct, field
 
 from redraft.accel.glob import matches
-from redraft.accel.pyscan import KIND_SLOW, KIND_WRITE, Scanner, accepts, add_prefix, words_and_keys
+from redraft.accel.multiplexer import ANSWERED, LOCAL, SCRIPTS, Profile, Role, Watch
+from redraft.accel.pyscan import KIND_SLOW, KIND_WRITE, Scanner, accepts, words_and_keys
 from redraft.base.databases import has_prefix
-
-SCRIPTS: Final = 0
-LOCAL: Final = 1 << 16
-ANSWERED: Final = LOCAL + 1
-"""In place of a group: the node runs the script; it executes the command; the reply is known already."""
+from redraft.base.resp import encode_request
 
 _OK, _QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
-
-
-class Role(IntEnum):
-    """What a command is to the multiplexer."""
-
-    OTHER = 0
-    """Left to the caller."""
-    PLAIN = 1
-    """Taken if a scan finds its group."""
-    CONTAINER = 2
-    """The same, but not in a transaction, and not at the end of a pipeline."""
-    SCRIPT = 3
-    """Taken if it comes alone, whatever its arguments and its user."""
-    EARLY = 4
-    """A local command that need not wait for the commands before it."""
-    LATE = 5
-    """A local command that must."""
-    MULTI = 6
-    EXEC = 7
-    WATCH = 8
-    """Taken if it comes first."""
-
-
-Permit = tuple[tuple[bytes, ...] | None, ...]
-"""Alternatives, of which one must allow a command: None always does, and patterns do if each key matches one
-of them.  For a local command the first argument has to match."""
-
-
-class Watch(NamedTuple):
-    """Watched keys, as the last words of an EXEC for their group."""
-
-    group: int = 0
-    """0: no transaction is taken, if there are words."""
-    words: int = 0
-    data: bytes = b""
-
-
-class Profile(NamedTuple):
-    """What a client has set up."""
-
-    proto: int
-    groups: array[int]
-    """A scanner's, like `one_slot`; they may change."""
-    one_slot: bool = False
-    reads_only: bool = False
-    prefix: bytes = b""
-    """That of its database."""
-    permits: Sequence[Permit] | None = None
-    """A tuple with one for each command; None: it may do everything."""
-    watch: Watch = Watch()
 
 
 class Step(NamedTuple):
@@ -235,3 +166,11 @@ class Planner:
         head = b"*%d\r\n" % (len(words) + watch.words)
         data = head + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words) + watch.data
         return self._for_group(Step(transaction.group, data, transaction.write, is_transaction=True))
+
+
+def add_prefix(data: bytes, prefix: bytes) -> bytes:
+    """Return plain commands with the prefix of a database before each key."""
+    return b"".join(
+        encode_request([prefix + word if at in keys else word for at, word in enumerate(words)])
+        for _command, words, keys in words_and_keys(data)
+    )

@@ -1,61 +1,29 @@
-"""The multiplexer in Python: the specification of `native/frontend/`.
-
-It serves the client sockets that are attached to it, for as long as they send commands that it can plan
-(`redraft.accel.pipeline_plan`).  It reads the ready sockets, joins their requests into one *bundle* for each
-group, and later sends each client its replies.  It handles no other case and no error: it reports the socket,
-and `detach` returns all that it knows of the client.
-
-Always true: a client has at most one pipeline in flight, and is not read meanwhile; its requests for one
-group follow each other in one bundle, in the order sent; its replies are sent together, in the order of its
-commands.
-"""
+"""A model of the multiplexer (`redraft.accel.multiplexer`), to compare `native/frontend/` with."""
 
 from __future__ import annotations
 
 import os
-import struct
 from collections.abc import Callable
 from select import EPOLLIN, EPOLLOUT
-from typing import Final, Protocol
 
 from msgspec import Struct, field
 
-from redraft.accel.pipeline_plan import ANSWERED, LOCAL, Plan, Planner, Profile, Watch
+from redraft.accel.multiplexer import (
+    ANSWERED,
+    LOCAL,
+    MEMBER,
+    Afterwards,
+    Bundled,
+    Detached,
+    Events,
+    Profile,
+    Received,
+    Replied,
+    Stream,
+    Watch,
+)
 from redraft.accel.pyscan import OK, CommandSpec, Scanner
-
-MEMBER: Final = struct.Struct("=4q")
-"""One client's share of a bundle: its number, its descriptor, how many requests, and their bytes."""
-
-Events = list[tuple[int, int]]
-"""(descriptor, mask), as epoll reports them."""
-Afterwards = tuple[int, int, bytes]
-"""The position of a member, and its plan's `afterwards_role` and `afterwards`."""
-Bundled = tuple[int, bytes, int, int, bool, bytes, bool, list[Afterwards]]
-"""Group, requests, their number, protocol, whether they go through the log, a MEMBER for each client, whether
-there is a transaction, and the local commands that wait for the replies."""
-Received = tuple[Events, int, int, bytes, list[Bundled], list[int]]
-"""The events that are left to the caller; the bytes taken; how many clients have added to the bundles of
-`take`; a MEMBER for each client that needs only a `reply` for ANSWERED; the bundles for LOCAL; and the
-numbers of the clients whose watch has ended."""
-Replied = tuple[int, int, list[tuple[int, bytes | None]], list[int]]
-"""How many clients have all their replies, and the bytes sent.  Then the members that are left to the caller,
-by position: with the bytes that the socket did not take; or with None if the replies were not taken, as they
-are too large or the client is detached.  Last the descriptors that have more to read, and need an event."""
-Detached = tuple[int, float, list[tuple[int, bytes | None]], bytes, bytes, bytes, bool]
-"""The id of a client's last command (-1: none) and its time; for each step in flight its group and its reply,
-if that has come; an unfinished transaction; what follows that, or a WATCH; the bytes after that, which were
-read for an event that is left to the caller; and whether the socket may have more, for which no event will
-come."""
-
-
-class Stream(Protocol):
-    """Stands between the multiplexer and a socket, as TLS does; it behaves like a non-blocking socket."""
-
-    def recv(self, size: int, /) -> bytes:
-        """Return less than `size` bytes only if more comes with an event."""
-
-    def send(self, data: bytes, /) -> int:
-        """Return how many bytes are sent."""
+from tests.accel.pipeline_model import Plan, Planner
 
 
 class _Client(Struct):
