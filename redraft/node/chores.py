@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from redraft.node.blocking.reservations import RESTATE_MS
 from redraft.node.runtime.periodic import EVERY_TICK, Periodic
 from redraft.node.startup.topology_cache import SAVE_MS
 
@@ -39,7 +40,11 @@ def chores_of(node: Node) -> Periodic:
         (EVERY_TICK, lambda: node.weigher.tick(now_ms())),
         (EVERY_TICK, lambda: node.memory.tick(now_ms())),
         # Blocked clients
-        (EVERY_TICK, node.blocked_keys.tick),
+        (EVERY_TICK, node.blocked_keys.reservations.expire_holds),
+        (EVERY_TICK, node.blocked_keys.follow_leaders),
+        (RESTATE_MS, node.blocked_keys.restate),
+        (RESTATE_MS, node.blocked_keys.forget_silent_nodes),
+        (EVERY_TICK, node.blocked_keys.sweep),
         # Keys and messages
         (OFTEN_MS, node.key_usage.resize),
         (EVERY_TICK, lambda: node.key_usage.tick(now_ms())),

@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from redraft.accel.scan import key_slot
 from redraft.base.entry_settings import EntrySettings
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK
 from redraft.commands import semantics
@@ -204,6 +205,10 @@ class Replica:
     def ownership(self) -> SlotOwnership | None:
         """The group's slots and migrations; None if no slot has ever moved."""
         return self.applier.keyspace.ownership
+
+    def stores(self, key: bytes) -> bool:
+        """Whether the applied state has a key, even an expired one."""
+        return self.applier.keyspace.engine.get(key_slot(key), key) is not None
 
     def keep_history(self, migration: MigrationRecord | None) -> None:
         """Remember the writes to the slots of a migration from now on, or those of none."""

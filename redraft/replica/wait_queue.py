@@ -29,6 +29,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from math import inf
 from typing import Final
 
+from msgspec import Struct
+
 from redraft.accel.scan import key_slot
 from redraft.base.databases import name_of
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
@@ -39,9 +41,9 @@ from redraft.replica.state.request_slots import keys_in_batch, pushed_keys
 from redraft.storage.keyspace.keyspace import NO_SLOTS, Keyspace
 
 WOKEN_MS_MAX: Final = 1000.0
-"""A woken request of which nothing is heard for so long is forgotten, and the next one is woken."""
+"""A woken request of which nothing is heard within this time is forgotten, and the next one is woken."""
 SWEPT_KEYS_MAX: Final = 256
-"""In one `sweep`."""
+"""The number of keys that one `sweep` checks."""
 
 Ticket = tuple[int, int]
 """(node, the request's ticket there)"""
@@ -72,23 +74,21 @@ class _ConditionQueue:
         """Those of the waiting requests that have the option CLAIM, the shortest first."""
 
 
-class Waiter:
+class Waiter(Struct):
     """A blocked request at the leader."""
 
-    __slots__ = ("command", "has_claim", "is_ahead", "locked_ms", "since_ms", "ticket", "woken_for")
-
-    def __init__(self, ticket: Ticket, command: BlockingCommand, since_ms: float) -> None:
-        self.ticket = ticket
-        self.command = command
-        self.since_ms = since_ms
-        self.has_claim = self.is_ahead = False
-        self.locked_ms = inf
-        """Since when only a lock keeps it from being woken."""
-        self.woken_for: WaitCondition | None = None
+    ticket: Ticket
+    command: BlockingCommand
+    since_ms: float
+    has_claim: bool = False
+    is_ahead: bool = False
+    locked_ms: float = inf
+    """Since when only a lock keeps it from being woken."""
+    woken_for: WaitCondition | None = None
 
 
 class WaitQueue:
-    """One group's; its length is the number of requests in it, woken ones included."""
+    """The blocked requests of one group.  Its length includes the woken ones."""
 
     __slots__ = (
         "_active", "_by_name", "_by_node", "_by_slot", "_foreign", "_group_ms", "_idle_due_ms", "_node_id",
@@ -191,12 +191,19 @@ class WaitQueue:
             waiters[ticket].has_claim for ticket in queue.woken
         )
 
+    def reserves_in_vain(self, applier: Applier) -> bool:
+        """Whether the last entry reserves an element that nobody claims, which holds up reads."""
+        reserved = applier.keyspace.reserved
+        return reserved is not None and any(
+            not self.is_claimed(each) and reserved.is_met(each) for each in reserved.conditions
+        )
+
     # ---- waking ----
 
     def wake_ahead(self, batches: Iterable[bytes], requests: Iterable[bytes], keyspace: Keyspace) -> None:
         """These request batches and requests are about to become an entry: wake an own pop for each push.
 
-        Only the first of a queue is, and only while no request of another node is woken for it: the push may
+        Wake only the oldest request of a queue, and only if none of another node is awake.  The push may
         fail, and leave just that one's element.  A move to another group would gain nothing.
         """
         if self._wake_own is None or not self._by_node.get(self._node_id):
@@ -319,7 +326,7 @@ class WaitQueue:
             for condition in waiter.command.conditions
         )
 
-    def sweep(self, keyspace: Keyspace) -> None:
+    def sweep(self, applier: Applier) -> None:
         """Once in a tick: forget requests that were woken long ago, and look for changes of some keys."""
         before_ms = self._now_ms() - WOKEN_MS_MAX
         for ticket in [each for queue in self._active for each, at in queue.woken.items() if at < before_ms]:
@@ -331,7 +338,9 @@ class WaitQueue:
                 self._active[queue] = None
         self._unswept = self._unswept or list(self._queues.values())
         for queue in self._unswept[-SWEPT_KEYS_MAX:]:
-            if queue.waiting and keyspace.has_changed(queue.slot, queue.condition.key, queue.checked_index):
+            if queue.waiting and applier.keyspace.has_changed(
+                queue.slot, queue.condition.key, queue.checked_index
+            ):
                 self._active[queue] = None
         del self._unswept[-SWEPT_KEYS_MAX:]
 

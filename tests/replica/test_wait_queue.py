@@ -248,7 +248,7 @@ def test_woken_request_that_stays_silent_makes_room_for_the_next() -> None:
     state.do("RPUSH a x")
     assert state.woken() == [(1, 1)]
     for state.now_ms, expected in ((WOKEN_MS_MAX, []), (WOKEN_MS_MAX + 1, [(2, 1)])):
-        queue.sweep(state.applier.keyspace)
+        queue.sweep(state.applier)
         assert state.woken() == expected
 
 
@@ -278,5 +278,5 @@ def test_sweep_finds_changes_that_name_no_key() -> None:
     state.woken()
     state.do("FLUSHALL")
     for expected in ([], [(1, 0)]):
-        queue.sweep(state.applier.keyspace)
+        queue.sweep(state.applier)
         assert state.woken() == expected

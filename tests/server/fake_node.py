@@ -118,7 +118,7 @@ class FakeBlockedKeys:
         applier = Applier(self._node.contexts[group].keyspace, None)  # type: ignore[arg-type]
         applier.applied_index = applier.keyspace.index
         applier.keyspace.foreign = self._node.foreign(group) or frozenset()
-        self._lists[group].sweep(applier.keyspace)
+        self._lists[group].sweep(applier)
         woken = self._lists[group].take_woken(applier)
         for waiter in woken:
             place = self._places[waiter.ticket[1]]
@@ -147,6 +147,7 @@ class FakeReplica:
     """What transactions ask of a replica."""
 
     transactions = Replica.transactions
+    stores = Replica.stores
 
     can_propose = True
     is_current = False

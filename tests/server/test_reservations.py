@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 
 import pytest
@@ -29,6 +30,11 @@ from tests.server.served_cluster import ServedCluster
 def site():
     with ServedCluster() as started:
         yield started
+
+
+def never_sent(_blocked):
+    while True:
+        yield math.inf
 
 
 def pipeline(client, *lines):
@@ -200,7 +206,7 @@ def test_only_a_push_to_the_other_end_passes_a_woken_client(site, clients, monke
     post(waiter, "BLPOP b 0")
     site.run(40)
     with monkeypatch.context() as patch:
-        patch.setattr(BlockedClient, "_next_step", lambda _client: None)
+        patch.setattr(BlockedClient, "_try", never_sent)
         assert [pusher.call("RPUSH", "b", each) for each in (1, 2)] == [1, 2]
         other.post("LPUSH", "b", 0)
         site.run(40)
@@ -312,7 +318,7 @@ def test_a_command_that_is_refused_again_holds_the_producers(site, clients, monk
     post(waiter, "BLPOP b 0")
     site.run(40)
     with monkeypatch.context() as patch:
-        patch.setattr(BlockedClient, "_next_step", lambda _client: None)
+        patch.setattr(BlockedClient, "_try", never_sent)
         post(other, "RPUSH b 1|LLEN b")
         site.run(60)
         pusher.post("RPUSH", "b", 2)
@@ -406,7 +412,7 @@ def test_a_stopping_node_gives_nothing_to_a_client_between_two_tries():
         post(waiter, "BLPOP b 0")
         site.run(40)
         (blocked,) = front.blocked_clients._by_number.values()
-        blocked.tried(REFUSED)
+        blocked._refused(REFUSED)
         blocked.time_out()
         front.blocked_clients.stop_popping(front.node.now_ms())
         site.run(40)
@@ -417,13 +423,13 @@ def test_a_stopping_node_gives_nothing_to_a_client_between_two_tries():
 def test_clients_that_block_within_a_millisecond_are_served_in_order(site, monkeypatch, node):
     """Time passes while they are registered, so the times that they have waited are rounded differently."""
     first, second, pusher = (site.client(node) for _ in range(3))
-    wait = BlockedClient.wait
+    wait = BlockedClient._register
 
     def wait_later(blocked):
         site.cluster.now += 0.6
-        wait(blocked)
+        return wait(blocked)
 
-    monkeypatch.setattr(BlockedClient, "wait", wait_later)
+    monkeypatch.setattr(BlockedClient, "_register", wait_later)
     for client in (first, second):
         client.sock.sendall(request("BLPOP", "order", "0"))
     site.run(40)

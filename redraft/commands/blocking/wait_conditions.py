@@ -56,7 +56,17 @@ class WaitCondition(NamedTuple):
 class BlockingCommand:
     """The words of a valid blocking request, and what follows from them."""
 
-    __slots__ = ("blocks", "claim_idle_ms", "conditions", "destination", "keys", "slots", "words", "written")
+    __slots__ = (
+        "blocks",
+        "claim_idle_ms",
+        "conditions",
+        "destination",
+        "keys",
+        "reads_streams",
+        "slots",
+        "words",
+        "written",
+    )
 
     def __init__(self, words: list[bytes]) -> None:
         """Raises CommandError for an invalid stream ID."""
@@ -67,6 +77,7 @@ class BlockingCommand:
         self.destination: bytes | None = None
         self.claim_idle_ms: int | None = None
         """Of XREADGROUP's CLAIM.  It is in no condition: only new entries are reserved."""
+        self.reads_streams = blocks.timeout_at is None
         if blocks.timeout_at is None:
             request = parse_read(words, 0)
             self.claim_idle_ms = request.claim_idle_ms
@@ -102,11 +113,6 @@ class BlockingCommand:
         """The keys that it may change."""
         if row.kind is CommandKind.WRITE:
             self.written = keys if self.destination is None or blocks.moves else [*keys, self.destination]
-
-    @property
-    def reads_streams(self) -> bool:
-        """Whether it is an XREAD or XREADGROUP."""
-        return self.blocks.timeout_at is None
 
     def with_keys(self, numbers: Sequence[int]) -> BlockingCommand:
         """Return a request with only some of the keys, of which the first has the number 0."""

@@ -21,16 +21,17 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from redraft.accel.scan import key_slot
+from msgspec import Struct
+
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.node.blocking.reservations import RESTATE_MS, Reservations
+from redraft.node.runtime.questions import send
 from redraft.node.transport.keyspace_messages import Reserved, Waiting
 from redraft.node.transport.node_messages import CancelWait, Wait, Wake
-from redraft.replica.request import Request
 from redraft.replica.wait_queue import Ticket, Waiter, WaitQueue
 
 if TYPE_CHECKING:
@@ -45,50 +46,31 @@ JUST_NOW: Final = inf
 """The start of a wait that begins with the call.  The leader queues such requests as they arrive: times in
 whole milliseconds, on a link with delays, could put one before an earlier one."""
 SILENT_MS_MAX: Final = 10 * RESTATE_MS
-"""A leader forgets the requests of a node that has not named them for so long."""
+"""A leader forgets the requests of a node that has not named them within this time."""
 
 _M = TypeVar("_M")
 Wakeup = Callable[["BlockedRequest"], None]
 
 
-class BlockedRequest:
+class BlockedRequest(Struct):
     """A request that waits at one group; `wake` is called when there may be something for it.
 
     `woken` says that it was, and that it has not waited again since.  Then `is_reserved` says whether an
     element is kept for it, and `is_ahead` whether that element was only about to be pushed.
     """
 
-    __slots__ = ("command", "group", "is_ahead", "is_reserved", "since_ms", "ticket", "wake", "woken")
-
-    def __init__(
-        self, ticket: int, group: int, command: BlockingCommand, since_ms: float, wake: Wakeup
-    ) -> None:
-        self.ticket = ticket
-        self.group = group
-        self.command = command
-        self.since_ms = since_ms
-        self.wake = wake
-        self.woken = self.is_reserved = self.is_ahead = False
-
-
-class _Release(Request):
-    """Does nothing: its entry tells the replicas that keys are not reserved any more."""
-
-    __slots__ = ()
-    reroutes = False
-
-    def complete(self, replies: list[bytes]) -> None:
-        """Nobody waits for it."""
+    ticket: int
+    group: int
+    command: BlockingCommand
+    since_ms: float
+    wake: Wakeup
+    woken: bool = False
+    is_reserved: bool = False
+    is_ahead: bool = False
 
 
 class BlockedKeys:
     """Registers this node's blocked clients, and wakes those of the groups that it leads."""
-
-    __slots__ = (
-        "_by_group", "_context", "_ended", "_gateways", "_group_clock_ms", "_heard_ms", "_last_ticket",
-        "_links", "_replicas", "_restate_ms", "_routes", "_written_slots", "due", "reservations",
-        "wait_queues",
-    )  # fmt: skip
 
     def __init__(
         self,
@@ -108,9 +90,6 @@ class BlockedKeys:
         self._by_group: dict[int, dict[int, BlockedRequest]] = {}
         self._routes: dict[int, Route | None] = {}
         """By group, where its blocked requests were sent to."""
-        self._written_slots: dict[int, int] = {}
-        """By slot, how many of the keys that this node's requests may write are in it."""
-        self._restate_ms = 0.0
         self.wait_queues: dict[int, WaitQueue] = {}
         """Of the groups that this node leads, where requests wait."""
         self.due: dict[int, None] = {}
@@ -130,10 +109,7 @@ class BlockedKeys:
         now_ms = self._context.now_ms()
         self._last_ticket += 1
         blocked = BlockedRequest(self._last_ticket, group, command, min(since_ms, now_ms), wake)
-        slots = list(map(key_slot, command.written))
-        for slot in slots:
-            self._written_slots[slot] = self._written_slots.get(slot, 0) + 1
-        self.reservations.announce(slots)
+        self.reservations.announce(command.written)
         self._by_group.setdefault(group, {})[blocked.ticket] = blocked
         self._send_waits(group, (blocked,), now_ms)
         return blocked
@@ -146,9 +122,6 @@ class BlockedKeys:
 
     def cancel(self, blocked: BlockedRequest) -> None:
         """The request does not wait any more."""
-        for slot in map(key_slot, blocked.command.written):
-            if others := self._written_slots.pop(slot) - 1:
-                self._written_slots[slot] = others
         group, route = blocked.group, self._routes[blocked.group]
         del self._by_group[group][blocked.ticket]
         if not self._by_group[group]:
@@ -174,8 +147,15 @@ class BlockedKeys:
                     route[0], group, Wait(blocked.ticket, waited_ms, encode_request(blocked.command.words))
                 )
 
-    def _restate(self) -> None:
-        self.reservations.restate(self._written_slots)
+    def follow_leaders(self) -> None:
+        """Send all requests again to the groups that have a new leader or link."""
+        for group in list(self._by_group):
+            self._send_waits(group, (), self._context.now_ms())
+
+    def restate(self) -> None:
+        """Tell the leaders again which requests wait, and all nodes in which slots."""
+        requests = (each for by_ticket in self._by_group.values() for each in by_ticket.values())
+        self.reservations.restate({key for each in requests for key in each.command.written})
         for group, route in list(self._routes.items()):
             if (
                 route is not None
@@ -274,7 +254,11 @@ class BlockedKeys:
         for waiter in woken:
             self._send_wake(group, waiter)
         if replica.applier.applied_index == replica.raft.last_index:  # else it is due again
-            self._release(group, queue, replica)
+            gateway = self._gateways[group]
+            if not (replica.batches or gateway.writes.proposals.pending) and queue.reserves_in_vain(
+                replica.applier
+            ):
+                send(gateway.submit, group, encode_priority(0), write=True)  # Any entry ends the reservation.
             if not queue:
                 del self.wait_queues[group]
                 replica.wait_queue = None
@@ -286,36 +270,20 @@ class BlockedKeys:
         message = Reserved(ticket, condition.key) if is_reserved else Wake(ticket)
         self._send(node_id, group, message, partial(self.on_wake, is_ahead=waiter.is_ahead))
 
-    def _release(self, group: int, queue: WaitQueue, replica: Replica) -> None:
-        """See to another entry if the last one reserves elements that nobody claims: reads wait for that."""
-        reserved, gateway = replica.applier.keyspace.reserved, self._gateways[group]
-        if reserved is None or replica.batches or gateway.writes.proposals.pending:
-            return
-        if any(not queue.is_claimed(each) and reserved.is_met(each) for each in reserved.conditions):
-            gateway.submit(_Release(group, encode_priority(0), 1, 2, write=True))
-
-    # ---- both ends ----
-
-    def tick(self) -> None:
-        """Send requests to new leaders, say again which wait, and let expire what nobody has said again."""
-        now_ms = self._context.now_ms()
-        self.reservations.tick(now_ms)
-        for group in list(self._by_group):
-            self._send_waits(group, (), now_ms)
-        if now_ms >= self._restate_ms:
-            self._restate_ms = now_ms + RESTATE_MS
-            self._restate()
-            self._forget_silent_nodes(now_ms)
+    def sweep(self) -> None:
+        """Look for changes that no entry has named, and drop the queues of groups with another leader."""
         for group, queue in list(self.wait_queues.items()):
             if (replica := self._led(group)) is not None:
-                queue.sweep(replica.applier.keyspace)
+                queue.sweep(replica.applier)
                 self.due[group] = None
             else:
                 del self.wait_queues[group]
                 if group in self._replicas:
                     self._replicas[group].wait_queue = None
 
-    def _forget_silent_nodes(self, now_ms: float) -> None:
+    def forget_silent_nodes(self) -> None:
+        """Drop the requests that their nodes have not restated."""
+        now_ms = self._context.now_ms()
         for (peer, group), heard_ms in list(self._heard_ms.items()):
             if self._context.semantics < semantics.RELEASE_0_3:  # nobody sends Waiting yet
                 self._heard_ms[peer, group] = now_ms

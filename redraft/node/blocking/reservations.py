@@ -63,16 +63,19 @@ class _HeldKeys(NamedTuple):
     """The commands that need not wait, by their indexes in the command table."""
 
 
-class _Told(NamedTuple):
-    """A hold that not all nodes have got."""
+class _Wakeup(NamedTuple):
+    """A hold of this node as a leader."""
 
     group: int
     message: Hold
-    peers: set[int]
+    requests: dict[Ticket, BlockingCommand]
+    """The woken requests that have not tried yet."""
+    peers: set[int] | None
+    """The nodes that have got the hold, or None if all have."""
 
 
 class Reservations:
-    """One node's; `holds` and `waited_slots` are empty while no client of the cluster waits in a pop."""
+    """What a node knows of reservations.  `holds` and `waited_slots` are empty while no pop waits."""
 
     def __init__(self, context: NodeContext, links: Links) -> None:
         self._context = context
@@ -82,15 +85,13 @@ class Reservations:
         """The slots in which blocked clients will write, with the time until which each counts."""
         self._announced: set[int] = set()
         self._waiting: list[tuple[list[HoldId], Callable[[], None]]] = []
-        self._woken: dict[int, dict[Ticket, BlockingCommand]] = {}
-        """For each hold of this node as a leader, the woken requests that have not tried yet."""
+        self._wakeups: dict[int, _Wakeup] = {}
+        """By the number of the hold."""
         self._refused: dict[Hashable, int] = {}
         """This node's refused requests, with the number of their hold, or 0."""
         self._last_number = 0
         self._called_ms: dict[int, dict[int, float]] = {}
         """By group and peer, the time of the last request."""
-        self._told: dict[int, _Told] = {}
-        """By the number of the hold."""
 
     # ---- new commands ----
 
@@ -148,13 +149,14 @@ class Reservations:
 
     # ---- for `redraft.node.blocking.blocked_keys` ----
 
-    def announce(self, slots: Collection[int]) -> None:
-        """A client of this node waits, and will write in these slots."""
+    def announce(self, keys: Iterable[bytes]) -> None:
+        """Tell all nodes that a blocked client of this one will write these keys."""
+        slots = set(map(key_slot, keys))
         if not self._announced.issuperset(slots) and self._context.semantics >= semantics.RELEASE_0_2:
             self._announced.update(slots)
             self._tell(WaitedSlots(sorted(slots)))
 
-    def restate(self, slots: Collection[int]) -> None:
+    def restate(self, keys: Iterable[bytes]) -> None:
         """Announce the slots of all clients that still wait here, and forget those that nobody has named."""
         now_ms = self._context.now_ms()
         self.waited_slots = {slot: until for slot, until in self.waited_slots.items() if until > now_ms}
@@ -164,18 +166,17 @@ class Reservations:
             if max(called.values()) > now_ms - CALLER_MS
         }
         self._announced.clear()
-        self.announce(slots)
+        self.announce(keys)
 
     def called(self, peer: int, group: int) -> None:
         """A peer sends a group requests, or has blocked clients there."""
         if group not in self._called_ms:
             self._called_ms[group] = {}
         self._called_ms[group][peer] = self._context.now_ms()
-        if self._told:
-            for told in self._told.values():
-                if told.group == group and peer not in told.peers:
-                    told.peers.add(peer)
-                    self._links.send(peer, NO_GROUP, told.message)
+        for wakeup in self._wakeups.values():
+            if wakeup.group == group and wakeup.peers is not None and peer not in wakeup.peers:
+                wakeup.peers.add(peer)
+                self._links.send(peer, NO_GROUP, wakeup.message)
 
     def _callers(self, group: int) -> list[int]:
         since_ms = self._context.now_ms() - CALLER_MS
@@ -185,37 +186,33 @@ class Reservations:
         """This leader wakes requests.  One that takes what another has moved extends that one's hold too."""
         if self._context.semantics < semantics.RELEASE_0_2:
             return
-        for earlier in self._woken.values():
-            if moved_to := {each.destination for each in earlier.values()} - {None}:
+        for earlier in self._wakeups.values():
+            if moved_to := {each.destination for each in earlier.requests.values()} - {None}:
                 for ticket, each in requests.items():
                     if any(condition.key in moved_to for condition in each.conditions):
-                        earlier[ticket] = each
-        keys: list[bytes] = []
-        pushes = set()
-        for each in requests.values():
-            keys += each.written
-            pushes.add(each.blocks.push_behind if each.destination is None else b"")
+                        earlier.requests[ticket] = each
+        keys = [key for each in requests.values() for key in each.written]
+        pushes = {each.blocks.push_behind if each.destination is None else b"" for each in requests.values()}
         hold = self._new_hold(1, keys, pushes.pop() if len(pushes) == 1 else b"")
         is_refused = all(each.destination is None and len(each.keys) == 1 for each in requests.values())
-        if is_refused and self._context.semantics >= semantics.RELEASE_0_3:  # waiting nodes call every second
-            self._told[hold.number] = _Told(group, hold, {*replicas, *self._callers(group)})
-        self._tell(hold, self._told.get(hold.number))
-        self._woken[hold.number] = dict(requests)
+        knows_callers = self._context.semantics >= semantics.RELEASE_0_3  # Waiting nodes call every second.
+        peers = {*replicas, *self._callers(group)} if is_refused and knows_callers else None
+        self._tell(hold, peers)
+        self._wakeups[hold.number] = _Wakeup(group, hold, dict(requests), peers)
 
     def tried(self, ticket: Ticket) -> None:
         """A woken request has its element, waits again, or is gone."""
-        for number, tickets in list(self._woken.items()):
-            tickets.pop(ticket, None)
-            if not tickets and self._woken.pop(number, None) is not None:
-                self._tell(Hold(number, []), self._told.pop(number, None))
+        for number, wakeup in list(self._wakeups.items()):
+            wakeup.requests.pop(ticket, None)
+            if not wakeup.requests and self._wakeups.pop(number, None) is not None:
+                self._tell(Hold(number, []), wakeup.peers)
 
-    def tick(self, now_ms: float) -> None:
+    def expire_holds(self) -> None:
         """End the holds that take too long."""
         for (node_id, number), held in list(self.holds.items()):
-            if now_ms - held.since_ms > RESERVED_MS_MAX:
+            if self._context.now_ms() - held.since_ms > RESERVED_MS_MAX:
                 if node_id == self._context.node_id:
-                    self._woken.pop(number, None)
-                    self._told.pop(number, None)
+                    self._wakeups.pop(number, None)
                 self.on_message(node_id, NO_GROUP, Hold(number, []))
 
     # ---- messages ----
@@ -226,9 +223,9 @@ class Reservations:
         named = {key[:RESERVED_BYTES_MAX] for key in islice(dict.fromkeys(keys), RESERVED_KEYS_MAX)}
         return Hold(number, sorted(named), push)
 
-    def _tell(self, message: Hold | WaitedSlots, told: _Told | None = None) -> None:
+    def _tell(self, message: Hold | WaitedSlots, peers: Iterable[int] | None = None) -> None:
         """Send a message to this node, and to all peers or to those that know of a hold."""
-        for peer in self._links.by_peer if told is None else told.peers:
+        for peer in self._links.by_peer if peers is None else peers:
             self._links.send(peer, NO_GROUP, message)
         self.on_message(self._context.node_id, NO_GROUP, message)
 

@@ -15,6 +15,9 @@ all nodes know transactions, it tries the groups one by one.
 As in Redis, a client that is blocked goes on waiting when its key gets another type.  So WRONGTYPE is its
 reply only if the key may have had that type from the start, or if another of its keys has something for it.
 
+`BlockedClient._run` is a generator instead of a task of the scheduler.  All blocked clients of a node may try
+at once, as after a failover, and the stacks of 10,000 tasks take about 80 MB.
+
 Always true: a client has one try in flight at most, and times out between two tries only.  It gets a null
 only after a try of the whole command was executed and has found nothing.  A try that was not executed, as a
 key is locked, reserved or migrating, shows nothing and is repeated.
@@ -22,10 +25,10 @@ key is locked, reserved or migrating, shows nothing and is repeated.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Generator, Sequence
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.base.limits import TICK_MS
@@ -36,9 +39,9 @@ from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED
 from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.blocking.blocked_keys import JUST_NOW
+from redraft.node.runtime.questions import Answer, Question
 from redraft.replica.request import TRYAGAIN, PriorityRequest, Request
 from redraft.replica.state.stored_reads import NOW, Records, decode_answer, encode_fetch
-from redraft.server.clients.pipeline import FanOut
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.transactions.coordinator import Coordinator
@@ -47,18 +50,17 @@ from redraft.transactions.outcomes import Outcome, Refused, WatchedKeyChanged
 
 if TYPE_CHECKING:
     from redraft.node.blocking.blocked_keys import BlockedRequest
-    from redraft.node.node_api import NodeApi
     from redraft.server.clients.connection import Connection
 
 AT_WORK_MS: Final = 1000.0
 """How long after a blocking pop its client counts as one that is about to report on the element."""
 LAST_REPORTS_MS: Final = 200.0
-"""How long a node that is to stop goes on serving such clients."""
+"""How long a stopping node goes on serving such clients."""
 
 QUICK_TRIES_MAX: Final = 3
-"""After so many refusals in a row a try waits for the next tick, and keys are kept free of locks for it."""
+"""After more refusals in a row, a try waits for the next tick, and keys are kept free of locks for it."""
 GUESSES_MAX: Final = 8
-"""After so many guesses in vain a pop runs on all its keys, which waits for their locks."""
+"""After this number of failed guesses, a pop runs on all its keys, which waits for their locks."""
 RETRY_MS_MAX: Final = 1000.0
 """The pause after a refusal; behind a lock it begins with a tick, and doubles up to this."""
 FIRST_TRY_MS: Final = 100.0
@@ -67,67 +69,10 @@ FIRST_TRY_MS: Final = 100.0
 _NO_STREAM: Final = error(NO_SUCH_KEY)
 _WRONG_TYPE: Final = error(WRONG_TYPE)
 _LAST_ID: Final = b"last-generated-id\r\n"
-_ALL_GROUPS: Final = 0
-"""In place of the group of a try."""
 
-
-class ClientConnection(Protocol):
-    """The connection of a blocked client."""
-
-    proto: int
-
-    @property
-    def closed(self) -> bool:
-        """Whether a reply would be dropped."""
-
-    @property
-    def hung_up(self) -> bool:
-        """Whether the client sends nothing more: then it does not want what it waits for."""
-
-    def reply(self, data: bytes) -> None:
-        """Take the reply; the command is done."""
-        ...
-
-    def close(self) -> None:
-        """Close the connection."""
-        ...
-
-
-class _Step(NamedTuple):
-    """A part of a try; the next one follows if it finds nothing."""
-
-    group: int
-    command: BlockingCommand
-    absent: Sequence[bytes] = ()
-    """The keys before its own, which must not exist."""
-
-
-class _Try(Request):
-    """One try at one group.  A group that does not serve the keys now refuses it, without any effect."""
-
-    __slots__ = ("_node", "_then")
-    reroutes = False
-
-    def __init__(
-        self,
-        node: NodeApi,
-        group: int,
-        data: bytes,
-        then: Callable[[bytes], None],
-        *,
-        proto: int,
-        write: bool,
-    ) -> None:
-        super().__init__(group, data, 1, proto, write)
-        self._node = node
-        self._then = then
-
-    def complete(self, replies: list[bytes]) -> None:
-        self._then(replies[0])
-
-    def complete_part(self, _replies: list[bytes]) -> None:
-        """It has priority, but has long arguments: it is sent alone, and no reservation refuses it."""
-        self._node.submit(self)
+_Result = TypeVar("_Result")
+_Steps: TypeAlias = Generator[float, None, _Result]
+"""Code that pauses.  It yields the longest pause in milliseconds, and `resume` may end that earlier."""
 
 
 class BlockedClient:
@@ -135,108 +80,111 @@ class BlockedClient:
 
     __slots__ = (
         "_by_group", "_client", "_coordinator", "_final_reply", "_found_nothing", "_groups", "_guesses",
-        "_has_priority", "_is_ahead", "_is_held", "_is_whole", "_is_woken", "_node", "_refusals",
-        "_refused_ms", "_registered", "_retry", "_since_ms", "_steps", "_try", "_unchecked", "command",
-        "deadline_ms", "trying",
+        "_is_suspended", "_node", "_refusals", "_refused_ms", "_registered", "_request", "_since_ms",
+        "_steps", "_timer", "_unchecked", "_waker", "command", "deadline_ms", "is_trying",
     )  # fmt: skip
 
     def __init__(
-        self, client: ClientConnection, coordinator: Coordinator, command: BlockingCommand, timeout_ms: int
+        self, client: Connection, coordinator: Coordinator, command: BlockingCommand, timeout_ms: int
     ) -> None:
         self._client = client
         self._coordinator = coordinator
         self._node = node = coordinator.node
         self.command = command
         self.deadline_ms = node.now_ms() + timeout_ms if timeout_ms else inf
-        self._since_ms = JUST_NOW  # when it first registered: that decides its place in the queues
-        self._groups: list[int] = []  # of the keys, by the map that was used last
-        self._by_group: dict[int, BlockingCommand] = {}  # what `_shares` has made of these
+        self._steps: _Steps[None] | None = self._run()  # None while it runs, and after its end
+        self._timer = 0  # ends the present pause
+        self._since_ms = JUST_NOW  # when it first registered, which decides its place in the queues
+        self._groups: list[int] = []  # the group of each key, by the map that was used last
+        self._by_group: dict[int, BlockingCommand] = {}  # the result of `_shares` for these groups
         self._registered: dict[int, BlockedRequest] = {}  # by group
-        self.trying = False
-        """Whether a try is in flight."""
-        self._steps: list[_Step] = []  # what is left of the try in flight
-        self._try: Request | None = None  # its step in flight, if that is for one group
-        self._is_woken = self._is_ahead = self._is_whole = self._has_priority = False  # the try in flight
-        self._found_nothing = False
+        self._waker: BlockedRequest | None = None  # the registration whose wake-up has caused this try
+        self.is_trying = False
+        self._request: Request | None = None  # the try in flight, if it goes to one group
+        self._found_nothing = False  # whether a try of the whole command has
         self._unchecked = {each.key for each in command.conditions}  # may have had another type at the start
         self._guesses = 0
         self._refusals = 0  # in a row
-        self._refused_ms = inf  # the first of these
-        self._retry: Callable[[], None] | None = None
-        self._final_reply: bytes | None = None  # sent unless a try finds something
-        self._is_held = False
-
-    @property
-    def pops(self) -> bool:
-        """Whether it takes what it waits for."""
-        return bool(self.command.written)
+        self._refused_ms = inf  # the time of the first of these
+        self._final_reply: bytes | None = None  # is sent unless a try finds something
+        self._is_suspended = False
 
     @property
     def has_waited(self) -> bool:
-        """Whether it has begun to wait."""
+        """Whether the client has begun to wait."""
         return self._since_ms != JUST_NOW
 
-    def begin(self) -> None:
-        """Try for the first time."""
-        if ends := self.command.last_id_positions():
-            self._look_up_last_ids(ends)
-        elif not self.command.reads_streams and self._are_keys_absent(guesses := len(self._shares()) > 1):
-            is_in_one_group = not guesses and len(set(self._groups)) == 1
-            self._try_later(pause_ms=FIRST_TRY_MS if is_in_one_group else RETRY_MS_MAX)
-            self.wait()
-        else:
-            self._try_all()
+    def resume(self) -> None:
+        """Run the command until its next pause."""
+        steps, self._steps = self._steps, None
+        if self._timer:
+            self._node.scheduler.cancel_timer(self._timer)
+        if steps is not None and (pause_ms := next(steps, None)) is not None:
+            self._steps = steps
+            self._timer = self._node.scheduler.call_later(self.resume, pause_ms) if pause_ms < inf else 0
 
-    def _are_keys_absent(self, guesses: bool) -> bool:
-        """Whether this node's replicas lack the keys that it waits for, and a try would not know better."""
-        node = self._node
-        for condition in self.command.conditions:
-            slot = key_slot(condition.key)
-            replica = node.replicas.get(node.group_of_slot[slot])
-            if (
-                replica is None
-                or not (guesses or replica.is_current)
-                or replica.applier.keyspace.engine.get(slot, condition.key) is not None
-            ):
-                return False
-        return True
+    def _run(self) -> _Steps[None]:
+        """Try the command and wait in turns, until the client has its reply."""
+        client, reply = self._client, None
+        if self.command.reads_streams:
+            reply = yield from self._resolve_last_ids()
+        elif self._are_keys_absent():
+            yield from self._wait(FIRST_TRY_MS if len(set(self._groups)) == 1 else RETRY_MS_MAX)
+        while reply is None and not client.closed:
+            if 0 in self._shares():
+                reply = error(SLOT_UNSERVED)
+            elif self._is_final(result := (yield from self._try())):
+                reply = result
+            elif client.closed or client.hung_up:
+                client.close()
+            elif self._final_reply is not None and not self._owes_try():
+                reply = self._final_reply
+            elif self._is_suspended:
+                self.leave()
+                return
+            elif self._waker is None and (woken := [p for p in self._registered.values() if p.woken]):
+                self._waker = woken[0]
+            else:
+                yield from self._wait(RETRY_MS_MAX if self._refusals or not self._found_nothing else inf)
+        if reply is not None:
+            client.reply(reply)
 
-    def _confirm_absence(self) -> None:
-        """Ask the groups whether the keys are absent: it has begun to wait without a try of them all."""
+    def _receive(self, results: list[_Result], result: _Result) -> None:
+        results.append(result)
+        self.resume()
 
-        def then(keys: list[bytes], reply: bytes) -> None:
-            if reply.startswith(b"$") and not any(decode_answer(reply).found):
-                self._unchecked.difference_update(keys)
+    def _result(self, results: list[_Result]) -> _Steps[_Result]:
+        """Pause until `_receive` has put a result into the list."""
+        self.is_trying = True
+        while not results:
+            yield inf
+        self.is_trying, self._request = False, None
+        return results[0]
 
-        for group, place in list(self._registered.items()) if self._node.semantics >= RELEASE_0_2 else ():
-            keys = [each.key for each in place.command.conditions]
-            request = encode_fetch(NOW, Records(keys, keys))
-            self._node.submit(_Try(self._node, group, request, partial(then, keys), proto=2, write=False))
+    # ---- the keys ----
 
-    def _look_up_last_ids(self, ends: list[tuple[bytes, int]]) -> None:
-        """Replace each `$` by the ID that it stands for, then try."""
-        slot_map, words = self._node.group_of_slot, self.command.words
-        requests = [(slot_map[key_slot(key)], encode_request([b"XINFO", b"STREAM", key])) for key, _ in ends]
-
-        def then(replies: list[bytes]) -> None:
-            self.trying = False
-            for (_, at), reply in zip(ends, replies, strict=True):
-                if reply == _NO_STREAM:
-                    words[at] = b"0-0"
-                elif reply.startswith(b"-"):
-                    self._reply(reply)
-                    return
-                else:
-                    words[at] = reply.partition(_LAST_ID)[2].split(b"\r\n", 2)[1]
-            self.command, self._groups = BlockingCommand(words), []
-            if not self._client.closed:
-                self._try_all()
-
-        self.trying = True
-        FanOut(requests, self._client.proto, write=False, then=then).submit(self._node.submit)
+    def _resolve_last_ids(self) -> _Steps[bytes | None]:
+        """Replace each `$` by the last ID of its stream.  Return the error if that fails."""
+        node, words = self._node, self.command.words
+        asked: dict[int, list[Answer]] = {}
+        for key, at in self.command.last_id_positions():
+            group, data = node.group_of_slot[key_slot(key)], encode_request([b"XINFO", b"STREAM", key])
+            then = partial(self._receive, asked.setdefault(at, []))
+            node.submit(Question(group, data, then, write=False, reroutes=True))
+        for at, answers in asked.items():
+            answer = yield from self._result(answers)
+            if answer.is_done:
+                words[at] = answer.reply.partition(_LAST_ID)[2].split(b"\r\n", 2)[1]
+            elif answer.reply == _NO_STREAM:
+                words[at] = b"0-0"
+            else:
+                return answer.reply
+        if asked:
+            self.command = BlockingCommand(words)
+        return None
 
     def _shares(self) -> dict[int, BlockingCommand]:
-        """Return what waits at each group by the current map; at 0 if a slot has no group."""
+        """Return what waits at each group by the current map.  The group is 0 if a slot has none."""
         command = self.command
         groups = list(map(self._node.group_of_slot.__getitem__, command.slots))
         if groups == self._groups:
@@ -251,137 +199,166 @@ class BlockedClient:
             }
         return self._by_group
 
-    # ---- tries ----
-
-    def _try_all(self, woken: BlockedRequest | None = None) -> None:
-        """Begin a try, perhaps because a group has woken the client."""
-        command, shares, groups = self.command, self._shares(), self._groups
-        if 0 in shares:
-            self._reply(error(SLOT_UNSERVED))
-            return
-        self._is_woken, self._is_whole, self._retry = woken is not None, True, None
-        self._is_ahead = woken is not None and woken.is_ahead
-        self._has_priority = woken.is_reserved if woken is not None else self._is_overdue()
-        waker = woken.group if woken is not None and woken.group in shares else None  # its keys may have left
-        if len(set(groups)) == 1:
-            self._steps = [_Step(groups[0], command)]
-        elif command.reads_streams and waker is not None:
-            self._steps, self._is_whole = [_Step(waker, shares[waker])], False
-        elif command.reads_streams or command.blocks.moves:
-            self._steps = [_Step(_ALL_GROUPS, command)]
-        elif self._node.semantics < RELEASE_0_2:
-            self._steps = [_Step(group, share) for group, share in shares.items()]
-        else:
-            first = groups.index(waker) if waker is not None else self._first_existing()
-            while first and groups[first - 1] == groups[first]:
-                first -= 1
-            end = next((at for at in range(first, len(groups)) if groups[at] != groups[first]), len(groups))
-            share = shares[groups[first]]
-            if len(share.keys) != end - first:
-                share = command.with_keys(range(first, end))
-            guess = _Step(groups[first], share, command.keys[:first])
-            self._guesses += 1
-            self._is_whole = (
-                self._final_reply is not None
-                or (woken is None and self.has_waited)
-                or not self._guesses % GUESSES_MAX
-            )
-            self._steps = [guess, _Step(_ALL_GROUPS, command)] if self._is_whole else [guess]
-        self._next_step()
+    def _are_keys_absent(self) -> bool:
+        """Whether this node's replicas lack the keys that it waits for, and a try would not know better."""
+        shares = self._shares()
+        for group, share in shares.items():
+            replica = self._node.replicas.get(group)
+            if not group or replica is None or not (len(shares) > 1 or replica.is_current):
+                return False
+            for condition in share.conditions:
+                if replica.stores(condition.key):
+                    return False
+        return True
 
     def _first_existing(self) -> int:
         """Return the number of the first key that this node's replicas have, or 0."""
-        command = self.command
-        for at, group in enumerate(self._groups):
-            keyspace = self._node.keyspace_of(group)
-            if keyspace is not None and keyspace.engine.get(command.slots[at], command.keys[at]) is not None:
+        for at, replica in enumerate(map(self._node.replicas.get, self._groups)):
+            if replica is not None and replica.stores(self.command.keys[at]):
                 return at
         return 0
 
+    def _confirm_absence(self) -> None:
+        """Ask the groups whether the keys are absent, as the client waits without having tried them all."""
+
+        def then(keys: list[bytes], answer: Answer) -> None:
+            if answer.reply.startswith(b"$") and not any(decode_answer(answer.reply).found):
+                self._unchecked.difference_update(keys)
+
+        for group, place in list(self._registered.items()) if self._node.semantics >= RELEASE_0_2 else ():
+            keys = [each.key for each in place.command.conditions]
+            request = encode_fetch(NOW, Records(keys, keys))
+            self._node.submit(Question(group, request, partial(then, keys), write=False))
+
+    def _locked(self) -> dict[int, list[int]]:
+        """Return the slots of the locked keys by group, as far as this node knows."""
+        found: dict[int, list[int]] = {}
+        for group, slot, key in zip(self._groups, self.command.slots, self.command.keys, strict=True):
+            if self._coordinator.lock_waits.is_locked(group, (slot,), (key,)):
+                found.setdefault(group, []).append(slot)
+        return found
+
+    # ---- tries ----
+
+    def _try(self) -> _Steps[bytes]:
+        """Execute the command once, or the part of it that is likely to find something."""
+        command, shares, waker = self.command, self._by_group, self._waker
+        has_priority = waker.is_reserved if waker is not None else self._is_overdue()
+        woken_at = waker.group if waker is not None and waker.group in shares else 0  # Keys may have moved.
+        if len(set(self._groups)) == 1:
+            reply = yield from self._ask(self._groups[0], command, has_priority)
+        elif command.reads_streams and woken_at:
+            return (yield from self._ask(woken_at, shares[woken_at], has_priority))
+        elif command.reads_streams or command.blocks.moves:
+            reply = yield from self._transact(command, has_priority)
+        elif self._node.semantics < RELEASE_0_2:
+            for group, share in shares.items():
+                reply = yield from self._ask(group, share, has_priority)
+                if reply not in NULL_REPLIES or self._is_leaving():
+                    return reply
+        else:
+            self._guesses += 1
+            tries_all = (
+                self._final_reply is not None
+                or (waker is None and self.has_waited)
+                or not self._guesses % GUESSES_MAX
+            )
+            reply = yield from self._guess(woken_at, has_priority)
+            if reply not in NULL_REPLIES or self._is_leaving() or not tries_all:
+                return reply
+            reply = yield from self._transact(command, has_priority)
+        self._found_nothing |= reply in NULL_REPLIES
+        return reply
+
+    def _guess(self, woken_at: int, has_priority: bool) -> _Steps[bytes]:
+        """Pop from the adjacent keys of one group, on the condition that the earlier keys don't exist."""
+        command, groups = self.command, self._groups
+        first = groups.index(woken_at) if woken_at else self._first_existing()
+        while first and groups[first - 1] == groups[first]:
+            first -= 1
+        end = next((at for at in range(first, len(groups)) if groups[at] != groups[first]), len(groups))
+        share = self._by_group[groups[first]]
+        if len(share.keys) != end - first:
+            share = command.with_keys(range(first, end))
+        if first:
+            return self._transact(share, has_priority, absent=command.keys[:first])
+        return self._ask(groups[0], share, has_priority)
+
+    def _ask(self, group: int, command: BlockingCommand, has_priority: bool) -> _Steps[bytes]:
+        """Execute a command in one group, which refuses it if it does not serve the keys now."""
+        answers: list[Answer] = []
+        data, then = encode_request(command.words), partial(self._receive, answers)
+        question = Question(group, data, then, write=bool(command.written), proto=self._client.proto)
+        self._request = PriorityRequest(question) if has_priority else question
+        self._node.submit(self._request)
+        answer = yield from self._result(answers)
+        if has_priority and answer.reply == TRYAGAIN:
+            # A command with long arguments has to be sent alone, and no reservation refuses it.
+            return (yield from self._ask(group, command, has_priority=False))
+        return answer.reply
+
+    def _transact(
+        self, command: BlockingCommand, has_priority: bool, absent: Sequence[bytes] = ()
+    ) -> _Steps[bytes]:
+        """Execute a command as a transaction.  It finds nothing if one of the `absent` keys exists."""
+        gives_up = False
+
+        def is_wanted() -> bool:
+            nonlocal gives_up
+            gives_up |= self._is_leaving()
+            if self._waker is None and not gives_up:  # Without priority it would wait for reserved elements.
+                gives_up = any(each.woken for each in self._registered.values()) or (
+                    not (absent or self._final_reply or command.reads_streams)
+                    and not self._node.reservations.is_released(command.keys)
+                )
+            return not gives_up
+
+        outcomes: list[Outcome] = []
+        coordinator, then = self._coordinator, partial(self._receive, outcomes)
+        call = ClientCommand(encode_request(command.words), self._client.proto)
+        if absent:
+            coordinator.execute_if_absent(call, absent, then, has_priority=has_priority, is_wanted=is_wanted)
+        else:
+            coordinator.execute([call], then, has_priority=has_priority, is_wanted=is_wanted)
+        outcome = yield from self._result(outcomes)
+        if isinstance(outcome, WatchedKeyChanged):
+            return NULL_ARRAY[call.proto]
+        return REFUSED if isinstance(outcome, Refused) and (absent or gives_up) else outcome.reply
+
+    def _is_leaving(self) -> bool:
+        return self._client.closed or self._client.hung_up or self._is_suspended
+
     def _is_overdue(self) -> bool:
-        """Whether it has timed out, and has let other blocked clients go first for long enough."""
+        """Whether the client has timed out, and has let other blocked clients go first for long enough."""
         return (
             self._final_reply is not None
             and self._node.now_ms() - self._refused_ms > RESERVED_MS_MAX
             and self._node.semantics >= RELEASE_0_2
         )
 
-    def _next_step(self) -> None:
-        group, command, absent = self._steps.pop(0)
-        request, self.trying = encode_request(command.words), True
-        if group == _ALL_GROUPS or absent:
-            self._try_several_groups(ClientCommand(request, self._client.proto), absent)
-            return
-        step = _Try(
-            self._node, group, request, self.tried, proto=self._client.proto, write=bool(command.written)
-        )
-        self._try = PriorityRequest(step) if self._has_priority else step
-        self._node.submit(self._try)
-
-    def _try_several_groups(self, command: ClientCommand, absent: Sequence[bytes]) -> None:
-        """Execute the command once; `tried` gets its reply, or why it was not executed."""
-
-        gives_up = False
-
-        def is_wanted() -> bool:
-            nonlocal gives_up
-            gives_up |= self._client.closed or self._client.hung_up or self._is_held
-            if not (self._is_woken or gives_up):  # without priority it would wait for reserved elements
-                gives_up = any(each.woken for each in self._registered.values()) or (
-                    not (absent or self._final_reply or self.command.reads_streams)
-                    and not self._node.reservations.is_released(self.command.keys)
-                )
-            return not gives_up
-
-        def then(outcome: Outcome) -> None:
-            if isinstance(outcome, WatchedKeyChanged):  # the guess was wrong
-                self.tried(NULL_ARRAY[command.proto])
-            elif isinstance(outcome, Refused) and (absent or gives_up):
-                self.tried(REFUSED)
-            else:
-                self.tried(outcome.reply)
-
-        coordinator, has_priority = self._coordinator, self._has_priority
-        if absent:
-            coordinator.execute_if_absent(
-                command, absent, then, has_priority=has_priority, is_wanted=is_wanted
-            )
-        else:
-            coordinator.execute([command], then, has_priority=has_priority, is_wanted=is_wanted)
-
-    def tried(self, reply: bytes) -> None:
-        """A step of a try has ended."""
-        self.trying, self._try = False, None
-        if self._client.closed:
-            return
-        if reply in NULL_REPLIES:
-            if self._steps and not (self._is_held or self._client.hung_up):
-                self._next_step()
-                return
-            self._found_nothing |= self._is_whole and not self._steps
-            self._refusals, self._refused_ms = 0, inf
-        elif reply == _WRONG_TYPE and self._waits_despite_type():
-            self._found_nothing |= not self._unchecked
-            self._refusals, self._refused_ms = 0, inf
-        elif reply.startswith((REFUSED, b"-TRYAGAIN")) or (
-            self.has_waited and reply.startswith(b"-CLUSTERDOWN")
+    def _is_final(self, reply: bytes) -> bool:
+        """Note what a try has shown, and return whether its reply goes to the client."""
+        if reply.startswith((REFUSED, b"-TRYAGAIN")) or (
+            reply.startswith(b"-CLUSTERDOWN") and self.has_waited
         ):
             self._refused(reply)
-        else:
-            self._reply(reply)
-            return
-        self._continue()
+            return False
+        self._refusals, self._refused_ms = 0, inf
+        if reply == _WRONG_TYPE and self._waits_despite_type():
+            self._found_nothing |= not self._unchecked
+            return False
+        return reply not in NULL_REPLIES
 
     def _waits_despite_type(self) -> bool:
         """Whether the try that has met a key of another type is one that Redis would not have made."""
-        if self.command.reads_streams and self.pops:  # XREADGROUP has lost its consumer group
+        if self.command.reads_streams and self.command.written:  # XREADGROUP has lost its consumer group.
             return False
-        if self._is_woken:
-            return self._is_ahead or len(set(self.command.keys)) == 1
+        if self._waker is not None:
+            return self._waker.is_ahead or len(set(self.command.keys)) == 1
         return self._found_nothing or not self._unchecked
 
     def _refused(self, reply: bytes) -> None:
-        """A try was not executed.  If that lasts beyond the timeout, the client is told so."""
+        """Count a try that was not executed.  If that lasts beyond the timeout, the client is told so."""
         node = self._node
         self._refusals, self._refused_ms = self._refusals + 1, min(self._refused_ms, node.now_ms())
         locked = self._locked()
@@ -392,60 +369,36 @@ class BlockedClient:
         if is_late and self._owes_try():
             self._final_reply = reply if reply != REFUSED else error(KEYS_KEPT_LOCKED) if locked else TRYAGAIN
 
-    def _locked(self) -> dict[int, list[int]]:
-        """Return the slots of the locked keys by group, as far as this node knows."""
-        found: dict[int, list[int]] = {}
-        for group, slot, key in zip(self._groups, self.command.slots, self.command.keys, strict=True):
-            if self._coordinator.lock_waits.is_locked(group, (slot,), (key,)):
-                found.setdefault(group, []).append(slot)
-        return found
-
     def _owes_try(self) -> bool:
-        """Whether it has timed out before a try has shown that there is nothing."""
+        """Whether the client has timed out before a try has shown that there is nothing."""
         return self._final_reply in NULL_REPLIES and not self._found_nothing
-
-    def _continue(self) -> None:
-        """No try is in flight: end, try where a group has woken the client meanwhile, or wait."""
-        if self._client.hung_up:
-            self._client.close()
-        elif self._final_reply is not None and not self._owes_try():
-            self._reply(self._final_reply)
-        elif self._is_held:
-            self._unregister()
-        elif not self._is_woken and (woken := [each for each in self._registered.values() if each.woken]):
-            self._try_all(woken[0])
-        else:
-            self._is_woken = False
-            if self._refusals or not self._found_nothing:
-                self._try_later()
-            self.wait()
-
-    def _try_later(self, woken: BlockedRequest | None = None, pause_ms: float = RETRY_MS_MAX) -> None:
-        """Try after a pause; in the next tick if it was woken, has timed out, or its locks are gone."""
-        node, was_locked = self._node, self._refusals and self._locked()
-        if was_locked:
-            pause_ms = min(TICK_MS << min(self._refusals - 1, 16), pause_ms)
-        due_ms = node.now_ms() + (pause_ms if self._final_reply is None else 0)
-
-        def retry() -> None:
-            if self._retry is not retry:
-                return
-            if woken is not None or node.now_ms() >= due_ms or (was_locked and not self._locked()):
-                self._try_all(woken)
-            else:
-                node.scheduler.call_later(retry)
-
-        self._retry = retry
-        node.scheduler.call_later(retry)
 
     # ---- waiting ----
 
-    def wait(self) -> None:
-        """Register at the groups that have the keys by the current map."""
+    def _wait(self, pause_ms: float) -> _Steps[None]:
+        """Pause until a group wakes the client, it times out, its locks are gone, or `pause_ms` is over."""
+        node, self._waker = self._node, None
+        if not self._register():
+            return
+        if not (self._found_nothing or self.has_waited):
+            node.scheduler.call_later(self._confirm_absence)
+        self._since_ms = min(self._since_ms, node.now_ms())
+        if self._final_reply is not None:
+            yield 0
+        elif self._refusals and self._locked():
+            due_ms = node.now_ms() + min(TICK_MS << min(self._refusals - 1, 16), pause_ms)
+            while not (self._waker or self._final_reply) and node.now_ms() < due_ms and self._locked():
+                yield 0
+        else:
+            yield pause_ms
+        if self._refusals > QUICK_TRIES_MAX and self._waker and not self._waker.is_reserved:
+            yield 0
+
+    def _register(self) -> bool:
+        """Wait at the groups that have the keys by the current map.  Return False if a slot has no group."""
         blocked_keys, registered, shares = self._node.blocked_keys, self._registered, self._shares()
         if 0 in shares:
-            self._reply(error(SLOT_UNSERVED))
-            return
+            return False
         for group, place in list(registered.items()):
             if group not in shares or shares[group].words != place.command.words:
                 blocked_keys.cancel(registered.pop(group))
@@ -454,83 +407,65 @@ class BlockedClient:
                 blocked_keys.wait_again(registered[group])
             else:
                 registered[group] = blocked_keys.wait(group, share, self._since_ms, self._wake)
-        if self._since_ms == JUST_NOW and not self._found_nothing:
-            self._node.scheduler.call_later(self._confirm_absence)
-        self._since_ms = min(self._since_ms, self._node.now_ms())
+        return True
 
     def _wake(self, place: BlockedRequest) -> None:
-        """There may be something at a group."""
-        if not self.trying:
-            if place.is_reserved or self._refusals <= QUICK_TRIES_MAX:
-                self._try_all(place)
-            else:
-                self._try_later(place)
-        elif self._is_woken:  # by another group: leave, so that the next client in this queue is woken
+        if not self.is_trying:
+            self._waker = place
+            self.resume()
+        elif self._waker is not None:  # Another group was first, so this one should wake its next client.
             self._node.blocked_keys.cancel(self._registered.pop(place.group))
 
     def map_changed(self) -> None:
-        """Register where the keys are now; a try in flight does that when it has found nothing."""
-        slot_map = self._node.group_of_slot
-        if (
-            self._registered
-            and not self.trying
-            and self._groups != [slot_map[at] for at in self.command.slots]
-        ):
-            self.wait()
+        """Register where the keys are now.  A try in flight does that when it has found nothing."""
+        groups = [self._node.group_of_slot[slot] for slot in self.command.slots]
+        if self._registered and not self.is_trying and groups != self._groups and not self._register():
+            self.resume()
 
     # ---- the end ----
 
     def time_out(self) -> None:
-        """Reply with a null, unless a try finds something."""
-        self.end(NULL_ARRAY[self._client.proto])
+        """Reply with a null, unless a try finds something or the node stops."""
+        if not self._is_suspended:
+            self.end()
 
-    def end(self, reply: bytes) -> None:
-        """Reply with this, unless a try finds something."""
-        self._final_reply = reply
-        if not self._owes_try():
-            if not self.trying or self._withdraw():
-                self._reply(reply)
-        elif not (self.trying or self._is_held):
-            self._try_all()
+    def end(self, reply: bytes | None = None) -> None:
+        """Send this reply or a null, unless a try finds something."""
+        self._final_reply = reply or NULL_ARRAY[self._client.proto]
+        if self._owes_try():
+            self.resume()
+        elif self._withdraw():
+            self._client.reply(self._final_reply)
 
     def hang_up(self) -> None:
-        """The client sends nothing more: take nothing for it, if that can still be prevented."""
-        if not self.trying or self._withdraw():
+        """Take nothing for a client that has stopped sending, if that can still be prevented."""
+        if self._withdraw():
             self._client.close()
 
-    def hold(self) -> None:
+    def suspend(self) -> None:
         """Begin no more tries, and leave the elements to the clients of other nodes."""
-        self._is_held = True
-        if not self.trying:
-            self._unregister()
+        self._is_suspended = True
+        if not self.is_trying:
+            self.leave()
 
     def leave(self) -> None:
         """Stop waiting at all groups, and withdraw a try that was not sent yet."""
-        self._withdraw()
-        self._unregister()
-
-    def _unregister(self) -> None:
+        if self.is_trying:
+            self._withdraw()
+        self._steps = None
         for place in self._registered.values():
             self._node.blocked_keys.cancel(place)
         self._registered.clear()
-        self._retry = None
 
     def _withdraw(self) -> bool:
-        """Withdraw the try in flight; return whether that was possible."""
-        if self._try is None or not self._node.withdraw(self._try):
-            return False
-        self.trying, self._try = False, None
-        return True
-
-    def _reply(self, reply: bytes) -> None:
-        self.leave()
-        self._client.reply(reply)
+        """Take back a try that was not sent yet.  Return whether none is in flight any more."""
+        if self._request is not None and self._node.withdraw(self._request):
+            self.is_trying, self._request = False, None
+        return not self.is_trying
 
 
 class BlockedClients:
     """All blocked clients of a node."""
-
-    __slots__ = ("_by_number", "_coordinator", "_is_stopping", "_popped_ms")
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
@@ -539,27 +474,24 @@ class BlockedClients:
         """When a blocking pop has last ended."""
         self._is_stopping = False
 
-    def __len__(self) -> int:
-        return len(self._by_number)
-
     def of(self, connection: Connection) -> BlockedClient | None:
         """Return the command in which a connection is blocked."""
         return self._by_number.get(connection.number)
 
     @property
     def with_timeout(self) -> int:
-        """How many have a timeout."""
+        """The number of clients that have a timeout."""
         return sum(blocked.deadline_ms < inf for blocked in self._by_number.values())
 
     @property
     def key_count(self) -> int:
-        """For how many keys they wait."""
+        """The number of keys that clients wait for."""
         commands = (blocked.command for blocked in self._by_number.values() if blocked.has_waited)
         return len({condition.key for command in commands for condition in command.conditions})
 
     @property
     def waiting_count(self) -> int:
-        """How many have found nothing at their first try."""
+        """The number of clients that have begun to wait."""
         return sum(blocked.has_waited for blocked in self._by_number.values())
 
     def begin(
@@ -576,19 +508,16 @@ class BlockedClients:
             return
         blocked = BlockedClient(connection, self._coordinator, command, timeout_ms)
         self._by_number[connection.number] = blocked
-
-        def time_out() -> None:
-            if not (self._is_stopping and blocked.pops):
-                blocked.time_out()
-
         wait = Wait(
-            time_out, blocked.deadline_ms, hang_up=blocked.hang_up, end=partial(self._forget, connection)
+            blocked.time_out,
+            blocked.deadline_ms,
+            hang_up=blocked.hang_up,
+            end=partial(self._forget, connection),
         )
         connection.block(BlockedOn.KEYS, wait)
-        if self._is_stopping and blocked.pops:
-            blocked.hold()
-        else:
-            blocked.begin()
+        if self._is_stopping and command.written:
+            blocked.suspend()
+        blocked.resume()
 
     def _forget(self, connection: Connection) -> None:
         """A connection is about to get its reply, or is closed."""
@@ -597,7 +526,7 @@ class BlockedClients:
         if connection.calls is not None and blocked.has_waited:  # nor as response time
             connection.calls.began_ms = connection.clients.node.now_ms()
         blocked.leave()
-        if blocked.pops:
+        if blocked.command.written:
             self._popped_ms = connection.clients.now_ms
 
     def stop_popping(self, now_ms: float) -> bool:
@@ -606,23 +535,19 @@ class BlockedClients:
         A worker that has got a job often stores it as unfinished, and loses it if the node is gone by then.
         """
         self._is_stopping = True
-        popping = {number: blocked for number, blocked in self._by_number.items() if blocked.pops}
-        for blocked in popping.values():
-            blocked.hold()
-        return now_ms - self._popped_ms < AT_WORK_MS or any(each.trying for each in popping.values())
+        popping = [blocked for blocked in self._by_number.values() if blocked.command.written]
+        for blocked in popping:
+            blocked.suspend()
+        return now_ms - self._popped_ms < AT_WORK_MS or any(each.is_trying for each in popping)
 
     def map_changed(self) -> None:
-        """Slots have migrated."""
+        """Let the clients follow their slots to other groups."""
         for blocked in list(self._by_number.values()):
             blocked.map_changed()
 
     def unblock(self, number: int, *, with_error: bool) -> bool:
         """End the waiting of a client (CLIENT UNBLOCK); return False when it is not blocked."""
         blocked = self._by_number.get(number)
-        if blocked is None:
-            return False
-        if with_error:
-            blocked.end(error(UNBLOCKED))
-        else:
-            blocked.time_out()
-        return True
+        if blocked is not None:
+            blocked.end(error(UNBLOCKED) if with_error else None)
+        return blocked is not None

@@ -187,7 +187,7 @@ def replies_swapped_between_clients() -> Iterator[None]:
 
 @mutation("a new leader learns of the clients that are blocked on its keys")
 def blocked_clients_not_reported_to_new_leader() -> Iterator[None]:
-    with replaced(BlockedKeys, tick=lambda _room: None):
+    with replaced(BlockedKeys, follow_leaders=lambda _keys: None, restate=lambda _keys: None):
         yield
 
 
@@ -211,7 +211,7 @@ def woken_client_leaves_without_waking_next() -> Iterator[None]:
 def lost_cancel_never_heals() -> Iterator[None]:
     with (
         replaced(wait_queue, WOKEN_MS_MAX=math.inf),
-        replaced(BlockedKeys, on_waiting=lambda *_: None, _forget_silent_nodes=lambda *_: None),
+        replaced(BlockedKeys, on_waiting=lambda *_: None, forget_silent_nodes=lambda *_: None),
     ):
         yield
 
