@@ -21,6 +21,7 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.resp import encode_request
 from redraft.commands.reply import OK
 from redraft.node.requests.latches import Latch
+from redraft.node.runtime.questions import send_all
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
@@ -29,7 +30,6 @@ from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
     from redraft.transactions.coordinator import Coordinator
-    from redraft.transactions.fiber import Fiber
     from redraft.transactions.read_set import ReadSet
     from redraft.transactions.retries import Retries
     from redraft.transactions.workspace import Workspace
@@ -49,18 +49,19 @@ class OvertakenError(Exception):
 class Attempt:
     """Ends by `release`, also after `commit`."""
 
-    def __init__(self, coordinator: Coordinator, fiber: Fiber, retries: Retries) -> None:
+    def __init__(self, coordinator: Coordinator, retries: Retries, latch: Latch | None = None) -> None:
         self._coordinator = coordinator
-        self._fiber = fiber
+        self._latch = latch or Latch()
+        self._is_batch = latch is not None
         self._retries = retries
         self._locks: Commit | None = None
-        if fiber.decided:  # this try has to read what the last one has written
-            fiber.decided.pop().finish()
+        self.decided: Commit | None = None
+        """A commit whose clients may be answered, and which the batch has to finish."""
         self.slot_map = coordinator.node.group_of_slot
 
     def lock(self, keys: Collection[bytes] | None) -> None:
         """Wait for the locks of some keys; None: of all."""
-        commit = Commit(self._coordinator, self._fiber, self._retries)
+        commit = Commit(self._coordinator, self._retries, self._latch)
         commit.lock(_locks(keys, self.slot_map))
         self._locks = commit
 
@@ -68,8 +69,8 @@ class Attempt:
         """Unlock the keys, if any are locked."""
         if self._locks is not None:
             self._locks.release()
-        if not self._fiber.decided:
-            self._coordinator.node.latches.release(self._fiber.latch)
+        if not self.decided:
+            self._coordinator.node.latches.release(self._latch)
 
     def commit(self, workspace: Workspace, author: int = 0, *, may_wait: bool = False) -> None:
         """Store the writes if all that was read is still so; `author` is as in `Request`.
@@ -99,19 +100,19 @@ class Attempt:
         else:
             if is_unconfirmed:  # a vote does not check the view's time
                 _confirm(reads)
-            commit = locks or Commit(self._coordinator, self._fiber, self._retries)
+            commit = locks or Commit(self._coordinator, self._retries, self._latch)
             has_all_locks = not any(reads.unlocked(view.records) for view in views.values())
             branches = _branches(workspace, writes)
             commit.vote(branches, frees_reads=has_all_locks)
-            if self._fiber.decided is not None and self._may_answer_early(branches):
+            if self._is_batch and self._may_answer_early(branches):
                 self._locks = None
-                self._fiber.decided.append(commit)
+                self.decided = commit
             else:
                 _check(reply for replies in commit.commit().values() for reply in replies)
 
     def _is_overtaken(self, group: int, keys: list[bytes]) -> bool:
         latches, wanted = self._coordinator.node.latches, Latch()
-        if self._fiber.latch.keys:  # it has waited already
+        if self._latch.keys:  # it has waited already
             return False
         wanted.keys.update(keys)
         return latches.is_written(wanted, (group,)) or bool(latches.by_key and latches.holder(keys))
@@ -130,15 +131,17 @@ class Attempt:
         author: int,
     ) -> None:
         """Let each group store its writes by itself, unless one of its `checked` keys has changed."""
-        reads, requests = workspace.reads, []
+        reads, requests = workspace.reads, {}
         for group, own in writes.items():
             view, events = reads.views[group], workspace.events.get(group, ())
             latest_ms, expired = reads.latest_clock_ms(view), workspace.take_expired_fields()
-            request = encode_write_set(
+            requests[group] = encode_write_set(
                 view.index, checked[group], own, events, latest_ms, expired_fields=expired
             )
-            requests.append((group, request))
-        _check(self._fiber.ask(requests, write=True, author=author, ends_latch=True))
+        replies = send_all(self._coordinator.node.submit, requests, write=True, author=author)
+        if self._latch.keys:
+            self._coordinator.node.latches.end(self._latch)
+        _check(replies.result().values())
 
 
 def _confirm(reads: ReadSet) -> None:

@@ -54,7 +54,7 @@ class RunningBatch(Generic[_Item]):
                 queue.delay.retry_soon()
 
 
-Execute = Callable[[list[_Item], RunningBatch[_Item]], None]
+Execute = Callable[[list[_Item], RunningBatch[_Item]], object]
 
 
 class _Queue(Generic[_Item]):

@@ -22,13 +22,15 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_LEADER, NO_QUORUM, SLOT_UNSERVED, locked_for_group
 from redraft.commands.reply import REFUSED
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.requests.latches import Latch
+from redraft.node.runtime.questions import Round, send_all
+from redraft.node.runtime.scheduler import Event, current_task, sleep
 from redraft.replica.state.group_transactions import (
     ALL,
     CHANGED,
@@ -53,7 +55,6 @@ from redraft.transactions.steps import NOT_FORWARDED
 
 if TYPE_CHECKING:
     from redraft.transactions.coordinator import Coordinator
-    from redraft.transactions.fiber import Answers, Fiber
 
 NOT_UPGRADED: Final = b"-ERR unknown subcommand"
 """From a group whose leader has not heard yet that all nodes know transactions over several groups."""
@@ -67,20 +68,37 @@ Replies = Mapping[int, Sequence[bytes]]
 
 
 class Commit:
-    """Runs in a fiber."""
+    """Runs in a task."""
 
     __slots__ = (
-        "_answers", "_branches", "_claimed", "_commit", "_coordinator", "_fiber", "_has_waited", "_id",
-        "_is_voting", "_leased", "_node", "_renew_ms", "_retries", "_steps", "_word", "locked", "until_ms",
+        "_answers",
+        "_branches",
+        "_claimed",
+        "_commit",
+        "_coordinator",
+        "_has_waited",
+        "_id",
+        "_is_voting",
+        "_latched",
+        "_leased",
+        "_node",
+        "_renew_ms",
+        "_retries",
+        "_steps",
+        "_task",
+        "_word",
+        "locked",
+        "until_ms",
     )  # fmt: skip
-    _answers: Answers
+    _answers: Round
     _commit: tuple[bytes, ...]
 
-    def __init__(self, coordinator: Coordinator, fiber: Fiber, retries: Retries) -> None:
+    def __init__(self, coordinator: Coordinator, retries: Retries, latch: Latch | None = None) -> None:
         self._coordinator = coordinator
         self._node = coordinator.node
         self._steps = coordinator.steps
-        self._fiber = fiber
+        self._task = current_task()
+        self._latched = latch or Latch()
         self._retries = retries
         self._id = self._steps.new_id()
         self._word = self._id.encode()
@@ -120,7 +138,7 @@ class Commit:
             self.vote({})
             self.commit()
             return
-        replies = self._steps.ask_all(self._fiber, self._leased, b"UNLOCK", self._word)
+        replies = self._steps.ask_all(self._leased, b"UNLOCK", self._word)
         self._leased = [group for group, reply in replies.items() if reply != YES]
         refused = {group: replies[group] for group in self._leased}
         self.release()
@@ -133,13 +151,14 @@ class Commit:
             assert not self._is_voting
             self._abort(self._claimed.union(self._leased))
             self._steps.forget(self._word, self._leased)  # a leader that has ended a lock keeps a no
-            self._node.latches.release(self._fiber.latch)
+            self._node.latches.release(self._latched)
 
     def tick(self, now_ms: float) -> None:
         """Renew the leases, or give them up."""
         if not self._leased or self._renew_ms == math.inf:
             return
-        if not (self._is_voting or all(map(self._node.has_leader, self._fiber.asked))):
+        asked = self._task.event.value if isinstance(self._task.event, Round) else ()
+        if not (self._is_voting or all(map(self._node.has_leader, asked))):
             self._renew_ms = math.inf
             self._abort(self._leased)
         elif now_ms >= self._renew_ms:
@@ -165,7 +184,7 @@ class Commit:
             for own in self._branches.values():
                 self._coordinator.lock_waits.note_busy(locks_of(own)[1])
         self._is_voting = True
-        if not self._fiber.latch.keys:
+        if not self._latched.keys:
             self._latch(branches)
         self._branches = branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
         leased_mode = WRITES if frees_reads and self._node.semantics >= RELEASE_0_3 else LOCKED
@@ -186,8 +205,8 @@ class Commit:
             self._settle(votes)
         left_out = left_out_by(votes.values())
         self._commit = (b"COMMIT", self._word, *left_out)
-        self._answers = self._steps.send_all(self._fiber, dict.fromkeys(branches, self._commit))
-        self._node.latches.end(self._fiber.latch)
+        self._answers = self._steps.send_all(dict.fromkeys(branches, self._commit))
+        self._node.latches.end(self._latched)
         return set(map(int, left_out))
 
     def _settle(self, votes: dict[int, bytes]) -> None:
@@ -212,17 +231,17 @@ class Commit:
                 raise AbortError(error(NO_QUORUM))  # others may have committed and forgotten it meanwhile
 
     def _ask_for_votes(self, groups: list[int]) -> dict[int, bytes]:
-        return self._steps.ask_all(self._fiber, groups, b"ASK", self._word)
+        return self._steps.ask_all(groups, b"ASK", self._word)
 
     def commit(self) -> Replies:
         """Wait until all groups have executed COMMIT; return the replies."""
-        replies = dict(zip(self._branches, self._answers.wait(), strict=True))
-        self._node.latches.release(self._fiber.latch)
+        replies = self._answers.result()
+        self._node.latches.release(self._latched)
         while lost := [
             group for group, each in replies.items() if each[:1] == b"-" and each != NOT_FORWARDED
         ]:
             self._wait_for_groups(pauses=True)
-            replies |= self._steps.ask_all(self._fiber, lost, *self._commit)
+            replies |= self._steps.ask_all(lost, *self._commit)
         self._steps.forget(self._word, self._branches)
         del self._coordinator.active[self._id]
         if not all([reply.startswith(b"$") for reply in replies.values()]):  # noqa: C419 - faster
@@ -240,7 +259,7 @@ class Commit:
             del self._coordinator.active[self._id]
             raise AbortError(error(NO_QUORUM))
         if pauses:
-            self._fiber.pause()
+            sleep()
 
     # ---- what both have in common ----
 
@@ -253,23 +272,21 @@ class Commit:
         while obstacle := self._obstacle(in_order=in_order):
             if self._retries.is_late or node.request_clock_ms() >= self.until_ms:
                 raise LockedError(obstacle)
-            node.latches.release(self._fiber.latch)
-            self._fiber.pause()
+            node.latches.release(self._latched)
+            sleep()
             if node.group_of_slot is not slot_map:
                 raise LockedError(obstacle)
         if len(branches) > 1 and any(own[0].whole_slots for own in branches.values()):
             # All keys are at stake, and a leader does not know at once that it has lost its quorum.
-            replies = self._fiber.ask([(group, INDEX_REQUEST) for group in branches])
-            if failed := {
-                group: each for group, each in zip(branches, replies, strict=True) if each[:1] != b"$"
-            }:
+            replies = send_all(node.submit, dict.fromkeys(branches, INDEX_REQUEST)).result()
+            if failed := {group: each for group, each in replies.items() if each[:1] != b"$"}:
                 self._raise(failed)
         self._coordinator.active[self._id] = self
 
     def _latch(self, branches: Branches) -> None:
         """Let this node's other requests wait for the keys, rather than be refused."""
         keys = [key for own in branches.values() for branch in own for key in branch.keys]
-        self._node.latches.take(self._fiber.latch, keys)
+        self._node.latches.take(self._latched, keys)
 
     def _obstacle(self, *, in_order: bool) -> bytes | None:
         if not all(map(self._node.has_leader, self._branches)):
@@ -282,8 +299,8 @@ class Commit:
         return None
 
     def _ask(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
-        answers = self._steps.send_all(self._fiber, steps, self._retries.has_priority)
-        return dict(zip(steps, answers.wait(), strict=True))
+        answers = self._steps.send_all(steps, self._retries.has_priority)
+        return answers.result()
 
     def _ask_in_order(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
         """Ask one group after the other, waiting for locked keys; stop at the first that locks nothing."""
@@ -316,8 +333,9 @@ class Commit:
             shares = self._is_voting and group not in self._claimed  # else it may have tried that in its turn
             self._claimed.add(group)
             self._has_waited = True
-            wait = partial(waits.wait, group, branches, self._id, shares=shares, writes=self._is_voting)
-            if self._fiber.wait(wait):
+            turn: Event[bool] = Event()
+            waits.wait(group, branches, self._id, turn.set, shares=shares, writes=self._is_voting)
+            if turn.result():
                 return True
         return False
 
@@ -328,7 +346,7 @@ class Commit:
     def _end_aborted(self, groups: Iterable[int]) -> None:
         self._abort(self._claimed.union(self._leased, groups))
         del self._coordinator.active[self._id]
-        self._node.latches.release(self._fiber.latch)
+        self._node.latches.release(self._latched)
 
     def _raise(self, refused: Mapping[int, bytes]) -> NoReturn:
         """Raise what follows from replies by which nothing was executed; a lasting cause counts first."""

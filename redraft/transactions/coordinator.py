@@ -11,7 +11,6 @@ Must not know: connections, pipelines, the front end.
 from __future__ import annotations
 
 import random
-from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -22,12 +21,12 @@ from redraft.base.resp import error
 from redraft.commands.errors import CROSSSLOT, KEYS_KEPT_LOCKED, NOT_EXECUTED, TRANSACTION_TOO_LARGE
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX
+from redraft.node.runtime.scheduler import Event
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
-from redraft.transactions import optimistic, reads, workspace_batches, writes
+from redraft.transactions import optimistic, reads, writes
 from redraft.transactions.batches import Batches, RunningBatch
 from redraft.transactions.division import ClientCommand, make_plan
-from redraft.transactions.fiber import Fiber
 from redraft.transactions.lock_waits import LockWaits
 from redraft.transactions.outcomes import (
     Executed,
@@ -52,10 +51,9 @@ if TYPE_CHECKING:
 
 SHARED_QUEUE_GROUPS_MAX: Final = 8
 """A batch has a branch for each client in each of its groups, if only an empty one."""
-IDLE_FIBERS_MAX: Final = 16
 
 _Item = TypeVar("_Item")
-_Read = Callable[[Fiber, "Coordinator", Transaction], Outcome]
+_Read = Callable[["Coordinator", Transaction], Outcome]
 
 
 class Coordinator:
@@ -64,6 +62,7 @@ class Coordinator:
     def __init__(self, node: NodeApi, new_seed: Callable[[], int] = lambda: random.getrandbits(63)) -> None:
         self.node = node
         self.new_seed = new_seed
+        self.spawn = node.scheduler.spawn
         self.steps = Steps(node)
         self.lock_waits = LockWaits(node, self.steps)
         self.recovery = Recovery(self)
@@ -73,9 +72,7 @@ class Coordinator:
         self.batches: list[Batches[Any]] = []
         self._lookups = self.new_batches(reads.look_up)
         self._writes = self.new_batches(writes.write_batch)
-        self._on_workspace = self.new_workspace_batches(optimistic.run_commands)
-        self._idle_fibers: deque[Fiber] = deque(maxlen=IDLE_FIBERS_MAX)
-        self.busy_fibers: set[Fiber] = set()
+        self._on_workspace = self.new_batches(optimistic.run_commands)
         self._groups: object = None
         self._has_one_quorum = False
         self.count_lookups: Callable[[int, list[bytes]], None] = lambda _hits, _missed: None
@@ -152,13 +149,16 @@ class Coordinator:
             else:
                 then([outcome.reply] * len(commands))
 
-        def one_by_one(fiber: Fiber, failure: bytes) -> None:
+        def one_by_one(failure: bytes) -> None:
             now_ms, replies = self.node.request_clock_ms, list[bytes]()
             until_ms = now_ms() + self.node.config.leader_wait_ms
             for command in commands:
-                is_due = now_ms() < until_ms and is_wanted()
-                replies.append(fiber.wait(partial(self.execute, [command])).reply if is_due else failure)
-            then(replies)
+                if now_ms() >= until_ms or not is_wanted():
+                    break
+                executed: Event[Outcome] = Event()
+                self.execute([command], executed.set)
+                replies.append(executed.result().reply)
+            then(replies + [failure] * (len(commands) - len(replies)))
 
         self.execute(commands, ended)
 
@@ -228,9 +228,9 @@ class Coordinator:
         else:
             self.spawn(self._try_read, reads.read, read)
 
-    def _try_read(self, fiber: Fiber, way: _Read, read: Transaction) -> None:
+    def _try_read(self, way: _Read, read: Transaction) -> None:
         try:
-            outcome = way(fiber, self, read)
+            outcome = way(self, read)
         except ConflictError as conflict:
             self.retry(read, conflict)
         except AbortError as failure:
@@ -248,16 +248,12 @@ class Coordinator:
     # ---- what tries use ----
 
     def new_batches(
-        self, execute: Callable[[Fiber, Coordinator, list[_Item], RunningBatch[_Item]], None]
+        self, execute: Callable[[Coordinator, list[_Item], RunningBatch[_Item]], None]
     ) -> Batches[_Item]:
-        """Return the queues for a kind of batch, each of which is executed in a fiber."""
+        """Return the queues for a kind of batch, each of which is executed in a task."""
         batches: Batches[_Item] = Batches(self.node, WRITE_CLIENTS_MAX, partial(self.spawn, execute, self))
         self.batches.append(batches)
         return batches
-
-    def new_workspace_batches(self, run_jobs: workspace_batches.RunJobs) -> Batches[Any]:
-        """Return the queues for a kind of batch that runs on a workspace."""
-        return self.new_batches(partial(workspace_batches.run, run_jobs))
 
     def quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
         """Return what commands have in common that may share a batch with one that needs these groups.
@@ -265,19 +261,6 @@ class Coordinator:
         A batch waits for all its groups, and groups with the same voters lose their quorums together.
         """
         return None if self._has_one_quorum else frozenset(groups)
-
-    def spawn(self, function: Callable[..., None], *arguments: object) -> None:
-        """Call `function(fiber, *arguments)` in a fiber, until it waits or ends."""
-        fiber = self._idle_fibers.pop() if self._idle_fibers else Fiber(self.node)
-
-        def run() -> None:
-            function(fiber, *arguments)
-            self.node.latches.release(fiber.latch)
-            self.busy_fibers.remove(fiber)
-            self._idle_fibers.append(fiber)
-
-        self.busy_fibers.add(fiber)
-        fiber.start(run)
 
     # ---- the node ----
 

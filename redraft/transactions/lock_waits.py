@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.node.runtime.questions import Answer
 from redraft.replica.state.group_transactions import YES
 from redraft.replica.state.shared_locks import may_share
 from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
@@ -127,8 +128,8 @@ class LockWaits:
         if writes and not shares:
             self.note_busy(keys)
 
-        def claimed(reply: bytes) -> None:
-            if reply == YES and waiter in self.waiters.get(group, ()):
+        def claimed(answer: Answer) -> None:
+            if answer.reply == YES and waiter in self.waiters.get(group, ()):
                 self.waiters[group].remove(waiter)
                 then(True)
 

@@ -24,10 +24,13 @@ from itertools import accumulate, chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
+from redraft.accel.words import slots_of_keys
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import SCRIPT_BATCH_BYTES, SCRIPT_BATCH_MS, TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, OVER_MEMORY
+from redraft.node.requests.latches import Latch
+from redraft.node.runtime.scheduler import current_task, pause_if_due, sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.attempt import Attempt, OvertakenError, UnconfirmedError
 from redraft.transactions.division import ClientCommand
@@ -45,9 +48,8 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.workspace import AllKeysNeededError, Workspace
 
 if TYPE_CHECKING:
-    from redraft.transactions.batches import Done
+    from redraft.transactions.batches import RunningBatch
     from redraft.transactions.coordinator import Coordinator
-    from redraft.transactions.fiber import Fiber
     from redraft.transactions.transaction import Transaction, WatchedKey
 
 log = logging.getLogger("redraft.transactions")
@@ -81,8 +83,7 @@ _RUN_AGAIN: Final = (AllKeysNeededError, ConflictError, _PushSeenError)
 class Host:
     """Runs jobs on a workspace, one after the other; a subclass knows scripts."""
 
-    def __init__(self, fiber: Fiber, workspace: Workspace, is_over_memory: bool) -> None:
-        self._fiber = fiber
+    def __init__(self, workspace: Workspace, is_over_memory: bool) -> None:
         self._workspace = workspace
         self._is_over_memory = is_over_memory
         self.reply_bytes = 0
@@ -101,8 +102,7 @@ class Host:
         replies = []
         for command in commands:
             replies.append(self._counted(self._run_command(command)))
-            if self._fiber.should_pause:
-                self._fiber.pause()
+            pause_if_due()
         return Executed(replies)
 
     def _run_command(self, command: Any) -> bytes:
@@ -128,7 +128,7 @@ def _may_grow(command: object) -> bool:
 
 
 class Batch(Generic[_Job]):
-    """Runs in a fiber; subclasses say how jobs are run and answered."""
+    """Runs in a task; subclasses say how jobs are run and answered."""
 
     too_large = error(KEYS_TOO_LARGE)
     member_bytes = 4
@@ -141,30 +141,32 @@ class Batch(Generic[_Job]):
     _to_lock: dict[bytes, None] | None
     """For the next try, in a fixed order; None: all keys."""
 
-    def __init__(self, fiber: Fiber, coordinator: Coordinator, jobs: list[_Job], done: Done) -> None:
+    def __init__(self, coordinator: Coordinator, jobs: list[_Job], done: RunningBatch[Any]) -> None:
         """`done` is called just before the last jobs are answered."""
         self._coordinator = coordinator
         self._node = coordinator.node
-        self._fiber = fiber
+        self._latch = Latch()
         self._jobs = jobs.copy()
         """Those that are not answered."""
         self._done = done
         self._failures: dict[int, bytes] = {}
         self._is_over_memory = self._node.is_over_memory
-        self._jobs_max = len(jobs)
         self.conflicts = 0
 
     def _new_host(self) -> Host:
-        return Host(self._fiber, self._workspace, self._is_over_memory)
+        return Host(self._workspace, self._is_over_memory)
 
     def _deliver(self, jobs: list[_Job], outcomes: Sequence[Outcome]) -> None:
         raise NotImplementedError
 
     def run(self) -> None:
         """Run until all jobs are answered."""
+        self._take_turn()
+        self._prepare()
+        self._jobs_max = len(self._jobs)
         self._reset()
         while self._jobs:
-            attempt = Attempt(self._coordinator, self._fiber, self._retries)
+            attempt = self._attempt = Attempt(self._coordinator, self._retries, self._latch)
             try:
                 with closing(self._new_workspace(attempt)) as self._workspace:
                     self._try(attempt)
@@ -176,8 +178,8 @@ class Batch(Generic[_Job]):
                 self.expects_writes = False
             except OvertakenError as overtaken:
                 self._may_wait = False
-                self._fiber.wait_for_latch(overtaken.keys)
-                self._fiber.wait_for_writes((overtaken.group,))
+                self._node.latches.acquire(self._latch, overtaken.keys)
+                self._node.latches.settle(self._latch, (overtaken.group,), self._node.has_leader)
                 continue  # with the latch
             except ConflictError as conflict:
                 attempt.release()
@@ -185,6 +187,27 @@ class Batch(Generic[_Job]):
             except AbortError as failure:
                 self._answer(0, [outcome_of_error(failure.reply)] * len(self._jobs))
             attempt.release()
+            if attempt.decided:  # The next try, or the next batch, has to read what this one has written.
+                attempt.decided.finish()
+        self._done(0)
+
+    def _take_turn(self) -> None:
+        """Latch keys of several groups, and let this node's earlier writes end.
+
+        Then only another node can make the batch fail.  Jobs that come meanwhile join it, so the workers of a
+        queue fall into step and share each round.
+        """
+        node, keys = self._node, list(chain.from_iterable(map(_KEYS, self._jobs)))
+        groups = set(map(node.group_of_slot.__getitem__, slots_of_keys(keys)))
+        if len(groups) > 1:
+            node.latches.acquire(self._latch, keys)
+            node.latches.settle(self._latch, groups, node.has_leader)
+            if late := self._done.take_waiting():
+                node.latches.take(self._latch, list(chain.from_iterable(map(_KEYS, late))))
+                self._jobs += late
+
+    def _prepare(self) -> None:
+        """Do what the jobs need once, before their first try."""
 
     def _reset(self) -> None:
         """Begin the tries of one commit."""
@@ -210,7 +233,7 @@ class Batch(Generic[_Job]):
             return
         self._choose_locks(self._workspace.reads.wanted)
         if self._retries.should_pause:
-            self._fiber.pause()
+            sleep()
 
     def _try(self, attempt: Attempt) -> None:
         """Run the first jobs, or all, and commit them."""
@@ -243,7 +266,6 @@ class Batch(Generic[_Job]):
         known = attempt.slot_map, self._to_lock, self._failures
         reads = ReadSet(
             node,
-            self._fiber,
             *known,
             self.too_large,
             expects_writes=expects_writes,
@@ -262,7 +284,7 @@ class Batch(Generic[_Job]):
 
     def _run_jobs(self, host: Host, outcomes: list[Outcome]) -> None:
         """Add the outcome of each job, until the batch is large or has taken long."""
-        fiber, workspace, now_ms = self._fiber, self._workspace, self._node.now_ms
+        task, workspace, now_ms = current_task(), self._workspace, self._node.now_ms
         began_ms = time_ms = now_ms()
         try:
             for job in self._jobs[: min(self._jobs_max, self._cut)]:
@@ -275,8 +297,8 @@ class Batch(Generic[_Job]):
                     or workspace.size + host.reply_bytes > SCRIPT_BATCH_BYTES
                 ):
                     break
-                if time_ms > fiber.slice_end_ms:
-                    fiber.pause()
+                if time_ms > task.slice_end_ms:
+                    sleep()
                     time_ms = now_ms()
         except (AbortError, *_RUN_AGAIN, MemoryError, CorruptionError, OSError):
             raise
@@ -295,7 +317,9 @@ class Batch(Generic[_Job]):
     def _answer(self, first: int, outcomes: Sequence[Outcome]) -> None:
         jobs = self._jobs[first : first + len(outcomes)]
         del self._jobs[first : first + len(outcomes)]
-        if not self._jobs:
+        if not self._jobs and self._attempt.decided:
+            self._node.latches.answered(len(jobs))
+        elif not self._jobs:
             self._done(len(jobs))
         self._deliver(jobs, outcomes)
 
@@ -312,9 +336,9 @@ class _CommandBatch(Batch["Transaction"]):
             job.then(outcome)
 
 
-def run_commands(fiber: Fiber, coordinator: Coordinator, jobs: list[Transaction], done: Done) -> None:
+def run_commands(coordinator: Coordinator, jobs: list[Transaction], done: RunningBatch[Any]) -> None:
     """Execute transactions that all write or all read, and all have priority or none."""
-    batch = _CommandBatch(fiber, coordinator, jobs, done)
+    batch = _CommandBatch(coordinator, jobs, done)
     batch.optimistic_tries = WORKSPACE_WRITE_TRIES if jobs[0].writes else WORKSPACE_READ_TRIES
     batch.expects_writes = jobs[0].writes
     batch.has_priority = jobs[0].has_priority

@@ -30,6 +30,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.runtime.questions import send_all
 from redraft.replica.state.stored_reads import (
     NOW,
     ConflictError,
@@ -55,7 +56,6 @@ if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
     from redraft.storage.engine.interface import Bounds
     from redraft.storage.engine.overlay import Member
-    from redraft.transactions.fiber import Fiber
     from redraft.transactions.transaction import WatchedKey
 
 
@@ -81,7 +81,6 @@ class ReadSet:
     def __init__(
         self,
         node: NodeApi,
-        fiber: Fiber,
         slot_map: Sequence[int],
         locked: Collection[bytes] | None,
         failures: dict[int, bytes],
@@ -97,7 +96,6 @@ class ReadSet:
         reserved keys from this node's replicas.
         """
         self._node = node
-        self._fiber = fiber
         self._check_key = check_reserved_key if has_priority else check_key
         self._has_priority = has_priority
         self._failures = failures
@@ -289,7 +287,7 @@ class ReadSet:
         return False
 
     def _read(self, group: int, query: Query) -> Any:
-        """A replica may be dropped or replaced whenever the fiber waits, so it is looked up each time."""
+        """A replica may be dropped or replaced whenever the task waits, so it is looked up each time."""
         keyspace, index = self._node.keyspace_of(group), self.views[group].index
         if keyspace is None or keyspace.index < index:
             return self.fetch({group: query})[0]
@@ -297,13 +295,13 @@ class ReadSet:
 
     def fetch(self, queries: Mapping[int, Query]) -> list[Any]:
         """Ask groups, by linearizable reads."""
-        views, requests = self.views, []
+        views, requests = self.views, {}
         for group, query in queries.items():
             if not group or group in self._failures:
                 raise AbortError(self._failures.get(group, error(SLOT_UNSERVED)))
-            requests.append((group, encode_fetch(views[group].index if group in views else NOW, query)))
+            requests[group] = encode_fetch(views[group].index if group in views else NOW, query)
         found = []
-        for group, reply in zip(queries, self._fiber.ask(requests), strict=True):
+        for group, reply in send_all(self._node.submit, requests).result().items():
             if reply.startswith(b"-"):
                 self._failures[group] = reply
                 raise AbortError(reply)

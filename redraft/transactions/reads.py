@@ -24,6 +24,7 @@ from redraft.commands.command import Merge
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.keyspace_commands import COMMITS
 from redraft.commands.reply import NIL, NULL_ARRAY, ONE, REFUSED, ZERO
+from redraft.node.runtime.questions import send_all
 from redraft.replica.request import TRYAGAIN
 from redraft.replica.state.group_reads import NO_REPLY, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
@@ -35,7 +36,6 @@ from redraft.transactions.split_commands import for_slots, merge_replies
 if TYPE_CHECKING:
     from redraft.transactions.batches import Done
     from redraft.transactions.coordinator import Coordinator
-    from redraft.transactions.fiber import Fiber
     from redraft.transactions.transaction import Transaction
 
 LOOKUP_TRIES: Final = 3
@@ -43,7 +43,7 @@ LOOKUP_TRIES: Final = 3
 _MISSING: Final = (NIL[2], NIL[3], ZERO)
 
 
-def look_up(fiber: Fiber, coordinator: Coordinator, batch: list[Transaction], done: Done) -> None:
+def look_up(coordinator: Coordinator, batch: list[Transaction], done: Done) -> None:
     """Execute the same command for many clients; those with a changed or locked key try again."""
     node, first = coordinator.node, batch[0].commands[0]
     keys: defaultdict[int, list[bytes]] = defaultdict(list)
@@ -57,7 +57,7 @@ def look_up(fiber: Fiber, coordinator: Coordinator, batch: list[Transaction], do
         (group, encode_lookup(max(node.applied_index(group), known.get(group, 0)), first.row.per_key, own))
         for group, own in keys.items()
     ]
-    replies = fiber.ask(requests, proto=first.proto)
+    replies = _ask(coordinator, requests, proto=first.proto)
     done(len(batch))
     failure = next((reply for reply in replies if not reply.startswith(b"$")), None)
     if failure is None:
@@ -90,7 +90,7 @@ def _answer(
             coordinator.retry(lookup, ConflictError())
 
 
-def read(fiber: Fiber, coordinator: Coordinator, transaction: Transaction) -> Executed:
+def read(coordinator: Coordinator, transaction: Transaction) -> Executed:
     """Read without locks; a group lets the read wait while its keys are locked.
 
     Until all nodes know locks, counts of keys that keep changing are each group's at its own instant.
@@ -102,7 +102,7 @@ def read(fiber: Fiber, coordinator: Coordinator, transaction: Transaction) -> Ex
     keys = {group: own for group in plan.by_group if (own := plan.keys(group))}
     if transaction.waits_for_locks and all(each.row.merge is Merge.SUM for each in transaction.commands):
         keys = {}
-    indexes = _indexes(fiber, coordinator, transaction, keys)
+    indexes = _indexes(coordinator, transaction, keys)
     requests = [
         (
             group,
@@ -114,7 +114,7 @@ def read(fiber: Fiber, coordinator: Coordinator, transaction: Transaction) -> Ex
         )
         for group in plan.by_group
     ]
-    replies = dict(zip(plan.by_group, fiber.ask(requests, reroutes=True), strict=True))
+    replies = dict(zip(plan.by_group, _ask(coordinator, requests, reroutes=True), strict=True))
     transaction.counted |= {group for group, reply in replies.items() if reply not in NULL_ARRAY}
     if any(reply in NULL_ARRAY for reply in replies.values()):
         raise ConflictError
@@ -123,7 +123,7 @@ def read(fiber: Fiber, coordinator: Coordinator, transaction: Transaction) -> Ex
 
 
 def _indexes(
-    fiber: Fiber, coordinator: Coordinator, transaction: Transaction, keys: Mapping[int, list[bytes]]
+    coordinator: Coordinator, transaction: Transaction, keys: Mapping[int, list[bytes]]
 ) -> dict[int, int]:
     """Return an index of each group.  Every other try asks for them, as the replicas may be behind."""
     node = coordinator.node
@@ -131,23 +131,23 @@ def _indexes(
     if all(indexes.values()) and not transaction.conflicts % 2:
         return indexes
     requests = [(group, encode_request([b"WATCH", *own])) for group, own in keys.items()]
-    replies = fiber.ask(requests, reroutes=True)
+    replies = _ask(coordinator, requests, reroutes=True)
     if node.group_of_slot is not transaction.slot_map or TRYAGAIN in replies:
         raise ConflictError  # slots have migrated: the indexes may be of other groups
     _check(replies)
     return {group: int(reply[1:-2]) for group, reply in zip(keys, replies, strict=True)}
 
 
-def read_locked(fiber: Fiber, coordinator: Coordinator, transaction: Transaction) -> Executed:
+def read_locked(coordinator: Coordinator, transaction: Transaction) -> Executed:
     """Let each group execute its subrequests as it locks their keys."""
-    plan, commit = transaction.plan, Commit(coordinator, fiber, transaction)
+    plan, commit = transaction.plan, Commit(coordinator, transaction)
     assert plan is not None
     replies = commit.lock({group: [branch] for group, branch in plan.by_group.items()})
     commit.unlock()
     return Executed(plan.merge({group: iter(own) for group, own in replies.items()}))
 
 
-def read_keyspace(fiber: Fiber, coordinator: Coordinator, transaction: Transaction) -> Executed:
+def read_keyspace(coordinator: Coordinator, transaction: Transaction) -> Executed:
     """See all of a transaction over several groups, or nothing of it.
 
     A group executes the command when none of its keys is locked.  Afterwards each is asked how many such
@@ -166,7 +166,7 @@ def read_keyspace(fiber: Fiber, coordinator: Coordinator, transaction: Transacti
 
     def ask(words: Sequence[bytes]) -> list[bytes]:
         return _check(
-            fiber.ask([(group, for_slots(own, words)) for group, own in slots.items()], reroutes=True)
+            _ask(coordinator, [(group, for_slots(own, words)) for group, own in slots.items()], reroutes=True)
         )
 
     reply = merge_replies(command.row.name, ask(command.words))
@@ -186,3 +186,11 @@ def _check(replies: list[bytes]) -> list[bytes]:
         if reply.startswith(b"-"):
             raise AbortError(reply)
     return replies
+
+
+def _ask(
+    coordinator: Coordinator, requests: list[tuple[int, bytes]], *, proto: int = 2, reroutes: bool = False
+) -> list[bytes]:
+    return list(
+        send_all(coordinator.node.submit, dict(requests), proto=proto, reroutes=reroutes).result().values()
+    )

@@ -18,7 +18,6 @@ from redraft.transactions.steps import NOT_FORWARDED
 if TYPE_CHECKING:
     from redraft.replica.replica import Replica
     from redraft.transactions.coordinator import Coordinator
-    from redraft.transactions.fiber import Fiber
 
 SEARCH_MS: Final = 250.0
 """How often a leader looks for abandoned transactions."""
@@ -88,20 +87,20 @@ class Recovery:
             return self.abandoned_ms
         return self.kept_ms if vote.phase is Phase.COMMITTED else self.slow_ms
 
-    def _finish(self, fiber: Fiber, group: int, transaction_id: TransactionId, vote: Vote) -> None:
+    def _finish(self, group: int, transaction_id: TransactionId, vote: Vote) -> None:
         steps, word = self._coordinator.steps, transaction_id.encode()
         if vote.phase is Phase.LOCKED:  # this question ends it, unless the group has voted meanwhile
-            steps.ask_all(fiber, [group], b"ASK", word)
-        elif NO in (votes := self._votes(fiber, word, vote.groups)):
-            steps.ask_all(fiber, vote.groups, b"ABORT", word)
+            steps.ask_all([group], b"ASK", word)
+        elif NO in (votes := self._votes(word, vote.groups)):
+            steps.ask_all(vote.groups, b"ABORT", word)
         elif all(map(is_yes, votes)):  # else not all can be asked now: there will be another recovery
-            replies = steps.ask_all(fiber, vote.groups, b"COMMIT", word, *left_out_by(votes)).values()
+            replies = steps.ask_all(vote.groups, b"COMMIT", word, *left_out_by(votes)).values()
             if vote.phase is Phase.COMMITTED and all(map(_is_executed, replies)):
                 steps.forget(word, vote.groups)  # not earlier: the coordinator may want the replies
         self.active.remove(transaction_id)
 
-    def _votes(self, fiber: Fiber, word: bytes, groups: list[int]) -> set[bytes]:
-        replies = self._coordinator.steps.ask_all(fiber, groups, b"ASK", word)
+    def _votes(self, word: bytes, groups: list[int]) -> set[bytes]:
+        replies = self._coordinator.steps.ask_all(groups, b"ASK", word)
         return {
             NO if reply == REFUSED and self._node.is_gone(group) else reply
             for group, reply in replies.items()

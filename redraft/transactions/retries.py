@@ -13,13 +13,13 @@ from redraft.base.limits import SCRIPT_TRIES_MIN
 from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.errors import KEYS_KEPT_CHANGING, KEYS_KEPT_LOCKED
+from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.outcomes import Failed, Refused, outcome_of_error
 from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
-    from redraft.transactions.fiber import Fiber
 
 READ_TRIES: Final = 6
 """Optimistic tries of divided reads, which are cheap and need no entries."""
@@ -85,12 +85,12 @@ class Retries:
         self._runs += 1
         self._ran_ms += duration_ms
 
-    def wait_for_next(self, fiber: Fiber, conflict: ConflictError) -> None:
+    def wait_for_next(self, conflict: ConflictError) -> None:
         """Count a conflict, and return when the next try is due; raises AbortError if none follows."""
         if (outcome := self.give_up(conflict)) is not None:
             raise AbortError(outcome.reply)
         if self.should_pause:
-            fiber.pause()
+            sleep()
 
     def give_up(self, conflict: ConflictError) -> Refused | Failed | None:
         """Count a conflict; return the outcome if no other try follows."""

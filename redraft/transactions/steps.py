@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import REPLIES_TOO_LARGE
 from redraft.commands.reply import OK, REFUSED
+from redraft.node.runtime.questions import Answer, Question, Round
 from redraft.replica.proposals import MISCONF
 from redraft.replica.request import PriorityRequest
 from redraft.replica.state.group_transactions import NAME
 from redraft.storage.keyspace.group_votes import TransactionId
-from redraft.transactions.fiber import Answers, Fiber, Question
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
@@ -29,7 +29,7 @@ FORGET_MS: Final = 100.0
 _ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"FORGET")
 
 
-def _ignore(_reply: bytes) -> None:
+def _ignore(_answer: Answer) -> None:
     """If the step is lost, the group's leader finds that out (`redraft.transactions.recovery`)."""
 
 
@@ -54,37 +54,32 @@ class Steps:
         self,
         group: int,
         words: Sequence[bytes],
-        then: Callable[[bytes], None] = _ignore,
+        then: Callable[[Answer], None] = _ignore,
         has_priority: bool = False,
     ) -> None:
-        """Send a step, given as its name and its arguments; `then` gets the reply."""
+        """Send a step, given as its name and its arguments; `then` gets the answer."""
         data = encode_request([b"REDRAFT", NAME, *words])
         if words[0] in _ENDING_STEPS:
             then = partial(self._unless_full, group, data, then)
-        step = Question(group, data, 2, True, then)
+        step = Question(group, data, then, write=True)
         self._submit(PriorityRequest(step) if has_priority else step)
 
-    def _unless_full(self, group: int, data: bytes, then: Callable[[bytes], None], reply: bytes) -> None:
-        if reply == MISCONF:  # only now, as such a request shares no batch
-            step = Question(group, data, 2, True, then)
-            step.uses_reserve = True
-            self._submit(step)
+    def _unless_full(self, group: int, data: bytes, then: Callable[[Answer], None], answer: Answer) -> None:
+        if answer.reply == MISCONF:  # The reserve is used only now, as such a request shares no batch.
+            self._submit(Question(group, data, then, write=True, uses_reserve=True))
         else:
-            then(reply)
+            then(answer)
 
-    def send_all(
-        self, fiber: Fiber, steps: Mapping[int, Sequence[bytes]], has_priority: bool = False
-    ) -> Answers:
+    def send_all(self, steps: Mapping[int, Sequence[bytes]], has_priority: bool = False) -> Round:
         """Send a step to each of some groups."""
-        answers = Answers(fiber, steps)
-        for at, (group, words) in enumerate(steps.items()):
-            self.send(group, words, partial(answers.take, at), has_priority)
-        return answers
+        replies = Round(steps)
+        for group, words in steps.items():
+            self.send(group, words, partial(replies.take, group), has_priority)
+        return replies
 
-    def ask_all(self, fiber: Fiber, groups: Iterable[int], *words: bytes) -> dict[int, bytes]:
-        """Send the same step to some groups; return their replies."""
-        steps = dict.fromkeys(groups, words)
-        return dict(zip(steps, self.send_all(fiber, steps).wait(), strict=True))
+    def ask_all(self, groups: Iterable[int], *words: bytes) -> dict[int, bytes]:
+        """Send the same step to some groups, and return their replies."""
+        return self.send_all(dict.fromkeys(groups, words)).result()
 
     def forget(self, transaction: bytes, groups: Iterable[int]) -> None:
         """Nobody will ask these groups for a transaction any more: let them forget it."""
@@ -99,6 +94,6 @@ class Steps:
             for group, transactions in to_forget.items():
                 self.send(group, [b"FORGET", *transactions], partial(self._forgotten, group, transactions))
 
-    def _forgotten(self, group: int, transactions: list[bytes], reply: bytes) -> None:
-        if reply not in {OK, REFUSED}:  # no leader, or its reply was lost
+    def _forgotten(self, group: int, transactions: list[bytes], answer: Answer) -> None:
+        if answer.reply not in {OK, REFUSED}:  # no leader, or its reply was lost
             self.to_forget.setdefault(group, []).extend(transactions)

@@ -25,6 +25,7 @@ from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.node.requests.latches import Latch
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
 from redraft.transactions.commit import Commit, Replies
@@ -45,7 +46,6 @@ if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
     from redraft.transactions.batches import Done, RunningBatch
     from redraft.transactions.coordinator import Coordinator
-    from redraft.transactions.fiber import Fiber
     from redraft.transactions.transaction import Transaction, WatchedKey
 
 _ON_QUEUES: Final = frozenset(("list", "sorted-set", "stream", "generic"))
@@ -123,37 +123,41 @@ def _uses_of_waited_keys(node: NodeApi, write: Transaction) -> frozenset[str]:
     )
 
 
-def write_alone(fiber: Fiber, coordinator: Coordinator, write: Transaction) -> None:
+def write_alone(coordinator: Coordinator, write: Transaction) -> None:
     """Execute a write that shares no batch."""
-    fiber.wait_for_latch(_keys_of([write]))
+    latch, latches = Latch(), coordinator.node.latches
+    latches.acquire(latch, _keys_of([write]))
     if _has_changed(coordinator.node, write.watched):
         write.then(WatchedKeyChanged())
     else:
-        _write(fiber, coordinator, [write], lambda _answered: None)
+        _write(latch, coordinator, [write], lambda _answered: None)
+    latches.release(latch)
 
 
 def write_batch(
-    fiber: Fiber, coordinator: Coordinator, batch: list[Transaction], running: RunningBatch[Transaction]
+    coordinator: Coordinator, batch: list[Transaction], running: RunningBatch[Transaction]
 ) -> None:
     """Execute a batch in its turn, together with the writes that have come until then."""
-    fiber.wait_for_latch(_keys_of(batch))
-    fiber.wait_for_writes(set[int]().union(*map(_BRANCHES, batch)))
+    latch, latches = Latch(), coordinator.node.latches
+    latches.acquire(latch, _keys_of(batch))
+    latches.settle(latch, set[int]().union(*map(_BRANCHES, batch)), coordinator.node.has_leader)
     if late := running.take_waiting():
-        coordinator.node.latches.take(fiber.latch, _keys_of(late))
-    _write(fiber, coordinator, batch + late, running)
+        latches.take(latch, _keys_of(late))
+    _write(latch, coordinator, batch + late, running)
+    latches.release(latch)
 
 
 def _keys_of(batch: list[Transaction]) -> list[bytes]:
     return [key for each in batch for branch in each.branches.values() for key in branch.keys]
 
 
-def _write(fiber: Fiber, coordinator: Coordinator, batch: list[Transaction], done: Done) -> None:
+def _write(latch: Latch, coordinator: Coordinator, batch: list[Transaction], done: Done) -> None:
     """Execute writes as one transaction, in this order."""
     if batch[0].absent and not (batch := _still_wanted(coordinator.node, batch)):
         done(0)
         return
     first, slot_map = batch[0], coordinator.node.group_of_slot
-    commit, groups = Commit(coordinator, fiber, first), set[int]().union(*map(_BRANCHES, batch))
+    commit, groups = Commit(coordinator, first, latch), set[int]().union(*map(_BRANCHES, batch))
     in_order = first.waits_for_locks and not first.absent
     if in_order and len(batch) > 1 and first.is_stuck is None:
         commit.until_ms = coordinator.node.request_clock_ms() + PATIENT_MS

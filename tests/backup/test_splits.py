@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from redraft.node.hosting.replica_storage import DiskStorage
+from redraft.node.runtime.scheduler import sleep
 from redraft.server.node_commands import backup as backup_commands
 from redraft.storage.engine.rocksdb import RocksDBStore
 from redraft.tools.backup import state
@@ -89,13 +90,13 @@ def test_a_split_that_is_recorded_while_the_instant_is_read(site, monkeypatch):
         if words[0] == "BACKUP-INSTANT":
             monkeypatch.setattr(backup_commands, "_read_indexes", split_first)
 
-    def split_first(fiber, groups):
+    def split_first(node, groups):
         site.before_call = lambda _node, _words: None
         monkeypatch.setattr(backup_commands, "_read_indexes", read_indexes)
         admin.post("REDRAFT", "SPLIT-GROUP", 1)
         while len(site.cluster.nodes[1].api.groups) == 3:
-            fiber.pause()
-        return read_indexes(fiber, groups)
+            sleep()
+        return read_indexes(node, groups)
 
     site.before_call = before_call
     site.back_up()

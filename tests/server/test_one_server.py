@@ -163,7 +163,7 @@ def test_a_long_status_lets_other_clients_go_in_between(served, monkeypatch):
     client, other = served.client(1), served.client(1)
     whole = json.loads(client.call("REDRAFT", "STATUS"))
     monkeypatch.setattr("redraft.server.node_commands.info.STATUS_SLICE_GROUPS", 2)
-    monkeypatch.setattr("redraft.transactions.fiber.SCRIPT_SLICE_MS", -1)
+    monkeypatch.setattr("redraft.node.runtime.scheduler.SCRIPT_SLICE_MS", -1)
     client.post("REDRAFT", "STATUS")
     assert other.call("PING") == "PONG"
     assert not client.read()

@@ -19,7 +19,6 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, Phase
 from redraft.transactions.commit import Branches, Commit, Replies
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.fiber import Fiber
 from redraft.transactions.lock_waits import PATIENT_MS, RENEW_MS
 from redraft.transactions.recovery import ABANDONED_MS, SEARCH_MS, SLOW_MS
 from redraft.transactions.retries import LockedError, Retries
@@ -34,13 +33,13 @@ BRANCHES = {group: [Branch([slot], [b"key"], [])] for group, slot in ((1, 0), (2
 EXECUTED = bulk(msgspec.msgpack.encode([OK]))
 
 
-def carry_out(fiber: Fiber, run: Run, branches: Branches, locked: Branches | None) -> None:
+def carry_out(run: Run, branches: Branches, locked: Branches | None) -> None:
     """Try until the time is up; with `locked`, these keys are locked first."""
     retries = Retries(run.node, 1)
     try:
         while run.result is None:
             run.tries += 1
-            commit = Commit(run.coordinator, fiber, retries)
+            commit = Commit(run.coordinator, retries)
             try:
                 if locked is not None:
                     commit.lock(locked)
@@ -51,7 +50,7 @@ def carry_out(fiber: Fiber, run: Run, branches: Branches, locked: Branches | Non
                     commit.unlock()
                     run.result = {}
             except LockedError as conflict:
-                retries.wait_for_next(fiber, conflict)
+                retries.wait_for_next(conflict)
     except ConflictError:
         run.result = CHANGED
     except AbortError as failure:

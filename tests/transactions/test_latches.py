@@ -8,6 +8,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.limits import TICK_MS
 from redraft.commands.reply import REFUSED
 from redraft.node.requests.latches import LATCHED_MS_MAX
+from redraft.node.runtime.scheduler import sleep
 from redraft.replica import request as requests
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit import Commit
@@ -50,8 +51,7 @@ def entries(site):
 @pytest.mark.parametrize("node", [1, 2])
 def test_commands_of_one_node_do_not_meet_its_locks(site, refusals, node, monkeypatch):
     """Whether they write one key, or divide or combine several."""
-    for module in ("node.requests.latches", "transactions.fiber"):  # here a round may take a tick
-        monkeypatch.setattr(f"redraft.{module}.LATCHED_MS_MAX", 1000)
+    monkeypatch.setattr("redraft.node.requests.latches.LATCHED_MS_MAX", 1000)  # A round may take a tick.
     texts = [
         "RPUSH a x",
         "LMOVE a b LEFT LEFT",
@@ -178,11 +178,11 @@ def test_only_a_follower_that_has_met_a_lock_hears_of_its_end_at_once(site, monk
     site.run(200)
     assert not told
 
-    def lock_for_a_while(fiber):
-        commit = Commit(coordinator, fiber, Retries(coordinator.node))
+    def lock_for_a_while():
+        commit = Commit(coordinator, Retries(coordinator.node))
         commit.lock({1: [Branch([key_slot(b"b")], [b"b"], [])]})
         for _ in range(5):
-            fiber.pause()
+            sleep()
         commit.unlock()
 
     coordinator.spawn(lock_for_a_while)
@@ -197,11 +197,11 @@ def test_write_does_not_share_the_long_wait_of_its_batch(site, locked):
     stuck, free, coordinator = [site.client(), site.client()], site.client(), site.fronts[1].coordinator
     holder, is_held = site.fronts[2].coordinator, [True]
 
-    def lock(fiber):
-        commit, slot = Commit(holder, fiber, Retries(holder.node)), key_slot(locked.encode())
+    def lock():
+        commit, slot = Commit(holder, Retries(holder.node)), key_slot(locked.encode())
         commit.lock({holder.node.group_of_slot[slot]: [Branch([slot], [locked.encode()], [])]})
         while is_held:
-            fiber.pause()
+            sleep()
         commit.unlock()
 
     holder.spawn(lock)

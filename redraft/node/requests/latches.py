@@ -20,10 +20,10 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
+from redraft.node.runtime.scheduler import Event, wait
 
 if TYPE_CHECKING:
     from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.runtime.timers import Action
     from redraft.replica.request import Request
 
 LATCHED_MS_MAX: Final = 40.0
@@ -49,7 +49,7 @@ def _words_of(request: Request) -> list[bytes]:
 class Latch:
     """The keys that one transaction has latched, and who waits for them; it can be used again."""
 
-    __slots__ = ("is_ending", "keys", "requests", "since_ms", "waiters")
+    __slots__ = ("is_ending", "keys", "released", "requests", "since_ms")
 
     def __init__(self) -> None:
         self.keys: set[bytes] = set()
@@ -57,7 +57,7 @@ class Latch:
         self.is_ending = False
         """Whether COMMIT is sent."""
         self.requests: list[Request] = []
-        self.waiters: list[Action] = []
+        self.released: Event[None] = Event()
 
 
 class Latches:
@@ -74,7 +74,7 @@ class Latches:
         self._send = send
         self._delay = BatchDelay(window, self._settle)
         self._held: dict[Latch, None] = {}
-        self._settling: list[tuple[Latch, Collection[int], Action]] = []
+        self._settling: list[tuple[Latch, Collection[int], Event[None]]] = []
         self.by_key: dict[bytes, Latch] = {}
 
     # ---- requests ----
@@ -110,10 +110,21 @@ class Latches:
         latch.keys |= free
         self.by_key.update(dict.fromkeys(free, latch))
 
-    def settle(self, latch: Latch, groups: Collection[int], then: Action) -> None:
-        """Call `then` when earlier writes of the keys are answered, and their clients could send again."""
-        self._settling.append((latch, groups, then))
-        self._settle()
+    def acquire(self, latch: Latch, keys: Collection[bytes]) -> None:
+        """Latch keys, after this node's other transactions on them."""
+        until_ms = self._now_ms() + LATCHED_MS_MAX
+        while self.by_key and (holder := self.holder(keys)) is not None and self._now_ms() < until_ms:
+            wait(holder.released)
+        self.take(latch, keys)
+
+    def settle(self, latch: Latch, groups: Collection[int], has_leader: Callable[[int], bool]) -> None:
+        """Wait until earlier writes of the keys are answered, and their clients could send again."""
+        if not all(map(has_leader, groups)):  # Nobody should wait behind it.
+            self.release(latch)
+        elif self.is_written(latch, groups):
+            settled: Event[None] = Event()
+            self._settling.append((latch, groups, settled))
+            wait(settled)
 
     def is_written(self, latch: Latch, groups: Iterable[int]) -> bool:
         """Whether this node has sent a write of a latched key to one of the groups, and awaits the reply."""
@@ -133,7 +144,7 @@ class Latches:
             if latch in self._held and (self.is_written(latch, groups) or not self._delay.is_over(0)):
                 self._settling.append((latch, groups, then))
             else:
-                then()
+                then.set(None)
 
     def end(self, latch: Latch) -> None:
         """COMMIT is sent: let the writes follow it."""
@@ -154,12 +165,11 @@ class Latches:
             return
         del self._held[latch]
         deque(map(self.by_key.pop, latch.keys), maxlen=0)
-        requests, waiters = latch.requests, latch.waiters
-        latch.keys, latch.requests, latch.waiters = set(), [], []
+        requests = latch.requests
+        latch.keys, latch.requests = set(), []
         for request in requests:
             self._send(request)
-        for waiter in waiters:
-            waiter()
+        latch.released.notify()
 
     # ---- the node ----
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
+from functools import partial
 
 from msgspec import Struct
 
@@ -100,3 +101,39 @@ def send(submit: Submit, group: int, data: bytes, *, write: bool) -> Event[Answe
 def ask(submit: Submit, group: int, data: bytes, *, write: bool) -> Answer:
     """Send a command from a task, and wait for its answer."""
     return send(submit, group, data, write=write).result()
+
+
+class Round(Event[dict[int, bytes]]):
+    """The replies of several groups, by group.  The event is set when the last one has come."""
+
+    __slots__ = ("_missing",)
+
+    def __init__(self, groups: Iterable[int]) -> None:
+        self.value = dict.fromkeys(groups, b"")
+        self._missing = len(self.value)
+        self.is_set, self.waiters = not self._missing, {}
+
+    def take(self, group: int, answer: Answer) -> None:
+        """Note the answer of one group."""
+        self.value[group] = answer.reply
+        self._missing -= 1
+        if not self._missing:
+            self.is_set = True
+            self.notify()
+
+
+def send_all(
+    submit: Submit,
+    commands: Mapping[int, bytes],
+    *,
+    write: bool = False,
+    proto: int = 2,
+    author: int = 0,
+    reroutes: bool = False,
+) -> Round:
+    """Send one command to each of several groups."""
+    replies = Round(commands)
+    for group, data in commands.items():
+        then = partial(replies.take, group)
+        submit(Question(group, data, then, write=write, proto=proto, author=author, reroutes=reroutes))
+    return replies

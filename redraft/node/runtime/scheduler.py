@@ -25,6 +25,8 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 from greenlet import getcurrent, greenlet
 
+from redraft.base.limits import SCRIPT_SLICE_MS
+
 SPARE_STACKS_MAX: Final = 16
 """Stacks are reused, because making one takes as long as a short script."""
 NEAR_MS: Final = 100.0
@@ -71,7 +73,13 @@ class Event(Generic[_Value]):
 class Task:
     """One run of a function, from `Scheduler.spawn`."""
 
-    __slots__ = ("deferred", "is_cancelled", "is_waiting", "only_while", "scheduler", "stack")
+    __slots__ = (
+        "deferred", "event", "is_cancelled", "is_waiting", "only_while", "scheduler", "slice_end_ms", "stack",
+    )  # fmt: skip
+    event: Event[Any] | None
+    """What it waits for, while it is waiting."""
+    slice_end_ms: float
+    """The time at which a running task should let the node do other work."""
 
     def __init__(self, scheduler: Scheduler, stack: Any, only_while: Callable[[], bool] | None) -> None:
         self.scheduler = scheduler
@@ -93,6 +101,7 @@ class Task:
 
     def resume(self, result: object = False) -> None:
         """Run the task until it waits or ends.  Only this module calls it."""
+        self.slice_end_ms = self.scheduler.now_ms() + SCRIPT_SLICE_MS
         self.stack.parent = getcurrent()
         self.stack.switch(result)
 
@@ -195,16 +204,17 @@ def current_task() -> Task:
 
 def wait(event: Event[Any] | None, timeout_ms: float = inf) -> bool:
     """Wait for an event, at most until the first tick after a timeout.  Return whether the event came."""
-    task, has_come = current_task(), event is not None and event.is_set
+    task, has_come = getcurrent().task, event is not None and event.is_set
     if not (has_come or task.is_cancelled):
         waiters = {} if event is None else event.waiters
         waiters[task], task.is_waiting = None, True
+        task.event = event
         timer = task.scheduler.call_later(task.resume, timeout_ms) if timeout_ms < inf else 0
         try:
             has_come = task.stack.parent.switch()
         finally:
             del waiters[task]
-            task.is_waiting = False
+            task.is_waiting, task.event = False, None
             if timer:
                 task.scheduler.cancel_timer(timer)
     if task.is_cancelled or not (task.only_while is None or task.only_while()):
@@ -215,6 +225,13 @@ def wait(event: Event[Any] | None, timeout_ms: float = inf) -> bool:
 def sleep(delay_ms: float = 0.0) -> None:
     """Wait for the first tick after a delay."""
     wait(None, delay_ms)
+
+
+def pause_if_due() -> None:
+    """Wait for the next tick if the task has used up its time slice."""
+    task = getcurrent().task
+    if task.scheduler.now_ms() > task.slice_end_ms:
+        sleep()
 
 
 def wait_until(

@@ -57,7 +57,6 @@ from redraft.server.sessions.session import Session
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.division import ClientCommand
-from redraft.transactions.fiber import Fiber
 from redraft.transactions.outcomes import Executed, Outcome, WatchedKeyChanged, lacks_room
 
 EXEC = COMMAND_IDS[b"exec"]
@@ -401,14 +400,13 @@ def _reply_with_local(
 ) -> None:
     """Execute the local commands, and send what `join` makes of their replies."""
     if {_SCRIPT, _FUNCTION}.isdisjoint([command.handler for command in commands]):
-        connection.reply(join(_run_local(connection, commands, None)))
+        connection.reply(join(_run_local(connection, commands)))
         return
     connection.block(BlockedOn.GROUPS)
-    fiber = Fiber(connection.front.node)
-    fiber.start(lambda: connection.reply(join(_run_local(connection, commands, fiber))))
+    connection.front.node.scheduler.spawn(lambda: connection.reply(join(_run_local(connection, commands))))
 
 
-def _run_local(connection: Session, commands: list[QueuedCommand], fiber: Fiber | None) -> Iterator[bytes]:
+def _run_local(connection: Session, commands: list[QueuedCommand]) -> Iterator[bytes]:
     """Execute the local commands, each when its reply is taken; beyond the limit they get an error."""
     size = 0
     for request, handler, *_ in commands:
@@ -421,7 +419,7 @@ def _run_local(connection: Session, commands: list[QueuedCommand], fiber: Fiber 
             yield error(NO_LOGIN)
             continue
         args = split_request(request)
-        if fiber is not None and (waiting := waiting_handler(fiber, args)) is not None:
+        if (waiting := waiting_handler(args)) is not None:
             reply = run(connection, waiting, args) or b""
         else:
             reply = run_at_once(connection, handler, args)

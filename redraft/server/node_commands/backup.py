@@ -9,10 +9,13 @@ from typing import Final
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import not_upgraded
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.questions import send_all
+from redraft.node.runtime.scheduler import sleep
 from redraft.node.snapshots.backup_pins import BackupPins
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError, decode_answer
 from redraft.server.protocol.resp_encoder import OK, Value
-from redraft.server.sessions.handler import Handler, Reply, run_in_fiber
+from redraft.server.sessions.handler import Handler, Reply, run_in_task
 from redraft.server.sessions.session import Session
 from redraft.storage.archive.frames import encode_entries
 from redraft.storage.keyspace.group_votes import Branch
@@ -22,7 +25,6 @@ from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.commit import Commit
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.fiber import Fiber
 from redraft.transactions.retries import Retries
 from redraft.transactions.scripting.interpreter import AbortError
 
@@ -60,11 +62,11 @@ def _snapshot(connection: Session, args: list[bytes]) -> Value | Reply:
         index = node.backups.stream_index(name, group)
         return None if index is None else [index, arguments.INT64_MAX]
 
-    def begin(fiber: Fiber) -> Value:
-        node.backups.open_stream(name, group, _read_indexes(fiber, [group])[group])
+    def begin() -> Value:
+        node.backups.open_stream(name, group, _read_indexes(node, [group])[group])
         return reply()
 
-    return reply() if node.backups.has_new_stream(name, group) else run_in_fiber(connection, begin)
+    return reply() if node.backups.has_new_stream(name, group) else run_in_task(connection, begin)
 
 
 def _read(connection: Session, args: list[bytes]) -> Value | Reply:
@@ -72,14 +74,14 @@ def _read(connection: Session, args: list[bytes]) -> Value | Reply:
     name, numbers = _arguments(args)
     read = partial(connection.front.node.backups.read_snapshot, name, *numbers)
 
-    def wait(fiber: Fiber) -> Value:
+    def wait() -> Value:
         data = None
         while data is None and not connection.closed:
-            fiber.pause()
+            sleep()
             data = None if connection.closed else read()
         return data
 
-    return run_in_fiber(connection, wait) if (data := read()) is None else data
+    return run_in_task(connection, wait) if (data := read()) is None else data
 
 
 def _log(holds: BackupPins, name: bytes, group: int, after: int, last: int) -> Value:
@@ -92,11 +94,11 @@ def _end(holds: BackupPins, name: bytes) -> Value:
     return OK
 
 
-def _read_indexes(fiber: Fiber, groups: list[int]) -> dict[int, int]:
-    replies = fiber.ask([(group, INDEX_REQUEST) for group in groups])
-    if failure := next((reply for reply in replies if not reply.startswith(b"$")), None):
+def _read_indexes(node: NodeApi, groups: list[int]) -> dict[int, int]:
+    replies = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
+    if failure := next((reply for reply in replies.values() if not reply.startswith(b"$")), None):
         raise CommandError.of(failure) if failure.startswith(b"-") else CommandError(_CHANGED)
-    return {group: decode_answer(each).index for group, each in zip(groups, replies, strict=True)}
+    return {group: decode_answer(each).index for group, each in replies.items()}
 
 
 def _news(connection: Session, _args: list[bytes]) -> Reply:
@@ -109,12 +111,12 @@ def _news(connection: Session, _args: list[bytes]) -> Reply:
         raise CommandError(not_upgraded(b"redraft backup-news"))
     count = len(messages)
 
-    def news(fiber: Fiber) -> Value:
-        indexes = _read_indexes(fiber, [TOPOLOGY_GROUP, *(group.group_id for group in node.groups)])
+    def news() -> Value:
+        indexes = _read_indexes(node, [TOPOLOGY_GROUP, *(group.group_id for group in node.groups)])
         pairs: list[Value] = [[group, index] for group, index in indexes.items()]
         return [pairs, messages.take(count)]
 
-    return run_in_fiber(connection, news)
+    return run_in_task(connection, news)
 
 
 def _instant(connection: Session, _args: list[bytes]) -> Reply:
@@ -126,23 +128,23 @@ def _instant(connection: Session, _args: list[bytes]) -> Reply:
     coordinator = connection.front.coordinator
     if coordinator.node.semantics < semantics.RELEASE_0_2:
         raise CommandError(not_upgraded(b"redraft backup-instant"))
-    return run_in_fiber(connection, partial(_find_instant, coordinator))
+    return run_in_task(connection, partial(_find_instant, coordinator))
 
 
-def _find_instant(coordinator: Coordinator, fiber: Fiber) -> Value:
+def _find_instant(coordinator: Coordinator) -> Value:
     node, retries, indexes = coordinator.node, Retries(coordinator.node), dict[int, int]()
     try:
         while not indexes:
             slot_map = node.group_of_slot
             try:
-                indexes = _lock_all(Commit(coordinator, fiber, retries), node.groups)
+                indexes = _lock_all(Commit(coordinator, retries), node.groups)
             except ConflictError as conflict:
-                retries.wait_for_next(fiber, conflict)
+                retries.wait_for_next(conflict)
     except AbortError as failure:
         raise CommandError.of(failure.reply) from None
     while TOPOLOGY_GROUP not in indexes:
         others = [group.group_id for group in node.groups if group.group_id not in indexes]
-        indexes |= _read_indexes(fiber, others or [TOPOLOGY_GROUP])
+        indexes |= _read_indexes(node, others or [TOPOLOGY_GROUP])
     if node.group_of_slot != slot_map:
         raise CommandError(_CHANGED)
     pairs: list[Value] = [[group, index] for group, index in indexes.items()]

@@ -11,13 +11,13 @@ from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.errors import NOT_FLOAT, unknown_subcommand
 from redraft.commands.reply import bulk, help_text
+from redraft.node.runtime.scheduler import sleep
 from redraft.node.snapshots.reloads import Reloads
 from redraft.server.node_commands import config
 from redraft.server.node_commands.debug_keys import KeyInspector
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Push, Text, Value, encode
-from redraft.server.sessions.handler import Reply, run_in_fiber
+from redraft.server.sessions.handler import Reply, run_in_task
 from redraft.server.sessions.session import Session
-from redraft.transactions.fiber import Fiber
 
 _HELP: Final = (
     b"DIGEST",
@@ -65,11 +65,11 @@ def debug(connection: Session, args: list[bytes]) -> Value | Reply:
                 time.sleep(float(seconds))
                 return OK
             raise CommandError(NOT_FLOAT)
-    return run_in_fiber(connection, partial(_in_fiber, connection, args))
+    return run_in_task(connection, partial(_in_task, connection, args))
 
 
-def _in_fiber(connection: Session, args: list[bytes], fiber: Fiber) -> Value:
-    keys, node = KeyInspector(connection, fiber), connection.front.node
+def _in_task(connection: Session, args: list[bytes]) -> Value:
+    keys, node = KeyInspector(connection), connection.front.node
     match [word.lower() for word in args[1:]]:
         case [b"digest"]:
             return keys.digest()
@@ -80,19 +80,19 @@ def _in_fiber(connection: Session, args: list[bytes], fiber: Fiber) -> Value:
         case [b"reload"]:
             node.saves.begin()
             while node.saves.began_ms is not None:
-                fiber.pause()
+                sleep()
             if node.saves.has_failed:
                 raise CommandError("ERR The save has failed: see the node's log")
-            return _reload(node.reloads, fiber)
+            return _reload(node.reloads)
         case [b"loadaof"] | [b"reload", b"nosave"]:
-            return _reload(node.reloads, fiber)
+            return _reload(node.reloads)
     raise CommandError(unknown_subcommand(b"debug", args[1]))
 
 
-def _reload(reloads: Reloads, fiber: Fiber) -> Value:
+def _reload(reloads: Reloads) -> Value:
     reloads.begin()
     while reloads.left:
-        fiber.pause()
+        sleep()
     if reloads.failure:
         raise CommandError(f"ERR A replica keeps its state in memory: {reloads.failure}")
     return OK

@@ -21,10 +21,10 @@ from redraft.commands.errors import NO_SUCH_KEY, SLOT_UNSERVED
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
+from redraft.node.runtime.scheduler import Event
 from redraft.server.clients.pipeline import FanOut
 from redraft.server.protocol.resp_encoder import Status, Value
 from redraft.server.sessions.session import Session
-from redraft.transactions.fiber import Fiber
 
 SCANNED_KEYS: Final = 100
 """How many values are in memory at a time, about."""
@@ -43,12 +43,11 @@ _OTHER_TYPE: Final[tuple[int, bytes, list[bytes]]] = (5, b"DUMP", [])
 
 
 class KeyInspector:
-    """Runs in a fiber; methods raise CommandError."""
+    """Runs in a task; methods raise CommandError."""
 
-    def __init__(self, connection: Session, fiber: Fiber) -> None:
+    def __init__(self, connection: Session) -> None:
         self._connection = connection
         self._node = connection.front.node
-        self._fiber = fiber
 
     def describe(self, name: bytes) -> Value:
         """DEBUG OBJECT key: a value has no address here."""
@@ -130,9 +129,9 @@ class KeyInspector:
         if not all(group for group, _ in requests):
             raise CommandError(SLOT_UNSERVED)
         reader, values = hiredis.Reader(), []
-        for reply in self._fiber.wait(
-            lambda then: FanOut(requests, 2, False, then).submit(self._node.submit)
-        ):
+        replies: Event[list[bytes]] = Event()
+        FanOut(requests, 2, False, replies.set).submit(self._node.submit)
+        for reply in replies.result():
             if reply.startswith(b"-"):
                 raise CommandError.of(reply)
             reader.feed(reply)

@@ -25,6 +25,7 @@ from redraft.base.limits import STATUS_SLICE_GROUPS
 from redraft.base.resp import CommandError
 from redraft.commands.errors import NOT_IN_TRANSACTION, SYNTAX
 from redraft.commands.table.claims import versions
+from redraft.node.runtime.scheduler import pause_if_due
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.cluster_probes import cluster_refusal
 from redraft.server.node_commands.info_memory import memory_fields
@@ -33,9 +34,8 @@ from redraft.server.node_commands.server_version import module_lines
 from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Text, Value, encode
 from redraft.server.pubsub.channels import ChannelKind
-from redraft.server.sessions.handler import Handler, Reply, Requester, run_in_fiber
+from redraft.server.sessions.handler import Handler, Reply, Requester, run_in_task
 from redraft.server.sessions.session import Session
-from redraft.transactions.fiber import Fiber
 
 Fields = dict[str, object]
 _COUNT_AS_BLOCKED = (BlockedOn.PAUSE, BlockedOn.REPLICAS, BlockedOn.SAVE, BlockedOn.PEERS)
@@ -357,17 +357,16 @@ def _whole_status(connection: Session) -> Value | Reply:
     if len(front.node.cluster.groups) <= STATUS_SLICE_GROUPS or not connection.may_wait:
         return json.dumps(_with_tls_ports(connection, front.node.status()))
 
-    def in_slices(fiber: Fiber) -> Value:
+    def in_slices() -> Value:
         status, groups = front.node.status_in_parts()
         del status["groups"]
         head, slices = json.dumps(_with_tls_ports(connection, status)), []
         while not connection.closed and (rows := list(islice(groups, STATUS_SLICE_GROUPS))):
             slices.append(json.dumps(rows)[1:-1])
-            if fiber.should_pause:
-                fiber.pause()
+            pause_if_due()
         return f'{head[:-1]}, "groups": [{", ".join(slices)}]}}'
 
-    return run_in_fiber(connection, in_slices)
+    return run_in_task(connection, in_slices)
 
 
 def _with_tls_ports(connection: Session, status: dict[str, Any]) -> dict[str, Any]:

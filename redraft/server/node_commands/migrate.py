@@ -27,16 +27,16 @@ from redraft.commands.generic.migrate_options import migrate_options
 from redraft.commands.reply import NIL
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.node.node_api import NodeApi
+from redraft.node.runtime.scheduler import pause_if_due, sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.resp_encoder import OK, Encoded, Status, Value
 from redraft.server.protocol.selected_database import RESERVED_NAME
-from redraft.server.sessions.handler import Reply, run_in_fiber
+from redraft.server.sessions.handler import Reply, run_in_task
 from redraft.server.sessions.session import Session
 from redraft.storage.engine.value_record import payload
 from redraft.transactions.attempt import Attempt
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.fiber import Fiber
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.retries import Retries
 from redraft.transactions.scripting.interpreter import AbortError
@@ -70,7 +70,7 @@ class _Target:
         self.replies: list[bytes] = []
         self.failure = b"IOERR error or timeout connecting to the client"
 
-    def restore(self, requests: list[Words], fiber: Fiber) -> None:
+    def restore(self, requests: list[Words]) -> None:
         """Send the requests, and wait for their replies."""
         if not _transfers.acquire(blocking=False):
             raise CommandError(f"TRYAGAIN This node runs {TRANSFERS_MAX} MIGRATE commands. Not executed")
@@ -78,7 +78,7 @@ class _Target:
         thread = threading.Thread(target=self._run, args=(requests,), name="redraft-migrate", daemon=True)
         thread.start()
         while thread.is_alive() and time.monotonic() < end_s:
-            fiber.pause()
+            sleep()
 
     def _run(self, requests: list[Words]) -> None:
         with (
@@ -150,7 +150,7 @@ def migrate(connection: Session, args: list[bytes]) -> Value | Reply:
         if isinstance(where, bytes):
             raise CommandError.of(where)
     keys = dict.fromkeys(prefix_of(connection.database) + name for name in names)
-    return run_in_fiber(connection, partial(_with_locks, connection.front.coordinator, target, keys, options))
+    return run_in_task(connection, partial(_with_locks, connection.front.coordinator, target, keys, options))
 
 
 def _with_locks(
@@ -158,15 +158,14 @@ def _with_locks(
     target: _Target,
     keys: Collection[bytes],
     options: Collection[bytes],
-    fiber: Fiber,
 ) -> Value:
     node, retries = coordinator.node, Retries(coordinator.node)
     try:
-        attempt = _lock(coordinator, fiber, retries, keys)
+        attempt = _lock(coordinator, retries, keys)
     except AbortError as failure:
         return Encoded(failure.reply)
     try:
-        reply = _move(node, attempt, target, keys, options, fiber)
+        reply = _move(node, attempt, target, keys, options)
     except ConflictError:
         reply = Encoded(error("TRYAGAIN The keys could not be kept locked. None was deleted here"))
     except (AbortError, CommandError) as failure:
@@ -175,13 +174,13 @@ def _with_locks(
     return reply
 
 
-def _lock(coordinator: Coordinator, fiber: Fiber, retries: Retries, keys: Collection[bytes]) -> Attempt:
+def _lock(coordinator: Coordinator, retries: Retries, keys: Collection[bytes]) -> Attempt:
     while True:
-        attempt = Attempt(coordinator, fiber, retries)
+        attempt = Attempt(coordinator, retries)
         try:
             attempt.lock(keys)
         except ConflictError as conflict:
-            retries.wait_for_next(fiber, conflict)
+            retries.wait_for_next(conflict)
         else:
             return attempt
 
@@ -192,20 +191,19 @@ def _move(
     target: _Target,
     keys: Collection[bytes],
     options: Collection[bytes],
-    fiber: Fiber,
 ) -> Value:
-    reads = ReadSet(node, fiber, attempt.slot_map, keys, {}, error(TOO_LARGE))
+    reads = ReadSet(node, attempt.slot_map, keys, {}, error(TOO_LARGE))
     reads.prefetch(list(keys))
     with closing(Workspace(node, reads, 0)) as workspace:
-        requests = _restores(workspace, keys, fiber, replace=b"replace" in options)
+        requests = _restores(workspace, keys, replace=b"replace" in options)
         if not requests:
             return Status("NOKEY")
-        target.restore(list(requests.values()), fiber)
+        target.restore(list(requests.values()))
         replies = target.replies.copy()
         if b"copy" not in options:
             for key, reply in zip(requests, replies, strict=False):
                 if reply == _OK:
-                    _execute(workspace, b"del", key, fiber)
+                    _execute(workspace, b"del", key)
             attempt.commit(workspace)
     for reply in replies:
         if reply != _OK:
@@ -215,25 +213,22 @@ def _move(
     return OK
 
 
-def _restores(
-    workspace: Workspace, keys: Collection[bytes], fiber: Fiber, *, replace: bool
-) -> dict[bytes, Words]:
+def _restores(workspace: Workspace, keys: Collection[bytes], *, replace: bool) -> dict[bytes, Words]:
     """Return a RESTORE for each key that exists."""
     requests, size = {}, 0
     for key in keys:
-        dump = _execute(workspace, b"dump", key, fiber)
+        dump = _execute(workspace, b"dump", key)
         if (size := size + len(dump)) > TRANSACTION_BYTES_MAX:
             raise CommandError(TOO_LARGE)
         if dump not in NIL:
-            time_ms = max(0, int(_execute(workspace, b"pttl", key, fiber)[1:]))
+            time_ms = max(0, int(_execute(workspace, b"pttl", key)[1:]))
             words = [b"RESTORE", name_of(key), b"%d" % min(time_ms, TTL_MS_MAX), payload(dump)]
             requests[key] = [*words, b"REPLACE"] if replace else words
     return requests
 
 
-def _execute(workspace: Workspace, name: bytes, key: bytes, fiber: Fiber) -> bytes:
-    if fiber.should_pause:
-        fiber.pause()
+def _execute(workspace: Workspace, name: bytes, key: bytes) -> bytes:
+    pause_if_due()
     reply = workspace.execute(COMMANDS_BY_NAME[name], [name, key], 2, in_script=False)
     if reply.startswith(b"-"):
         raise CommandError.of(reply)

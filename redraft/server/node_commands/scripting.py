@@ -1,9 +1,8 @@
-"""SCRIPT and FUNCTION.  All but KILL wait for the topology group, in a fiber."""
+"""SCRIPT and FUNCTION.  All but KILL wait for the topology group, in a task."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
@@ -13,19 +12,18 @@ from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import OVER_MEMORY, subcommand_syntax
 from redraft.server.protocol.resp_encoder import OK, Members, Status, Value
-from redraft.server.sessions.handler import Handler, MachineCommand, Reply, run_in_fiber
+from redraft.server.sessions.handler import Handler, MachineCommand, Reply, run_in_task
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.scripts import LibraryRecord
-from redraft.transactions.fiber import Fiber
 from redraft.transactions.scripting.programs import dump_libraries, dumped_libraries, sha1hex
 
-_Steps = Callable[[Fiber, "Session", list[bytes]], Value]
+_Steps = Callable[["Session", list[bytes]], Value]
 _NO_SHA: Final = b"0" * 40
 
 
-def _in_fiber(handler: _Steps) -> Handler:
-    return lambda connection, args: run_in_fiber(connection, lambda fiber: handler(fiber, connection, args))
+def _in_task(handler: _Steps) -> Handler:
+    return lambda connection, args: run_in_task(connection, lambda: handler(connection, args))
 
 
 def _kill(front: Services, args: list[bytes]) -> bytes | None:
@@ -50,43 +48,43 @@ def _is_flush_mode(words: list[bytes]) -> bool:
 # ---- SCRIPT ----
 
 
-def _script_load(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
+def _script_load(connection: Session, args: list[bytes]) -> Value:
     catalog = connection.front.scripts.catalog
-    script = catalog.store_script(fiber, args[2], is_loaded=True)
-    catalog.catch_up(fiber)
+    script = catalog.store_script(args[2], is_loaded=True)
+    catalog.catch_up()
     return script.sha
 
 
-def _script_exists(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
-    return list(map(int, connection.front.scripts.catalog.have_scripts(fiber, args[2:])))
+def _script_exists(connection: Session, args: list[bytes]) -> Value:
+    return list(map(int, connection.front.scripts.catalog.have_scripts(args[2:])))
 
 
-def _script_show(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
+def _script_show(connection: Session, args: list[bytes]) -> Value:
     catalog = connection.front.scripts.catalog
-    source = catalog.source_of(fiber, args[2].lower()) if len(args[2]) == len(_NO_SHA) else None
+    source = catalog.source_of(args[2].lower()) if len(args[2]) == len(_NO_SHA) else None
     if source is None:
         raise CommandError("NOSCRIPT No matching script.")
     return source
 
 
-def _script_flush(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
+def _script_flush(connection: Session, args: list[bytes]) -> Value:
     if not _is_flush_mode(args[2:]):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     catalog = connection.front.scripts.catalog
-    catalog.flush_scripts(fiber)
-    catalog.catch_up(fiber)
+    catalog.flush_scripts()
+    catalog.catch_up()
     return OK
 
 
 # ---- FUNCTION ----
 
 
-def _add(fiber: Fiber, connection: Session, codes: Sequence[bytes], policy: bytes, clash: bytes) -> bytes:
+def _add(connection: Session, codes: Sequence[bytes], policy: bytes, clash: bytes) -> bytes:
     """Store libraries; return the name of the last one.  `clash` is the error for a name that is taken."""
     scripts = connection.front.scripts
     if connection.front.node.is_over_memory:
         raise CommandError(OVER_MEMORY)
-    added = [scripts.interpreters.check_library(fiber, code) for code in codes]
+    added = [scripts.interpreters.check_library(code) for code in codes]
 
     def edit(libraries: dict[bytes, LibraryRecord]) -> None:
         if policy == b"flush":
@@ -98,52 +96,52 @@ def _add(fiber: Fiber, connection: Session, codes: Sequence[bytes], policy: byte
                 raise CommandError(clash % library.name)
             libraries[library.name] = library
 
-    scripts.catalog.change_libraries(fiber, edit)
+    scripts.catalog.change_libraries(edit)
     return added[-1].name if added else b""
 
 
-def _load(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
+def _load(connection: Session, args: list[bytes]) -> Value:
     for option in args[2:-1]:
         if option.lower() != b"replace":
             raise CommandError(b"ERR Unknown option given: " + option)
     policy = b"replace" if args[2:-1] else b"append"
-    return _add(fiber, connection, args[-1:], policy, b"ERR Library '%b' already exists")
+    return _add(connection, args[-1:], policy, b"ERR Library '%b' already exists")
 
 
-def _restore(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
+def _restore(connection: Session, args: list[bytes]) -> Value:
     if len(args) > 4:
         raise CommandError(subcommand_syntax(b"function", args[1]))
     policy = args[3].lower() if len(args) == 4 else b"append"
     if policy not in {b"append", b"flush", b"replace"}:
         raise CommandError("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
-    _add(fiber, connection, dumped_libraries(args[2]), policy, b"ERR Library %b already exists")
+    _add(connection, dumped_libraries(args[2]), policy, b"ERR Library %b already exists")
     return OK
 
 
-def _delete(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
+def _delete(connection: Session, args: list[bytes]) -> Value:
     def edit(libraries: dict[bytes, LibraryRecord]) -> None:
         if libraries.pop(args[2], None) is None and not connection.port.cluster_enabled:  # as in `_add`
             raise CommandError("ERR Library not found")
 
-    connection.front.scripts.catalog.change_libraries(fiber, edit)
+    connection.front.scripts.catalog.change_libraries(edit)
     return OK
 
 
-def _flush(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
+def _flush(connection: Session, args: list[bytes]) -> Value:
     if len(args) > 3:
         raise CommandError(subcommand_syntax(b"function", args[1]))
     if not _is_flush_mode(args[2:]):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    connection.front.scripts.catalog.change_libraries(fiber, dict.clear)
+    connection.front.scripts.catalog.change_libraries(dict.clear)
     return OK
 
 
-def _dump(fiber: Fiber, connection: Session, _args: list[bytes]) -> Value:
-    libraries = connection.front.scripts.catalog.libraries(fiber)
+def _dump(connection: Session, _args: list[bytes]) -> Value:
+    libraries = connection.front.scripts.catalog.libraries()
     return dump_libraries(library.code for library in libraries.by_name.values())
 
 
-def _list(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
+def _list(connection: Session, args: list[bytes]) -> Value:
     with_code, pattern = False, None
     words = iter(args[2:])
     for word in words:
@@ -154,7 +152,7 @@ def _list(fiber: Fiber, connection: Session, args: list[bytes]) -> Value:
         elif (pattern := next(words, None)) is None:
             raise CommandError("ERR library name argument was not given")
     matches = compile_pattern(b"*" if pattern is None else pattern.lower()).match
-    libraries = connection.front.scripts.catalog.libraries(fiber).by_name
+    libraries = connection.front.scripts.catalog.libraries().by_name
     return [_describe(libraries[name], with_code) for name in sorted(libraries) if matches(name.lower())]
 
 
@@ -181,8 +179,8 @@ def _running_functions(front: Services, _args: list[bytes]) -> list[dict[str, An
     ]
 
 
-def _stats(fiber: Fiber, connection: Session, args: list[bytes], of_others: Sequence[Any] = ()) -> Value:
-    libraries = connection.front.scripts.catalog.libraries(fiber)
+def _stats(connection: Session, args: list[bytes], of_others: Sequence[Any] = ()) -> Value:
+    libraries = connection.front.scripts.catalog.libraries()
     running = chain(_running_functions(connection.front, args), *of_others)
     oldest = max(running, key=itemgetter("duration_ms"), default=None)
     counts = {"libraries_count": len(libraries.by_name), "functions_count": len(libraries.functions)}
@@ -191,7 +189,7 @@ def _stats(fiber: Fiber, connection: Session, args: list[bytes], of_others: Sequ
 
 
 def _stats_of_machine(connection: Session, args: list[bytes], parts: list[Any]) -> Reply:
-    return run_in_fiber(connection, lambda fiber: _stats(fiber, connection, args, parts[1:]))
+    return run_in_task(connection, lambda: _stats(connection, args, parts[1:]))
 
 
 _WAITING: Final[dict[bytes, dict[bytes, _Steps]]] = {
@@ -215,16 +213,15 @@ _WAITING: Final[dict[bytes, dict[bytes, _Steps]]] = {
 
 def subcommands_of(name: bytes) -> dict[bytes, Handler]:
     """Return the handlers of SCRIPT or FUNCTION."""
-    handlers = {subcommand: _in_fiber(steps) for subcommand, steps in _WAITING[name].items()}
+    handlers = {subcommand: _in_task(steps) for subcommand, steps in _WAITING[name].items()}
     if b"stats" in handlers:
         handlers[b"stats"] = MachineCommand(_running_functions, _stats_of_machine)
     return handlers | {b"kill": MachineCommand(_kill, _ok_if_killed)}
 
 
-def waiting_handler(fiber: Fiber, args: list[bytes]) -> Handler | None:
-    """Return a handler that waits in this fiber and returns the reply; None for commands that never wait."""
-    steps = _WAITING.get(args[0].lower(), {}).get(args[1].lower()) if len(args) > 1 else None
-    return partial(steps, fiber) if steps is not None else None
+def waiting_handler(args: list[bytes]) -> Handler | None:
+    """Return a handler that waits in this task and returns the reply; None for commands that never wait."""
+    return _WAITING.get(args[0].lower(), {}).get(args[1].lower()) if len(args) > 1 else None
 
 
 class QueuedScripts:

@@ -3,7 +3,7 @@
 A script is named by its contents, so a cached one is never wrong; NOSCRIPT is said only after a linearizable
 read.  A function can be replaced, so each batch that calls one reads the version of the libraries first.
 
-Methods run in a fiber, and raise CommandError.
+Methods run in a task, and raise CommandError.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from redraft.base.limits import LIBRARIES_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.reply import NIL, OK, ONE
 from redraft.commands.table.scripting import SCRIPT_CALLS
+from redraft.node.runtime.questions import Answer, ask, send
 from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LIBRARIES_VERSION, LOADED, record_of
 from redraft.replica.topology_applier import topology_request
 from redraft.storage.engine.value_record import collection_size, memory_bytes, payload
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
     from redraft.server.scripts.calls import Call
     from redraft.server.scripts.interpreter_pool import Interpreters
-    from redraft.transactions.fiber import Fiber
 
 Edit = Callable[[dict[bytes, LibraryRecord]], None]
 """Changes libraries, or raises CommandError; is called again if another change came first."""
@@ -63,7 +63,7 @@ class Catalog:
         self._flushes: bytes | None = None
         self._libraries = Libraries(0, {}, {})
 
-    def resolve(self, fiber: Fiber, calls: Sequence[Call]) -> None:
+    def resolve(self, calls: Sequence[Call]) -> None:
         """Give each call its program, or its failure.
 
         A call `is_unavailable` if the group did not answer.
@@ -81,7 +81,7 @@ class Catalog:
                 continue
             if name not in failures:
                 try:
-                    found[name] = self._find(fiber, call)
+                    found[name] = self._find(call)
                     for other in _BY_DIGEST:  # an EVAL may have brought what was missing
                         failures.pop((other, found[name].sha), None)
                 except CommandError as failure:
@@ -92,16 +92,16 @@ class Catalog:
                 call.failure = failures[name].reply
                 call.is_unavailable = isinstance(failures[name], _GroupError)
 
-    def _find(self, fiber: Fiber, call: Call) -> Program:
+    def _find(self, call: Call) -> Program:
         name = call.words[1]
         if call.is_function:
-            program = self.libraries(fiber).functions.get(name.lower())
+            program = self.libraries().functions.get(name.lower())
             if program is None:
                 raise CommandError("ERR Function not found")
             return program
         if call.name.startswith(b"evalsha"):
-            return self._scripts.get(name.lower()) or self._fetch_script(fiber, name.lower())
-        return self._scripts.get(sha1hex(name)) or self.store_script(fiber, name, is_loaded=False)
+            return self._scripts.get(name.lower()) or self._fetch_script(name.lower())
+        return self._scripts.get(sha1hex(name)) or self.store_script(name, is_loaded=False)
 
     def known_flags(self, command: bytes, name: bytes) -> tuple[bytes, ...]:
         """Return the flags of what an EVAL, EVALSHA or FCALL calls, as far as this node knows them."""
@@ -127,59 +127,60 @@ class Catalog:
 
     # ---- scripts ----
 
-    def _fetch_script(self, fiber: Fiber, sha: bytes) -> Program:
+    def _fetch_script(self, sha: bytes) -> Program:
         scripts = self._scripts  # not the next cache, if scripts are flushed meanwhile
-        if (source := self.source_of(fiber, sha)) is None:
+        if (source := self.source_of(sha)) is None:
             raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
         return scripts.setdefault(sha, parse_script(source))
 
-    def source_of(self, fiber: Fiber, sha: bytes) -> bytes | None:
+    def source_of(self, sha: bytes) -> bytes | None:
         """Return the source of a stored script, None if there is none."""
         for key in (EVALUATED, LOADED):  # in the direction in which scripts move
-            (reply,) = _read(fiber, [b"HGET", key, sha])
+            (reply,) = _read(self._node, [b"HGET", key, sha])
             if reply not in NIL:
                 return payload(reply)
         return None
 
-    def store_script(self, fiber: Fiber, source: bytes, *, is_loaded: bool) -> Program:
+    def store_script(self, source: bytes, *, is_loaded: bool) -> Program:
         """Compile a script, and store it in the cluster."""
-        scripts, script = self._scripts, self._interpreters.check_script(fiber, source)
-        _write(fiber, StoreScript(script.sha, source, is_loaded))
+        scripts, script = self._scripts, self._interpreters.check_script(source)
+        _write(self._node, StoreScript(script.sha, source, is_loaded))
         return scripts.setdefault(script.sha, script)
 
-    def have_scripts(self, fiber: Fiber, shas: Sequence[bytes]) -> list[bool]:
+    def have_scripts(self, shas: Sequence[bytes]) -> list[bool]:
         """Return whether each is stored."""
         replies = [
-            _read(fiber, *([b"HEXISTS", key, sha.lower()] for sha in shas)) for key in (EVALUATED, LOADED)
+            _read(self._node, *([b"HEXISTS", key, sha.lower()] for sha in shas))
+            for key in (EVALUATED, LOADED)
         ]
         return [ONE in both for both in zip(*replies, strict=True)]
 
-    def flush_scripts(self, fiber: Fiber) -> None:
+    def flush_scripts(self) -> None:
         """Delete all scripts.  Other nodes forget theirs when they apply the entry."""
-        _write(fiber, FlushScripts())
+        _write(self._node, FlushScripts())
         self._scripts = {}
 
-    def catch_up(self, fiber: Fiber) -> None:
+    def catch_up(self) -> None:
         """Wait until this node's replica, which INFO shows, has the changes so far."""
-        fiber.ask([(TOPOLOGY_GROUP, encode_request([b"GET", FLUSHES]))])
+        ask(self._node.submit, TOPOLOGY_GROUP, encode_request([b"GET", FLUSHES]), write=False)
 
     # ---- libraries ----
 
-    def libraries(self, fiber: Fiber) -> Libraries:
+    def libraries(self) -> Libraries:
         """Return the current ones."""
-        (reply,) = _read(fiber, [b"GET", LIBRARIES_VERSION])
+        (reply,) = _read(self._node, [b"GET", LIBRARIES_VERSION])
         version = 0 if reply in NIL else int(payload(reply))
         if version > self._libraries.version:
-            records = map(_decode_library, split_request(_read(fiber, [b"HVALS", LIBRARIES])[0]))
+            records = map(_decode_library, split_request(_read(self._node, [b"HVALS", LIBRARIES])[0]))
             by_name = {library.name: library for library in records}
             self._libraries = Libraries(version, by_name, _functions_of(by_name))
         return self._libraries
 
-    def change_libraries(self, fiber: Fiber, edit: Edit) -> None:
+    def change_libraries(self, edit: Edit) -> None:
         """Change them atomically."""
         end_ms = self._node.request_clock_ms() + self._node.config.request_timeout_ms
         while self._node.request_clock_ms() < end_ms:
-            version, before, _functions = self.libraries(fiber)
+            version, before, _functions = self.libraries()
             after = dict(before)
             edit(after)
             _functions_of(after)
@@ -187,7 +188,7 @@ class Catalog:
                 raise CommandError(f"ERR All libraries together may have {LIBRARIES_BYTES_MAX} bytes")
             put = tuple(library for name, library in after.items() if library != before.get(name))
             deleted = tuple(name for name in before if name not in after)
-            if after == before or _write(fiber, ChangeLibraries(version, put, deleted)) == OK:
+            if after == before or _write(self._node, ChangeLibraries(version, put, deleted)) == OK:
                 if after != before and self._libraries.version == version:
                     self._libraries = Libraries(version + 1, after, _functions_of(after))
                 return
@@ -205,16 +206,16 @@ def _functions_of(libraries: Mapping[bytes, LibraryRecord]) -> dict[bytes, Progr
     return found
 
 
-def _read(fiber: Fiber, *commands: list[bytes]) -> list[bytes]:
-    return _checked(fiber.ask([(TOPOLOGY_GROUP, encode_request(words)) for words in commands]))
+def _read(node: NodeApi, *commands: list[bytes]) -> list[bytes]:
+    sent = [send(node.submit, TOPOLOGY_GROUP, encode_request(words), write=False) for words in commands]
+    return [_checked(each.result()) for each in sent]
 
 
-def _write(fiber: Fiber, command: ScriptCommand) -> bytes:
-    return _checked(fiber.ask([(TOPOLOGY_GROUP, topology_request(command))], write=True))[0]
+def _write(node: NodeApi, command: ScriptCommand) -> bytes:
+    return _checked(ask(node.submit, TOPOLOGY_GROUP, topology_request(command), write=True))
 
 
-def _checked(replies: list[bytes]) -> list[bytes]:
-    for reply in replies:
-        if reply.startswith(b"-"):
-            raise _GroupError.of(reply)
-    return replies
+def _checked(answer: Answer) -> bytes:
+    if answer.reply.startswith(b"-"):
+        raise _GroupError.of(answer.reply)
+    return answer.reply

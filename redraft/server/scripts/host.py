@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from redraft.server.scripts.calls import Caller, Job
     from redraft.server.scripts.runner import ScriptRunner
     from redraft.transactions.division import ClientCommand
-    from redraft.transactions.fiber import Fiber
     from redraft.transactions.scripting.interpreter import Interpreter
     from redraft.transactions.workspace import Workspace
 
@@ -79,14 +78,12 @@ class ScriptHost(Host):
     _in_c: Unchecked
     """Those for which its user's permits are the only rule."""
 
-    def __init__(
-        self, runner: ScriptRunner, fiber: Fiber, workspace: Workspace, is_over_memory: bool
-    ) -> None:
-        super().__init__(fiber, workspace, is_over_memory)
+    def __init__(self, runner: ScriptRunner, workspace: Workspace, is_over_memory: bool) -> None:
+        super().__init__(workspace, is_over_memory)
         self._node = runner.node
         self._interpreters = runner.interpreters
         self._interpreter: Interpreter | None = None
-        self._script = RunningScript(runner.long_scripts, fiber, workspace.reads)
+        self._script = RunningScript(runner.long_scripts, workspace.reads)
 
     @property
     def call(self) -> Callable[[int, list[bytes]], bytes]:
@@ -120,7 +117,7 @@ class ScriptHost(Host):
         interpreter, script, program = self._interpreter, self._script, call.program
         assert program is not None
         if interpreter is None:
-            interpreter = self._interpreter = self._interpreters.take(self._fiber)
+            interpreter = self._interpreter = self._interpreters.take()
             interpreter.serve(self, script.computes)
             now_ms = self._node.now_ms()
         script.begin(call, now_ms)

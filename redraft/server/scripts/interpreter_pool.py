@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 from redraft.base.limits import INTERPRETERS_MAX, LIBRARY_LOAD_MS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.table.claims import versions
+from redraft.node.runtime.scheduler import pause_if_due, sleep
 from redraft.topology.scripts import LibraryRecord
 from redraft.transactions.scripting.interpreter import AbortError, Interpreter
 from redraft.transactions.scripting.programs import Program, library_name, parse_script
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
-    from redraft.transactions.fiber import Fiber
 
 
 class Interpreters:
@@ -31,10 +31,10 @@ class Interpreters:
         """What the idle ones have allocated."""
         return sum(interpreter.memory_bytes for interpreter in self._idle)
 
-    def take(self, fiber: Fiber) -> Interpreter:
+    def take(self) -> Interpreter:
         """Return one that nobody uses; wait if there are too many."""
         while self._taken >= INTERPRETERS_MAX:
-            fiber.pause()
+            sleep()
         self._taken += 1
         # The budget is rounded down to a power of two, so that interpreters are rarely replaced for it.
         limit = min(self._node.config.script_memory_limit, 1 << self._node.request_memory.bit_length() - 1)
@@ -56,8 +56,8 @@ class Interpreters:
             interpreter.close()
 
     @contextmanager
-    def _borrowed(self, fiber: Fiber) -> Iterator[Interpreter]:
-        interpreter = self.take(fiber)
+    def _borrowed(self) -> Iterator[Interpreter]:
+        interpreter = self.take()
         try:
             yield interpreter
         except AbortError as failure:
@@ -65,23 +65,22 @@ class Interpreters:
         finally:
             self.give_back(interpreter)
 
-    def check_script(self, fiber: Fiber, source: bytes) -> Program:
+    def check_script(self, source: bytes) -> Program:
         """Return a script if it compiles; raises CommandError."""
         script = parse_script(source)
-        with self._borrowed(fiber) as interpreter:
+        with self._borrowed() as interpreter:
             interpreter.compile(script, lambda: None)
         return script
 
-    def check_library(self, fiber: Fiber, code: bytes) -> LibraryRecord:
+    def check_library(self, code: bytes) -> LibraryRecord:
         """Return a library if it loads; raises CommandError."""
         name = library_name(code)
 
         def checkpoint() -> None:
             if self._node.now_ms() > end_ms:
                 raise CommandError("ERR Error registering functions: ERR FUNCTION LOAD timeout")
-            if fiber.should_pause:
-                fiber.pause()
+            pause_if_due()
 
-        with self._borrowed(fiber) as interpreter:
+        with self._borrowed() as interpreter:
             end_ms = self._node.now_ms() + LIBRARY_LOAD_MS_MAX
             return LibraryRecord(name, code, interpreter.load_library(code, checkpoint))

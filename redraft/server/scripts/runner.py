@@ -23,9 +23,8 @@ from redraft.storage.engine.overlay import WRITE_BYTES
 from redraft.transactions.optimistic import Batch
 
 if TYPE_CHECKING:
-    from redraft.transactions.batches import Done
+    from redraft.transactions.batches import RunningBatch
     from redraft.transactions.coordinator import Coordinator
-    from redraft.transactions.fiber import Fiber
     from redraft.transactions.outcomes import Outcome
 
 _THEN: Final = attrgetter("then")
@@ -43,7 +42,7 @@ class ScriptRunner:
         """Whether scripts may call DEBUG."""
         self.conflicts = 0
         """How often a batch had to be run again."""
-        self._batches = coordinator.new_workspace_batches(self._run)
+        self._batches = coordinator.new_batches(self._run)
 
     def submit(self, jobs: Sequence[Job], then: Answer) -> None:
         """Run the jobs of one client in this order."""
@@ -62,12 +61,9 @@ class ScriptRunner:
         for groups, own in by_groups.items():
             self._batches.add(groups, own, len(own))
 
-    def _run(self, fiber: Fiber, coordinator: Coordinator, jobs: list[Job], done: Done) -> None:
-        calls = [call for job in jobs for call in ((job,) if isinstance(job, Call) else job.calls)]
-        self.catalog.resolve(fiber, calls)
-        batch = _ScriptBatch(fiber, coordinator, jobs, done)
+    def _run(self, coordinator: Coordinator, jobs: list[Job], done: RunningBatch[Job]) -> None:
+        batch = _ScriptBatch(coordinator, jobs, done)
         batch.runner = self
-        batch.expects_writes = any(call.may_write for call in calls)
         batch.run()
 
 
@@ -76,8 +72,13 @@ class _ScriptBatch(Batch[Job]):
     member_bytes = WRITE_BYTES
     runner: ScriptRunner
 
+    def _prepare(self) -> None:
+        calls = [call for job in self._jobs for call in ((job,) if isinstance(job, Call) else job.calls)]
+        self.runner.catalog.resolve(calls)
+        self.expects_writes = any(call.may_write for call in calls)
+
     def _new_host(self) -> ScriptHost:
-        return ScriptHost(self.runner, self._fiber, self._workspace, self._is_over_memory)
+        return ScriptHost(self.runner, self._workspace, self._is_over_memory)
 
     def _deliver(self, jobs: list[Job], outcomes: Sequence[Outcome]) -> None:
         self.runner.conflicts += self.conflicts

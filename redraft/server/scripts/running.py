@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 from redraft.base.limits import SCRIPT_SLICE_MS
 from redraft.base.resp import CommandError, error
+from redraft.node.runtime.scheduler import current_task, pause_if_due
 from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
     from redraft.server.scripts.calls import Call
-    from redraft.transactions.fiber import Fiber
     from redraft.transactions.read_set import ReadSet
 
 
@@ -57,21 +57,21 @@ class RunningScript:
     """The call that a batch is running."""
 
     __slots__ = (
-        "_fiber",
         "_long",
         "_now_ms",
         "_reads",
         "_since_ms",
+        "_task",
         "_validate_ms",
         "call",
         "is_killed",
         "is_long",
     )
 
-    def __init__(self, long_scripts: LongScripts, fiber: Fiber, reads: ReadSet) -> None:
+    def __init__(self, long_scripts: LongScripts, reads: ReadSet) -> None:
         self._long = long_scripts
         self._now_ms = long_scripts.node.now_ms
-        self._fiber = fiber
+        self._task = current_task()
         self._reads = reads
         self.is_killed = False
         """Then no other call follows on this workspace."""
@@ -96,22 +96,21 @@ class RunningScript:
 
     def computes(self) -> None:
         """Called by the machine's CPU time; so that a simulation repeats, only the node's clock decides."""
-        if self._fiber.should_pause:
+        if self._now_ms() > self._task.slice_end_ms:
             self.checkpoint()
 
     def checkpoint(self) -> None:
         """Give way if it is time; raises AbortError if the script was killed, or what the `ReadSet` does."""
         now_ms = self._now_ms()
         duration_ms = now_ms - self._since_ms
-        if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._fiber.slice_end_ms:
+        if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._task.slice_end_ms:
             return  # only a long script can have been killed
         if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:
             if not self.is_long:
                 self.is_long = True
                 self._long.running.append(self)
             self._long.refresh()
-        if self._fiber.should_pause:
-            self._fiber.pause()
+        pause_if_due()
         if duration_ms > self._validate_ms and not self.is_killed:
             # It may loop only because it has read two groups at different times.
             self._validate_ms = 2 * duration_ms

@@ -24,7 +24,6 @@ from redraft.commands.table.unsupported import with_reason
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
-from redraft.transactions.fiber import Fiber
 
 if TYPE_CHECKING:
     from redraft.server.ports.client_ports import Port
@@ -75,21 +74,20 @@ def run_at_once(connection: Session, handler: Handler, args: list[bytes]) -> byt
     return reply
 
 
-def run_in_fiber(connection: Session, steps: Callable[[Fiber], Value]) -> Reply:
+def run_in_task(connection: Session, steps: Callable[[], Value]) -> Reply:
     """Reply with the result of a function that waits in between; it may raise CommandError."""
     if not connection.may_wait:
         raise CommandError(NOT_IN_TRANSACTION)
 
     def reply() -> None:
         try:
-            data = encode(steps(fiber), connection.proto)
+            data = encode(steps(), connection.proto)
         except CommandError as error:
             data = error.reply
         connection.reply(data)
 
     connection.block(BlockedOn.GROUPS)
-    fiber = Fiber(connection.front.node)
-    fiber.start(reply)
+    connection.front.node.scheduler.spawn(reply)
     return Reply.LATER
 
 

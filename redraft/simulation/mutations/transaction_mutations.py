@@ -106,12 +106,15 @@ def answered_before_votes() -> Iterator[None]:
     ask = Commit._ask
 
     def ask_first(commit: Commit, steps: Any) -> dict[int, bytes]:
-        if commit._fiber.decided is None or not commit._is_voting:
+        if not commit._is_voting:
             return ask(commit, steps)
-        commit._steps.send_all(commit._fiber, steps)
+        commit._steps.send_all(steps)
         return dict.fromkeys(steps, YES)
 
-    with replaced(Commit, _ask=ask_first):
+    class EarlyCommit(Commit):
+        _ask = ask_first
+
+    with replaced(attempt, Commit=EarlyCommit):
         yield
 
 
@@ -419,7 +422,7 @@ def read_votes() -> Iterator[None]:
 @mutation("a backup finds its instant while all slots are locked")
 def backup_instant_unlocked() -> Iterator[None]:
     def read_all(commit: Commit, groups: Sequence[Group]) -> dict[int, int]:
-        return backup._read_indexes(commit._fiber, [group.group_id for group in groups if group.slots])
+        return backup._read_indexes(commit._node, [group.group_id for group in groups if group.slots])
 
     with replaced(backup, _lock_all=read_all):
         yield

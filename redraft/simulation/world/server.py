@@ -122,8 +122,7 @@ class Server:
             session.end()
         for each in self._sockets:
             each.close()
-        for fiber in self.front.coordinator.busy_fibers:
-            fiber.kill()
+        self.front.node.scheduler.close()
         self._replies.close()
         self._reactor.close()
 
