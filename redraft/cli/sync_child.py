@@ -32,7 +32,7 @@ from redraft.node.startup.data_directory import EXPORT
 from redraft.tools.backup.export import export
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.replication_stream import ReplicationStream, open_stream, repeating
-from redraft.tools.transfer.client import Client, Endpoint, TransferError, UnavailableError
+from redraft.tools.client import Client, Endpoint, TransferError, UnavailableError
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.tools.transfer.reporter import SILENT
 from redraft.transactions.scripting.programs import dumped_libraries

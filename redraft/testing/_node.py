@@ -23,7 +23,7 @@ from redraft.testing._process import DiedError, Process
 from redraft.testing._settings import node_environment
 from redraft.testing._wait import DeadlineError, wait_until
 from redraft.testing._workspace import Workspace
-from redraft.tools.transfer.client import Client, Endpoint, TransferError
+from redraft.tools.client import Client, Endpoint, TransferError
 
 HOST: Final = "127.0.0.1"
 WAIT_S: Final = 60.0

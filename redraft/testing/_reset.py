@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from typing import Final, NamedTuple
 
-from redraft.tools.transfer.client import Client, Command
+from redraft.tools.client import Client, Command
 
 _DISCONNECT: Final[list[Command]] = [
     *(("CLIENT", "KILL", "TYPE", kind, "SKIPME", "yes") for kind in ("normal", "pubsub", "replica")),

@@ -16,7 +16,7 @@ from redraft.tools.backup.point_in_time import Replay
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.replication_stream import open_stream
 from redraft.tools.backup.state import open_backup
-from redraft.tools.transfer.client import Client, Endpoint, UnavailableError
+from redraft.tools.client import Client, Endpoint, UnavailableError
 from tests.server.served_cluster import ServedCluster
 
 BALANCER = 0

@@ -18,7 +18,7 @@ from redraft.tools.backup.export import export
 from redraft.tools.backup.manifest import MANIFEST, BackupError, read_manifest
 from redraft.tools.backup.sources import Sources
 from redraft.tools.backup.state import open_backup
-from redraft.tools.transfer.client import UnavailableError
+from redraft.tools.client import UnavailableError
 from redraft.tools.transfer.reporter import SILENT
 from tests.backup.site import BALANCER, Site
 from tests.node.test_checkpoints import OnDisk

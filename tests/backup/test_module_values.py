@@ -7,7 +7,7 @@ import pytest
 from redraft.commands.generic.dialects import Dialect
 from redraft.tools.backup.propagation import Propagation
 from redraft.tools.backup.recipient import Recipient
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from tests.commands.executors import executed
 from tests.commands.test_json import ask, with_document, words_of
 

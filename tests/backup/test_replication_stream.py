@@ -14,7 +14,7 @@ from redraft.node.snapshots import backup_pins
 from redraft.tools.backup import propagation, replication_stream
 from redraft.tools.backup.merged_logs import StreamError
 from redraft.tools.backup.recipient import Recipient
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from redraft.tools.transfer.rdb_file import RdbFile
 from tests import campaign
 from tests.backup.site import Site

@@ -13,7 +13,7 @@ from redraft.cli.admin.controller import (
     why_not_drained,
 )
 from redraft.cli.admin.node import pending_drain
-from redraft.cli.client.status_report import GroupRow, NodeRow, Report
+from redraft.tools.status import GroupRow, NodeRow, Report
 
 PLANNED = DecisionRow("replicas", "Place", "group 3: node 1 has 4 replicas and node 2 has 2: one goes over")
 MADE = DecisionRow("restore", "Place", "group 1: node 5 has been dead for 300 s", "done", 1_700_000_000_000.0)

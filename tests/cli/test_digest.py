@@ -14,7 +14,7 @@ from redraft.base.progress import Operation
 from redraft.cli.admin import digest
 from redraft.cli.client import status_report
 from redraft.cli.client.node_client import NoAnswerError
-from redraft.cli.client.status_report import GroupRow, NodeRow, Report
+from redraft.tools.status import GroupRow, NodeRow, Report
 
 
 def report_with(

@@ -11,11 +11,12 @@ from redraft.base.address import Address
 from redraft.base.limits import GROUPS_MAX, NODES_MAX
 from redraft.cli.admin import node
 from redraft.cli.client import credentials
-from redraft.cli.client.status_report import GroupRow, NodeRow, Report
+from redraft.cli.client.status_report import address_of
 from redraft.cli.client.status_view import print_report
 from redraft.cli.client.topology_change import ChangeRefusedError
 from redraft.server.monitoring.screen import ROWS_OF_MANY, screen_of
 from redraft.server.monitoring.vitals import Load, NodeView, Overview
+from redraft.tools.status import GroupRow, NodeRow, Report
 
 AT = Address("10.0.0.0", 6379)
 
@@ -97,9 +98,9 @@ def test_screen_of_the_largest_cluster_shows_what_is_in_trouble():
 
 def test_tools_reach_a_process_at_its_primary_port():
     report = report_of(2, 2)
-    assert [report.address_of(row, AT).port for row in report.machine_of(1)] == [7379, 7380]
+    assert [address_of(report, row, AT).port for row in report.machine_of(1)] == [7379, 7380]
     alone = report_of(2, 1)
-    assert alone.address_of(alone.nodes[0], Address("nat", 1)) == Address("nat", 1)
+    assert address_of(alone, alone.nodes[0], Address("nat", 1)) == Address("nat", 1)
 
 
 def test_an_address_names_all_nodes_of_a_machine(monkeypatch):

@@ -4,12 +4,13 @@ import json
 
 import pytest
 
+from redraft.base.address import parse_address
 from redraft.cli.admin import ping
 from redraft.cli.client.node_client import AccessDeniedError, NotRunningError
 from redraft.cli.main import run
 from redraft.commands.errors import NOT_CURRENT
 
-AT = ping.parse_address("127.0.0.1:1")
+AT = parse_address("127.0.0.1:1")
 
 
 def answer(reason="", **fields):

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from redraft.cli.client.status_report import NodeRow
 from redraft.cli.main import run
 from redraft.cli.pod.api import GONE, Api, ApiError, DeniedError, Scale
 from redraft.cli.pod.names import Addresses, locality_of
+from redraft.tools.status import NodeRow
 from tests.certificates import Authority
 from tests.cluster.kubernetes_api import MockApi
 

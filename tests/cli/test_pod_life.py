@@ -12,11 +12,11 @@ from trio.testing import MockClock
 
 from redraft.base.address import Address
 from redraft.cli.client.node_client import NoAnswerError
-from redraft.cli.client.status_report import NodeRow
 from redraft.cli.client.topology_change import ChangeRefusedError
 from redraft.cli.pod.api import GONE, ApiError, DeniedError, Scale
 from redraft.cli.pod.life import DENIED_S, MEMBERS_INTERVAL_S, Options, Pod
 from redraft.cli.pod.names import Addresses
+from redraft.tools.status import NodeRow
 
 INTERVAL_S, DELAY_S, TIMEOUT_S = 5.0, 2.0, 60.0
 ROUND_S = INTERVAL_S + 0.1

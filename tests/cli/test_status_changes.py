@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from redraft.cli.client.status_changes import StatusChanges
-from redraft.cli.client.status_report import GroupRow, NodeRow, Report
+from redraft.tools.status import GroupRow, NodeRow, Report
 
 
 def report(leader: int, *, alive: bool = True, term: int = 1) -> Report:

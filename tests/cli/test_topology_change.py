@@ -18,8 +18,8 @@ from redraft.base.address import Address
 from redraft.cli.admin.node import _on, pending_drain
 from redraft.cli.client import topology_change
 from redraft.cli.client.progress import Progress
-from redraft.cli.client.status_report import GroupRow, ReplicaRow, Report
 from redraft.cli.main import run
+from redraft.tools.status import GroupRow, ReplicaRow, Report
 
 Answer = dict[str, Any] | bytes | None
 

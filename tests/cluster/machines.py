@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import redis
 
-from redraft.cli.client.status_report import Report
+from redraft.tools.status import Report
 from tests.cluster.harness import READY_S, Node, connect, server_environment
 from tests.cluster.ports import HOST, PRIMARY_DISTANCE
 from tests.cluster.processes import STOP_S, Process

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from redraft.cli.main import run
-from redraft.tools.transfer.client import Client
+from redraft.tools.client import Client
 from redraft.tools.transfer.target import Phase, Target
 from tests.cluster.harness import Cluster
 from tests.cluster.wait import wait_until

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from redraft.cli.main import run
+from redraft.tools.client import Client
 from redraft.tools.transfer import held_deadlines
-from redraft.tools.transfer.client import Client
 from tests import campaign, redis_server
 from tests.cluster import test_redis_replica as replicas
 from tests.cluster.harness import Cluster

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from redraft.commands.rdb.payload import add_footer
+from redraft.tools.client import Client, TransferError, encode
 from redraft.tools.transfer import follower
 from redraft.tools.transfer.append_only import CommandLog, Commands
-from redraft.tools.transfer.client import Client, TransferError, encode
 from redraft.tools.transfer.file_import import import_file
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.tools.transfer.records import KeyRecord

@@ -16,8 +16,8 @@ import pytest
 
 from redraft.base.limits import SCRIPT_BYTES_MAX
 from redraft.cli.main import run
+from redraft.tools.client import Client, TransferError, UnavailableError
 from redraft.tools.transfer import follower, loader, psync_import, scan_import
-from redraft.tools.transfer.client import Client, TransferError, UnavailableError
 from redraft.tools.transfer.live_import import LiveImport
 from redraft.tools.transfer.psync_import import PsyncImport
 from redraft.tools.transfer.replication import ReplicationLink

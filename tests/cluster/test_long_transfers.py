@@ -13,7 +13,7 @@ import pytest
 
 from redraft.cli.main import run
 from redraft.tools.backup.state import open_backup
-from redraft.tools.transfer.client import Client
+from redraft.tools.client import Client
 from tests.cluster.harness import Cluster
 from tests.cluster.move_in import add_keys, import_line, importer, timed, wait_for_offset
 from tests.cluster.test_redis_replica import assert_same, follow, stop_following

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.tools.transfer.client import Client, encode_command
+from redraft.tools.client import Client, encode_command
 from tests import redis_server
 from tests.cluster import test_redis_replica as replicas
 from tests.cluster.harness import Cluster

@@ -12,8 +12,8 @@ import pytest
 
 from redraft.cli.main import run
 from redraft.commands import semantics
+from redraft.tools.client import Client
 from redraft.tools.transfer import scan_import
-from redraft.tools.transfer.client import Client
 from redraft.tools.transfer.replicated_commands import translate
 from redraft.tools.transfer.target import POSITION_KEY
 from tests import campaign, redis_server

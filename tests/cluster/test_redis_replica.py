@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from redraft.server.clients.rdb_sync import REPLICAS_MAX
-from redraft.tools.transfer.client import Client, Command, TransferError
+from redraft.tools.client import Client, Command, TransferError
 from tests import campaign, redis_server
 from tests.cluster.harness import Cluster, Node
 from tests.cluster.move_in import writing

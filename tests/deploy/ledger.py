@@ -15,7 +15,7 @@ from pathlib import Path
 from redraft.base.address import parse_address
 from redraft.base.config_loader import read_password
 from redraft.cli.client.tls_options import client_context
-from redraft.tools.transfer.client import Client, Endpoint, TransferError
+from redraft.tools.client import Client, Endpoint, TransferError
 
 INTERVAL_S = 0.05
 WRITE_TIMEOUT_S = 2.0

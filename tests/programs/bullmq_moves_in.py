@@ -10,7 +10,7 @@ import subprocess
 from pathlib import Path
 
 from redraft.cli.main import run
-from redraft.tools.transfer.client import Client
+from redraft.tools.client import Client
 from tests import redis_server
 from tests.cluster.harness import Cluster
 from tests.cluster.move_in import import_line, importer, wait_for_offset

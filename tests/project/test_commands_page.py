@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from redraft.cli.commands_page import commands_page
+from docs.reference.commands_page import commands_page
 from redraft.commands.table.all_commands import COMMANDS, ROWS
 from redraft.commands.table.unsupported import UNSUPPORTED
 
@@ -13,7 +13,7 @@ PAGE = Path(__file__).resolve().parents[2] / "docs/reference/commands.md"
 
 
 def test_commands_page_is_up_to_date() -> None:
-    """`python -m redraft.cli.commands_page > docs/reference/commands.md` has run since the last change."""
+    """`python -m docs.reference.commands_page > docs/reference/commands.md` has run since the last change."""
     assert PAGE.read_text(encoding="utf-8") == commands_page()
 
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from docs.reference.configuration_page import configuration_page
 from redraft.base.settings import SETTINGS
-from redraft.cli.configuration_page import configuration_page
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/configuration.md"
 
 
 def test_configuration_page_is_up_to_date() -> None:
-    """The page is what `python -m redraft.cli.configuration_page` prints."""
+    """The page is what `python -m docs.reference.configuration_page` prints."""
     assert PAGE.read_text(encoding="utf-8") == configuration_page()
 
 

@@ -6,11 +6,11 @@ import pytest
 
 from redraft.accel.words import split_request
 from redraft.base.resp import error
-from redraft.cli.client.status_report import GroupRow, LockRow, Report
 from redraft.cli.client.status_view import locks_table
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_LEADER, SLOT_LOCKED, locked_for_group
 from redraft.replica.request import Request
 from redraft.storage.keyspace.group_votes import Phase
+from redraft.tools.status import GroupRow, LockRow, Report
 from tests.server.harness import Client, Site, request
 from tests.server.served_cluster import ServedCluster
 

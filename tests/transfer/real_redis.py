@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from redraft.base.address import Address
-from redraft.tools.transfer.client import Client, Command, Endpoint, TransferError
+from redraft.tools.client import Client, Command, Endpoint, TransferError
 from redraft.tools.transfer.source import fields_of
 from tests import redis_server
 from tests.cluster.ports import HOST, free_ports

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from redraft.base.address import Address
-from redraft.tools.transfer.client import Client, Endpoint, TransferError
+from redraft.tools.client import Client, Endpoint, TransferError
 
 TLS_ALERT = b"\x15\x03\x03\x00\x02\x02\x46"
 

@@ -14,8 +14,8 @@ from redraft.accel.crc64 import crc64
 from redraft.accel.payload import encode_string
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value
 from redraft.commands.rdb.payload import FormatError, PayloadReader, add_footer
+from redraft.tools.client import TransferError
 from redraft.tools.transfer import values
-from redraft.tools.transfer.client import TransferError
 from redraft.tools.transfer.rdb_file import RdbFile, write_rdb
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.values import commands_for, have_same_value

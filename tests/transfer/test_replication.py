@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
+from redraft.tools.client import TransferError
 from redraft.tools.transfer import spool
-from redraft.tools.transfer.client import TransferError
 from redraft.tools.transfer.held_deadlines import HOLD_MS
 from redraft.tools.transfer.replicated_commands import translate
 

@@ -17,7 +17,7 @@ from redraft.commands.rdb.module_value import module_type, module_value
 from redraft.commands.rdb.payload import LimitError, PayloadReader, add_footer
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.streams import stream_payload
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal
 from redraft.tools.transfer.values import commands_for, have_same_value

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from redraft.base.address import Address
+from redraft.tools.client import Endpoint
 from redraft.tools.consistency.history import Outcome
-from redraft.tools.transfer.client import Endpoint
 from redraft.tools.verify.run import Options, Run
 from redraft.tools.verify.verdict import Result
 from tests.cluster.ports import HOST

@@ -8,8 +8,8 @@ import hiredis
 import pytest
 
 from redraft.base.address import Address
+from redraft.tools.client import Endpoint
 from redraft.tools.consistency.history import Outcome
-from redraft.tools.transfer.client import Endpoint
 from redraft.tools.verify.calls import Call
 from redraft.tools.verify.connection import Connection
 from tests.cluster.ports import HOST

@@ -11,8 +11,8 @@ import pytest
 
 from redraft.base.address import Address
 from redraft.base.local_login import LOCAL_USER
+from redraft.tools.client import Endpoint
 from redraft.tools.consistency.history import Outcome
-from redraft.tools.transfer.client import Endpoint
 from redraft.tools.verify import rounds, timeline
 from redraft.tools.verify.calls import Call, finding
 from redraft.tools.verify.page import render
@@ -98,7 +98,7 @@ def test_page_shows_what_servers_say_as_text_and_fetches_nothing() -> None:
 
 def node(members: dict[str, str], **info: str) -> SimpleNamespace:
     """A connection to a node with these members, by id."""
-    status = json.dumps({"nodes": [{"hex_id": name, "address": at} for name, at in members.items()]})
+    status = json.dumps({"nodes": [{"id": 1, "hex_id": name, "address": at} for name, at in members.items()]})
     return SimpleNamespace(
         client=SimpleNamespace(call=lambda *_: status), open=lambda: info, close=lambda: None
     )

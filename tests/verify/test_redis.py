@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from redraft.cli import main
-from redraft.tools.transfer.client import Client
+from redraft.tools.client import Client
 from redraft.tools.verify import registers, rounds
 from redraft.tools.verify.page import render
 from redraft.tools.verify.verdict import Verdict

@@ -14,7 +14,7 @@ import pytest
 from redraft.base.address import Address
 from redraft.base.local_login import LOCAL_LOGIN
 from redraft.cli.data.verify import _endpoints, verify
-from redraft.tools.transfer.client import Endpoint, TransferError
+from redraft.tools.client import Endpoint, TransferError
 from redraft.tools.verify.connection import Connection
 from redraft.tools.verify.rounds import Round
 from redraft.tools.verify.run import DELETED_ROUNDS_MAX, Options, Run
@@ -48,7 +48,9 @@ def scripted(**replies: Callable[[], bytes]) -> Iterator[tuple[Address, list[lis
 
 def status(members: dict[str, Address]) -> bytes:
     return bulk(
-        json.dumps({"nodes": [{"hex_id": name, "address": at.client} for name, at in members.items()]})
+        json.dumps(
+            {"nodes": [{"id": 1, "hex_id": name, "address": at.client} for name, at in members.items()]}
+        )
     )
 
 

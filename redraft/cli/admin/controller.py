@@ -12,12 +12,12 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from redraft.base.address import Address, parse_address
+from redraft.base.address import Address
 from redraft.base.plurals import counted
 from redraft.base.units import format_duration, format_size
 from redraft.cli.client.node_client import NoAnswerError, fetch
 from redraft.cli.client.options import at_option, timeout_option
-from redraft.cli.client.status_report import fetch_merged_report, fetch_report
+from redraft.cli.client.status_report import client_address, fetch_merged_report, fetch_report
 from redraft.cli.client.status_view import stdout_console
 
 SHOWN_MAX = 20
@@ -59,12 +59,11 @@ class ControllerReport(msgspec.Struct):
 @at_option
 @click.option("--json", "as_json", is_flag=True, help="Print the report of the node at --at as JSON.")
 @timeout_option(3.0)
-def controller(at: str, as_json: bool, timeout_s: float) -> None:
+def controller(address: Address, as_json: bool, timeout_s: float) -> None:
     """Show what the controller does.
 
     Prints what it would do now, what it postpones and why, and its last decisions.
     """
-    address = parse_address(at)
     if as_json:
         sys.stdout.write(trio.run(fetch, address, timeout_s, "REDRAFT", "CONTROLLER").decode() + "\n")
         return
@@ -81,7 +80,7 @@ async def fetch_controller_report(address: Address, timeout_s: float) -> Control
     if report.decides or not report.leader:
         return report
     nodes = (await fetch_report(address, timeout_s)).nodes
-    leader = next((row.client_address for row in nodes if row.id == report.leader), None)
+    leader = next((client_address(row) for row in nodes if row.id == report.leader), None)
     return await _fetch_one(leader, timeout_s) if leader is not None else report
 
 

@@ -23,13 +23,13 @@ import click
 import trio
 
 from redraft import __version__
-from redraft.base.address import Address, parse_address
+from redraft.base.address import Address
 from redraft.base.errors import DirectoryError, RedraftError
 from redraft.base.settings import SETTINGS
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
-from redraft.cli.client.status_report import AT_ONCE_MAX, fetch_report
+from redraft.cli.client.status_report import AT_ONCE_MAX, address_of, fetch_report
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.startup.data_directory import IDENTITY, PEERS, SEMANTICS
 from redraft.node.startup.machine_directory import process_directories
@@ -82,7 +82,7 @@ _PARTS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
     help="Also list the files in this data directory. This works even if no node responds.",
 )
 @timeout_option(5.0)
-def debug(file: Path | None, at: str, directory: Path | None, timeout_s: float) -> None:
+def debug(file: Path | None, address: Address, directory: Path | None, timeout_s: float) -> None:
     """Collect diagnostics for a bug report in a ZIP file.
 
     The file contains the status, settings, statistics and recent log messages of every node that responds.
@@ -92,7 +92,7 @@ def debug(file: Path | None, at: str, directory: Path | None, timeout_s: float) 
     file = file or Path(f"redraft-debug-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.zip")
     bundle = _Bundle(timeout_s)
     try:
-        trio.run(bundle.add_cluster, parse_address(at))
+        trio.run(bundle.add_cluster, address)
     except NoAnswerError as error:
         if directory is None:
             raise
@@ -132,7 +132,7 @@ class _Bundle:
                     and report.semantics >= RELEASE_0_3
                     and len(report.nodes) > WHOLE_MAX
                 )
-                nursery.start_soon(self._add_node, row.id, report.address_of(row, address), is_brief)
+                nursery.start_soon(self._add_node, row.id, address_of(report, row, address), is_brief)
 
     async def _add_node(self, node_id: int, address: Address, is_brief: bool) -> None:
         for name, (command, keep) in _PARTS.items():

@@ -8,11 +8,11 @@ import click
 import msgspec
 import trio
 
-from redraft.base.address import Address, parse_address
+from redraft.base.address import Address
 from redraft.base.errors import RedraftError
 from redraft.cli.client.node_client import send_command
 from redraft.cli.client.options import at_option, timeout_option
-from redraft.cli.client.status_report import fetch_report
+from redraft.cli.client.status_report import address_of, fetch_report
 from redraft.node.hosting.defrag import DefragProgress
 
 POLL_S: Final = 0.1
@@ -22,17 +22,16 @@ POLL_S: Final = 0.1
 @at_option
 @click.option("--cluster", "all_nodes", is_flag=True, help="Defragment all nodes, one after another.")
 @timeout_option(10.0)
-def defrag(at: str, all_nodes: bool, timeout_s: float) -> int:
+def defrag(address: Address, all_nodes: bool, timeout_s: float) -> int:
     """Shrink the files of a running node that uses the btree engine.
 
     The node copies one group at a time, and needs free space for that group's data. It continues if this
     command is interrupted. The processes of a machine are defragmented one after another.
     """
-    address = parse_address(at)
     report = trio.run(fetch_report, address, timeout_s)
     failed = False
     for row in report.nodes if all_nodes else report.machine_of(report.node):
-        failed |= not trio.run(_defragment, report.address_of(row, address), timeout_s)
+        failed |= not trio.run(_defragment, address_of(report, row, address), timeout_s)
     return int(failed)
 
 

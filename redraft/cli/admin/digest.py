@@ -10,13 +10,14 @@ import trio
 from rich.box import SIMPLE_HEAD
 from rich.table import Table
 
-from redraft.base.address import Address, parse_address
+from redraft.base.address import Address
 from redraft.base.errors import RedraftError
 from redraft.cli.client.node_client import NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
-from redraft.cli.client.status_report import GroupRow, Report, fetch_others, fetch_report
+from redraft.cli.client.status_report import fetch_others, fetch_report
 from redraft.cli.client.status_view import format_numbers, stdout_console
+from redraft.tools.status import GroupRow, Report
 
 POLL_S = 0.2
 RETRY_S_MAX = 3.0
@@ -43,13 +44,12 @@ class DigestError(RedraftError):
 @click.command()
 @at_option
 @timeout_option(300.0)
-def digest(at: str, timeout_s: float) -> None:
+def digest(address: Address, timeout_s: float) -> None:
     """Compare the replicas of each group. Exits with 1 if any differ.
 
     Every replica computes a digest of its state as of the same log entry, while clients use the cluster.
     There is no overall time limit: the command gives up only if no replica makes progress for --timeout.
     """
-    address = parse_address(at)
     entries, digests = trio.run(_compare, address, timeout_s)
     table = Table("group", "entry", "nodes", "digest", box=SIMPLE_HEAD)
     equal = True

@@ -10,13 +10,13 @@ from typing import TypeVar
 import click
 import trio
 
-from redraft.base.address import parse_address
+from redraft.base.address import Address
 from redraft.base.errors import ConfigError
 from redraft.cli.admin.slots import find_migration, wait_for_migration
 from redraft.cli.client.node_client import NoAnswerError
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
 from redraft.cli.client.status_lags import with_lags
-from redraft.cli.client.status_report import MigrationRow, Report, fetch_merged_report, fetch_report
+from redraft.cli.client.status_report import fetch_merged_report, fetch_report
 from redraft.cli.client.status_view import groups_table, stdout_console
 from redraft.cli.client.topology_change import (
     POLL_S,
@@ -25,6 +25,7 @@ from redraft.cli.client.topology_change import (
     submit,
     wait_for_change,
 )
+from redraft.tools.status import MigrationRow, Report
 
 FC = TypeVar("FC", bound=Callable[..., object])
 
@@ -43,9 +44,8 @@ def nodes_option(default: str) -> Callable[[FC], FC]:
 @group.command(name="list")
 @at_option
 @timeout_option(10.0)
-def list_groups(at: str, timeout_s: float) -> None:
+def list_groups(address: Address, timeout_s: float) -> None:
     """List the groups with their slots, leaders and lag."""
-    address = parse_address(at)
     report = trio.run(fetch_report, address, timeout_s)
     stdout_console().print(groups_table(trio.run(with_lags, report, address, timeout_s)))
 
@@ -54,9 +54,9 @@ def list_groups(at: str, timeout_s: float) -> None:
 @nodes_option("those with the fewest groups")
 @at_option
 @timeout_option(10.0)
-def create(on: str, at: str, timeout_s: float) -> None:
+def create(on: str, address: Address, timeout_s: float) -> None:
     """Create a group without slots. Then move slots to it, or let the controller do that."""
-    number = trio.run(submit, parse_address(at), timeout_s, "CREATE-GROUP", *_nodes(on))
+    number = trio.run(submit, address, timeout_s, "CREATE-GROUP", *_nodes(on))
     click.echo(f"group {number} created")
 
 
@@ -70,7 +70,9 @@ def create(on: str, at: str, timeout_s: float) -> None:
 @timeout_option(10.0)
 @wait_option("the slots have moved, and show the progress")
 @stall_option
-def split(group_id: int, ranges: str, on: str, at: str, timeout_s: float, wait: bool, stall_s: float) -> None:
+def split(
+    group_id: int, ranges: str, on: str, address: Address, timeout_s: float, wait: bool, stall_s: float
+) -> None:
     """Move half of GROUP's slots to a new group.
 
     The slots stay available to clients. Use --slots to choose which ones move. Each replica divides its own
@@ -80,7 +82,6 @@ def split(group_id: int, ranges: str, on: str, at: str, timeout_s: float, wait: 
     redraft group split 2
     redraft group split 2 --slots 0-99 --on 3,4,5
     """
-    address = parse_address(at)
     words = ["SPLIT-GROUP", str(group_id), *(("SLOTS", ranges) if ranges else ()), *_nodes(on)]
     number = trio.run(submit, address, timeout_s, *words)
     click.echo(f"group {number} created, moving slots of group {group_id} to it")
@@ -104,7 +105,7 @@ def split(group_id: int, ranges: str, on: str, at: str, timeout_s: float, wait: 
 @timeout_option(10.0)
 @wait_option("the slots have moved, and show the progress")
 @stall_option
-def merge(group_id: int, into: int, at: str, timeout_s: float, wait: bool, stall_s: float) -> None:
+def merge(group_id: int, into: int, address: Address, timeout_s: float, wait: bool, stall_s: float) -> None:
     """Move all slots of GROUP to another group and drop GROUP.
 
     The slots stay available to clients.
@@ -112,7 +113,6 @@ def merge(group_id: int, into: int, at: str, timeout_s: float, wait: bool, stall
     \b
     redraft group merge 3 --into 2
     """
-    address = parse_address(at)
     number = trio.run(submit, address, timeout_s, "MERGE-GROUPS", str(group_id), str(into))
     click.echo(f"migration {number}: moving all slots of group {group_id} to group {into}")
     if wait:
@@ -127,9 +127,9 @@ def merge(group_id: int, into: int, at: str, timeout_s: float, wait: bool, stall
 @click.argument("group_id", type=click.IntRange(1), metavar="GROUP")
 @at_option
 @timeout_option(10.0)
-def drop(group_id: int, at: str, timeout_s: float) -> None:
+def drop(group_id: int, address: Address, timeout_s: float) -> None:
     """Drop GROUP, which must have no slots. Its replicas are deleted a few seconds later."""
-    trio.run(submit, parse_address(at), timeout_s, "DROP-GROUP", str(group_id))
+    trio.run(submit, address, timeout_s, "DROP-GROUP", str(group_id))
     click.echo(f"dropping group {group_id}")
 
 
@@ -142,7 +142,7 @@ def drop(group_id: int, at: str, timeout_s: float) -> None:
 @wait_option("the replicas have moved")
 @stall_option
 def move(
-    group_id: int, to: str, replace: bool, at: str, timeout_s: float, wait: bool, stall_s: float
+    group_id: int, to: str, replace: bool, address: Address, timeout_s: float, wait: bool, stall_s: float
 ) -> None:
     """Move the replicas of GROUP to other nodes.
 
@@ -153,7 +153,6 @@ def move(
     redraft group move 2 --to 3,4,5
     """
     voters = _ids(to)
-    address = parse_address(at)
     words = ["MOVE-GROUP", str(group_id), *voters, *(["REPLACE"] if replace else [])]
     epoch = trio.run(submit, address, timeout_s, *words)
     click.echo(f"moving group {group_id} to nodes {', '.join(voters)}")
@@ -168,13 +167,13 @@ def move(
 @click.argument("entry", type=click.IntRange(1))
 @at_option
 @timeout_option(30.0)
-def retry(group_id: int, entry: int, at: str, timeout_s: float) -> None:
+def retry(group_id: int, entry: int, address: Address, timeout_s: float) -> None:
     """Let a GROUP that is set aside try ENTRY again.
 
     Use this after you have added memory or installed a fixed release. If the entry still crashes the nodes,
     they set the group aside again.
     """
-    trio.run(_resume, at, timeout_s, group_id, entry, "RETRY")
+    trio.run(_resume, address, timeout_s, group_id, entry, "RETRY")
     click.echo(f"group {group_id} has applied entry {entry}")
 
 
@@ -188,19 +187,18 @@ def retry(group_id: int, entry: int, at: str, timeout_s: float) -> None:
 )
 @at_option
 @timeout_option(30.0)
-def skip(group_id: int, entry: int, accept_loss: bool, at: str, timeout_s: float) -> None:
+def skip(group_id: int, entry: int, accept_loss: bool, address: Address, timeout_s: float) -> None:
     """Let a GROUP that is set aside go on without the request in ENTRY that crashes it.
 
     All other requests are kept. Every replica of the group must be running, and set aside at that entry.
     `redraft status` shows the group and the entry.
     """
-    trio.run(_resume, at, timeout_s, group_id, entry, "ACCEPT-LOSS" if accept_loss else "SKIP")
+    trio.run(_resume, address, timeout_s, group_id, entry, "ACCEPT-LOSS" if accept_loss else "SKIP")
     click.echo(f"group {group_id} has applied entry {entry} without the request that crashed it")
 
 
-async def _resume(at: str, timeout_s: float, group_id: int, entry: int, how: str) -> None:
+async def _resume(address: Address, timeout_s: float, group_id: int, entry: int, how: str) -> None:
     """Send a decision, and wait until the group is past the entry."""
-    address = parse_address(at)
     await submit(address, timeout_s, "RESUME-GROUP", str(group_id), str(entry), how)
     with trio.move_on_after(timeout_s):
         while True:

@@ -12,9 +12,10 @@ from redraft.base.address import Address, parse_address
 from redraft.base.plurals import counted, plural
 from redraft.cli.admin.controller import fetch_controller_report, why_not_drained
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
-from redraft.cli.client.status_report import GroupRow, Report, fetch_report
+from redraft.cli.client.status_report import fetch_report
 from redraft.cli.client.status_view import format_numbers, nodes_table, stdout_console
 from redraft.cli.client.topology_change import ChangeRefusedError, submit, wait_for_change
+from redraft.tools.status import GroupRow, Report
 
 
 def _parse_target(context: click.Context, parameter: click.Parameter, text: str) -> int | Address:
@@ -43,9 +44,9 @@ def node() -> None:
 @node.command(name="list")
 @at_option
 @timeout_option(10.0)
-def list_nodes(at: str, timeout_s: float) -> None:
+def list_nodes(address: Address, timeout_s: float) -> None:
     """List the nodes: address, state, groups they lead, ports."""
-    report = trio.run(fetch_report, parse_address(at), timeout_s)
+    report = trio.run(fetch_report, address, timeout_s)
     stdout_console().print(nodes_table(report))
 
 
@@ -59,14 +60,13 @@ def list_nodes(at: str, timeout_s: float) -> None:
     "--force", is_flag=True, help="Remove it even if the other nodes have no room for its replicas."
 )
 def remove(
-    *, target: int | Address, at: str, timeout_s: float, wait: bool, stall_s: float, force: bool
+    *, target: int | Address, address: Address, timeout_s: float, wait: bool, stall_s: float, force: bool
 ) -> None:
     """Remove node ID, or all nodes of the machine at HOST:PORT, whether they are running or not.
 
     The node's replicas move to the nodes that have the fewest. A running node serves clients until the move
     is complete, and then stops. Its ID is never reused, and its data directory can't be used again.
     """
-    address = parse_address(at)
     name, nodes = _resolve(target, address, timeout_s)
     words = [*nodes, "FORCE"] if force else nodes
     epoch = trio.run(submit, address, timeout_s, "REMOVE-NODE", *map(str, words))
@@ -87,13 +87,12 @@ def remove(
 @timeout_option(10.0)
 @wait_option("the node has no replicas")
 @stall_option
-def drain(target: int | Address, at: str, timeout_s: float, wait: bool, stall_s: float) -> None:
+def drain(target: int | Address, address: Address, timeout_s: float, wait: bool, stall_s: float) -> None:
     """Move all replicas and leaders off node ID, or off the machine at HOST:PORT, a few at a time.
 
     Drain a node for maintenance, or before you remove it. It stays a member, and is given no replicas until
     `redraft node undrain`.
     """
-    address = parse_address(at)
     name, nodes = _resolve(target, address, timeout_s)
     epoch = trio.run(submit, address, timeout_s, "DRAIN-NODE", *map(str, nodes))
     click.echo(f"draining {name}")
@@ -110,9 +109,8 @@ def drain(target: int | Address, at: str, timeout_s: float, wait: bool, stall_s:
 @_target_argument
 @at_option
 @timeout_option(10.0)
-def undrain(target: int | Address, at: str, timeout_s: float) -> None:
+def undrain(target: int | Address, address: Address, timeout_s: float) -> None:
     """Let the drained node ID, or the machine at HOST:PORT, have replicas and lead groups again."""
-    address = parse_address(at)
     name, nodes = _resolve(target, address, timeout_s)
     trio.run(submit, address, timeout_s, "UNDRAIN-NODE", *map(str, nodes))
     click.echo(f"{name} is no longer drained")

@@ -8,7 +8,7 @@ import click
 import msgspec
 import trio
 
-from redraft.base.address import Address, parse_address
+from redraft.base.address import Address
 from redraft.base.checks import Check, Verdict
 from redraft.base.errors import RedraftError
 from redraft.cli.client.node_client import AccessDeniedError, NoAnswerError, send_command
@@ -56,14 +56,14 @@ class UnknownCheckError(NoAnswerError):
     help="Retry until the check passes, for at most this long.",
 )
 @timeout_option(3.0)
-def ping(at: str, check: str, wait_s: float, timeout_s: float) -> None:
+def ping(address: Address, check: str, wait_s: float, timeout_s: float) -> None:
     """Check whether a node is ready to serve, or safe to stop.
 
     Exits with 0 if the check passes. Otherwise it prints the reason and exits with 1, or immediately with 3
     if the node can never be safe to stop, as in a one-node cluster. A machine passes when all its
     processes do.
     """
-    click.echo(trio.run(_wait_for, parse_address(at), Check(check), wait_s, timeout_s))
+    click.echo(trio.run(_wait_for, address, Check(check), wait_s, timeout_s))
 
 
 async def _wait_for(address: Address, check: Check, wait_s: float, timeout_s: float) -> str:

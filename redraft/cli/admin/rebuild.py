@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import trio
 
-from redraft.base.address import parse_address
+from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.cli.admin.node import pending_removal
 from redraft.cli.admin.stopped_processes import open_processes
@@ -24,7 +24,7 @@ from redraft.cli.client.topology_change import submit, wait_for_change
 @at_option
 @timeout_option(10.0)
 @stall_option
-def rebuild(path: Path, at: str, timeout_s: float, stall_s: float) -> None:
+def rebuild(path: Path, address: Address, timeout_s: float, stall_s: float) -> None:
     """Prepare a node with corrupt files to rejoin the cluster.
 
     Stop the node first, and point --at to another, running node. The command removes the node from the
@@ -33,7 +33,6 @@ def rebuild(path: Path, at: str, timeout_s: float, stall_s: float) -> None:
 
     If DIR belongs to a machine, all its processes are rebuilt. Use DIR/processes/K to rebuild only process K.
     """
-    address = parse_address(at)
     with open_processes(path, "pass the data directory of the damaged node with --dir") as directories:
         report = trio.run(fetch_report, address, timeout_s)
         for directory in directories:
@@ -41,8 +40,8 @@ def rebuild(path: Path, at: str, timeout_s: float, stall_s: float) -> None:
                 cluster_id or directory.path == path
             ):
                 raise DirectoryError(
-                    f"The node in {directory.path} is in cluster {cluster_id[:12] or 'none'}, but {at} is "
-                    f"in cluster {report.cluster_id[:12]}: point --at to a node of the same cluster."
+                    f"The node in {directory.path} is in cluster {cluster_id[:12] or 'none'}, but {address} "
+                    f"is in cluster {report.cluster_id[:12]}: point --at to a node of the same cluster."
                 )
         hex_ids = {each.identity.hex_id for each in directories}
         if nodes := [row.id for row in report.nodes if row.hex_id in hex_ids]:
@@ -55,4 +54,4 @@ def rebuild(path: Path, at: str, timeout_s: float, stall_s: float) -> None:
             click.echo(
                 f"moved the files in {directory.path} to {kept}; delete them when they are no longer needed"
             )
-    click.echo(f"start the node as before, with --join {at} unless it has --auto-join")
+    click.echo(f"start the node as before, with --join {address} unless it has --auto-join")

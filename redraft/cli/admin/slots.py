@@ -7,14 +7,15 @@ from collections.abc import Callable
 import click
 import trio
 
-from redraft.base.address import Address, parse_address
+from redraft.base.address import Address
 from redraft.base.errors import ConfigError
 from redraft.cli.client.node_client import NoAnswerError
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
 from redraft.cli.client.progress import Progress
-from redraft.cli.client.status_report import MigrationRow, Report, fetch_merged_report, fetch_report
+from redraft.cli.client.status_report import fetch_merged_report, fetch_report
 from redraft.cli.client.status_view import migrations_table, stdout_console
 from redraft.cli.client.topology_change import ChangeRefusedError, StallCheck, submit
+from redraft.tools.status import MigrationRow, Report
 
 POLL_S = 0.25
 SILENT_S = 15.0
@@ -35,7 +36,7 @@ def slots() -> None:
 @timeout_option(10.0)
 @wait_option("the migration has finished, and show its progress")
 @stall_option
-def move(ranges: str, to: int, at: str, timeout_s: float, wait: bool, stall_s: float) -> None:
+def move(ranges: str, to: int, address: Address, timeout_s: float, wait: bool, stall_s: float) -> None:
     """Move SLOTS and their keys to another group.
 
     The slots stay available to clients. The keys are copied first. Then writes to these slots wait for a few
@@ -45,7 +46,6 @@ def move(ranges: str, to: int, at: str, timeout_s: float, wait: bool, stall_s: f
     \b
     redraft slots move 0-99,200 --to 2
     """
-    address = parse_address(at)
     number = trio.run(submit, address, timeout_s, "MOVE-SLOTS", ranges, str(to))
     click.echo(f"migration {number}: moving slots {ranges} to group {to}")
     if wait:
@@ -60,18 +60,18 @@ def move(ranges: str, to: int, at: str, timeout_s: float, wait: bool, stall_s: f
 @click.argument("migration_id", type=click.IntRange(1), metavar="MIGRATION")
 @at_option
 @timeout_option(10.0)
-def cancel(migration_id: int, at: str, timeout_s: float) -> None:
+def cancel(migration_id: int, address: Address, timeout_s: float) -> None:
     """Cancel a migration. The slots stay in their group, unless the target group already owns them."""
-    trio.run(submit, parse_address(at), timeout_s, "CANCEL-MOVE", str(migration_id))
+    trio.run(submit, address, timeout_s, "CANCEL-MOVE", str(migration_id))
     click.echo(f"cancelling migration {migration_id}")
 
 
 @slots.command(name="list")
 @at_option
 @timeout_option(10.0)
-def list_migrations(at: str, timeout_s: float) -> None:
+def list_migrations(address: Address, timeout_s: float) -> None:
     """List the migrations in progress."""
-    report = trio.run(fetch_merged_report, parse_address(at), timeout_s)
+    report = trio.run(fetch_merged_report, address, timeout_s)
     stdout_console().print(migrations_table(report) if report.migrations else "no migrations in progress")
 
 

@@ -7,7 +7,7 @@ import sys
 import click
 import trio
 
-from redraft.base.address import parse_address
+from redraft.base.address import Address
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, fetch
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_lags import with_lags
@@ -22,12 +22,11 @@ from redraft.cli.client.status_view import print_report, stdout_console
     "--all", "in_full", is_flag=True, help="List every machine, node and group, even in a large cluster."
 )
 @timeout_option(3.0)
-def status(at: str, as_json: bool, in_full: bool, timeout_s: float) -> None:
+def status(address: Address, as_json: bool, in_full: bool, timeout_s: float) -> None:
     """Show the machines, nodes and groups of a cluster.
 
     For each group, it shows the leader, term, commit and applied index, keys, and each follower's lag.
     """
-    address = parse_address(at)
     try:
         reply = trio.run(fetch, address, timeout_s, "REDRAFT", "STATUS")
     except NotRunningError as error:

@@ -13,14 +13,14 @@ import msgspec
 import trio
 from rich.console import Console
 
-from redraft.base.address import parse_address
+from redraft.base.address import Address, parse_address
 from redraft.cli.admin.top_terminal import TopTerminal
 from redraft.cli.admin.top_view import TopView
-from redraft.cli.client.endpoint import node_endpoint
+from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.server.monitoring.screen import screen_of
 from redraft.server.monitoring.vitals import Overview
-from redraft.tools.transfer.client import Client, Endpoint, RefusedError, TransferError
+from redraft.tools.client import Client, Endpoint, RefusedError, TransferError
 
 PIPE_WIDTH: Final = 180
 
@@ -39,7 +39,7 @@ PIPE_WIDTH: Final = 180
 @click.option("--once", is_flag=True, help="Print the view once. This is the default in a pipe.")
 @click.option("--json", "as_json", is_flag=True, help="Print the figures once, as JSON.")
 @timeout_option(3.0)
-def top(at: str, interval_s: float, once: bool, as_json: bool, timeout_s: float) -> None:
+def top(address: Address, interval_s: float, once: bool, as_json: bool, timeout_s: float) -> None:
     """Watch a cluster live.
 
     Shows nodes, groups, load, latency, hot slots, migrations, and what the controller does and why.
@@ -47,7 +47,7 @@ def top(at: str, interval_s: float, once: bool, as_json: bool, timeout_s: float)
     """
     if math.isnan(interval_s):
         raise click.BadParameter("it is not a number", param_hint="--interval")
-    with closing(OverviewSource(node_endpoint(at, timeout_s))) as source:
+    with closing(OverviewSource(node_endpoint(address, timeout_s))) as source:
         first, console = source.fetch(), Console()
         if as_json:
             click.echo(msgspec.json.encode(first))

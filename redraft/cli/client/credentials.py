@@ -1,8 +1,8 @@
 """The user and password with which a `redraft` command logs in.
 
 A password comes from a prompt, a file or the environment: other users of the machine can read arguments.
-The options are kept in click's context, so that commands need not pass them on.  Without any, a command in a
-container logs in to its own node as the local user, and to the others with the node's `requirepass`.
+Without any option, a command in a container logs in to its own node as the local user, and to the others with
+the node's `requirepass`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
@@ -20,6 +20,7 @@ from redraft.base.address import Address
 from redraft.base.config_loader import read_password
 from redraft.base.errors import ConfigError
 from redraft.base.local_login import LOCAL_LOGIN, LOCAL_USER
+from redraft.cli.client.kept_options import KeptOptions, command_state
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.own_node import own_node
 
@@ -27,7 +28,6 @@ HOW_TO_LOG_IN: Final = (
     "Log in with --user and --askpass, --password-file or REDRAFT_PASSWORD. On the node's machine, you can "
     "use --node-dir, which needs neither a password nor a quorum."
 )
-_OPTIONS: Final = "redraft.login_options"
 _CREDENTIALS: Final = "redraft.credentials"
 
 
@@ -46,14 +46,8 @@ def local_credentials(directory: Path) -> Credentials:
     return Credentials(LOCAL_USER.decode(), read_password(directory / LOCAL_LOGIN), directory)
 
 
-def login_options(command: Any) -> Any:
-    """Add the options to a command."""
-
-    def keep(context: click.Context, option: click.Parameter, value: object) -> None:
-        context.meta.setdefault(_OPTIONS, {})[option.name] = value
-
-    path = LocalPath()
-    options: dict[str, dict[str, Any]] = {
+login_options: Final = KeptOptions(
+    {
         "--user": {
             "envvar": "REDRAFT_USER",
             "metavar": "NAME",
@@ -62,20 +56,18 @@ def login_options(command: Any) -> Any:
         "--askpass": {"is_flag": True, "help": "Ask for the password."},
         "--password-file": {
             "envvar": "REDRAFT_PASSWORD_FILE",
-            "type": path,
+            "type": LocalPath(),
             "metavar": "FILE",
             "help": "Read the password from a file. Default: REDRAFT_PASSWORD.",
         },
         "--node-dir": {
-            "type": path,
+            "type": LocalPath(),
             "metavar": "DIR",
             "help": "Log in as the node's local user. DIR is the data directory of the node at --at, which "
             "must be on this machine.",
         },
     }
-    for flag, details in reversed(options.items()):
-        command = click.option(flag, expose_value=False, callback=keep, **details)(command)
-    return command
+)
 
 
 def given_credentials(address: Address) -> Credentials | None:
@@ -84,13 +76,13 @@ def given_credentials(address: Address) -> Credentials | None:
     The password of a local user goes only to the node that the command asks first, the one of --at,
     and to the other processes of its machine.
     """
-    context = click.get_current_context(silent=True)
-    if context is None or _OPTIONS not in context.meta:
+    state = command_state()
+    if not login_options.given:
         return None
-    if _CREDENTIALS not in context.meta:
-        context.meta[_CREDENTIALS] = _read(**context.meta[_OPTIONS]), {address}
+    if _CREDENTIALS not in state:
+        state[_CREDENTIALS] = _read(**login_options.given), {address}
     credentials: Credentials | None
-    credentials, local = context.meta[_CREDENTIALS]
+    credentials, local = state[_CREDENTIALS]
     if credentials is not None and credentials.directory is not None:
         with suppress(ConfigError):  # the node may have started since, with a new password
             credentials = local_credentials(credentials.directory)
@@ -108,11 +100,9 @@ def cluster_credentials() -> Credentials | None:
 
 def share_local_login(address: Address, processes: Iterable[Address]) -> None:
     """If the node at an address has got a local user's password, let its machine's processes get it too."""
-    context = click.get_current_context(silent=True)
-    if context is not None and _CREDENTIALS in context.meta:
-        _credentials, local = context.meta[_CREDENTIALS]
-        if address in local:
-            local.update(processes)
+    _credentials, local = command_state().get(_CREDENTIALS, (None, set()))
+    if address in local:
+        local.update(processes)
 
 
 def _read(

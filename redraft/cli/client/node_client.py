@@ -1,27 +1,30 @@
-"""Sends a command to a node and returns its reply: the client that the admin commands use."""
+"""Connects `tools.client` to a node, with the login and the TLS options of the running command."""
 
 from __future__ import annotations
 
-import os
 import socket
 import ssl
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+import click
 import hiredis
 import trio
 
 from redraft.base.address import Address
-from redraft.base.errors import RedraftError
+from redraft.base.errors import ConfigError, RedraftError
 from redraft.base.limits import MIB
-from redraft.base.resp import encode_request
-from redraft.cli.client.credentials import HOW_TO_LOG_IN, Credentials, given_credentials
-from redraft.cli.client.tls_options import open_stream, uses_tls
+from redraft.cli.client.credentials import HOW_TO_LOG_IN, Credentials, cluster_credentials, given_credentials
+from redraft.cli.client.own_node import own_node
+from redraft.cli.client.tls_options import given_context, given_server_name
 from redraft.commands.errors import NOT_CURRENT
 from redraft.node.transport.certificates import explain
+from redraft.tools.client import Client, Endpoint, no_answer
 
 REPLY_BYTES_MAX: Final = 16 * MIB
+TIMEOUT_SECONDS_MAX: Final = 1_000_000
 
 
 class NoAnswerError(RedraftError):
@@ -39,6 +42,25 @@ class AccessDeniedError(NoAnswerError):
         super().__init__(f"The node at {address.client} answers: {str(reply).rstrip('.')}. {HOW_TO_LOG_IN}")
 
 
+def node_endpoint(address: Address, timeout_s: float) -> Endpoint:
+    """Return how a tool reaches the node at an address; raises ConfigError."""
+    if not 0 < timeout_s <= TIMEOUT_SECONDS_MAX:
+        raise ConfigError(f"--timeout must be above 0 and at most {TIMEOUT_SECONDS_MAX:,} seconds.")
+    return Endpoint(
+        address,
+        _words(given_credentials(address)),
+        given_context(),
+        given_server_name(),
+        timeout_s,
+        login_hint=HOW_TO_LOG_IN,
+        cluster_login=None if own_node() is None else _words(cluster_credentials()),
+    )
+
+
+def _words(credentials: Credentials | None) -> tuple[str, ...]:
+    return (credentials.user, credentials.password) if credentials else ()
+
+
 async def send_command(
     address: Address, timeout_s: float, *words: str, login: Credentials | None = None, via: Path | None = None
 ) -> object:
@@ -46,42 +68,23 @@ async def send_command(
 
     `login` takes the place of the credentials on the command line.  `via` is the node's Unix socket.
     """
-    login = login or given_credentials(address)
-    stream = None
-    tls_hint = "" if uses_tls() else " If that is a TLS port, add --tls."
+    endpoint = Endpoint(
+        address,
+        _words(login or given_credentials(address)),
+        None if via else given_context(),
+        given_server_name(),
+        min(timeout_s, TIMEOUT_SECONDS_MAX) + 1,  # This only ends a thread that was left behind.
+    )
     try:
-        with trio.fail_after(timeout_s):
-            stream = await _connect(address, via)
-            async with stream:
-                return await _execute(stream, address, words, login)
+        with trio.fail_after(timeout_s), await _connect(endpoint, via) as connection:
+            reply = await trio.to_thread.run_sync(
+                _OneCommand(endpoint, connection).execute,
+                words,
+                abandon_on_cancel=True,
+                limiter=trio.CapacityLimiter(1),  # It must not wait for the threads of silent nodes.
+            )
     except trio.TooSlowError:
-        raise NoAnswerError(f"The node at {address.client} did not answer within {timeout_s:g} s.") from None
-    except (OSError, trio.BrokenResourceError) as error:
-        if isinstance(cause := error.__cause__, ssl.SSLError) and not isinstance(cause, ssl.SSLEOFError):
-            sentence = explain(cause, own="this client (--cert)", other=f"the node at {address.client}")
-            raise NoAnswerError(sentence) from None
-        sentence = f"No node answers at {address.client} ({_cause(error)})."
-        raise (NotRunningError(sentence) if stream is None else NoAnswerError(sentence + tls_hint)) from None
-    except hiredis.ProtocolError:
-        sentence = f"The server at {address.client} does not speak the Redis protocol."
-        raise NoAnswerError(sentence + tls_hint) from None
-
-
-async def _connect(address: Address, via: Path | None) -> trio.abc.Stream:
-    if via is not None:
-        return await trio.open_unix_socket(via)
-    return await open_stream(address.host, address.port)
-
-
-async def _execute(
-    stream: trio.abc.Stream, address: Address, words: Sequence[str], login: Credentials | None
-) -> object:
-    if login is not None:
-        await stream.send_all(encode_request([b"AUTH", os.fsencode(login.user), os.fsencode(login.password)]))
-        if isinstance(reply := await _receive_reply(stream), Exception):
-            raise AccessDeniedError(address, reply)
-    await stream.send_all(encode_request([word.encode() for word in words]))
-    reply = await _receive_reply(stream)
+        raise NoAnswerError(f"The {endpoint} did not answer within {timeout_s:g} s.") from None
     if isinstance(reply, Exception) and str(reply).startswith(("NOAUTH", "NOPERM", "DENIED", NOT_CURRENT)):
         raise AccessDeniedError(address, reply)
     return reply
@@ -97,34 +100,56 @@ async def fetch(address: Address, timeout_s: float, *words: str, login: Credenti
     return reply
 
 
-async def _receive_reply(stream: trio.abc.Stream) -> object:
-    reader = hiredis.Reader()
-    received = 0
-    while True:
-        data = await stream.receive_some()
-        if not data:
-            raise trio.BrokenResourceError("it closed the connection")
-        received += len(data)
-        if received > REPLY_BYTES_MAX:
-            raise hiredis.ProtocolError("the reply is too long")
-        reader.feed(bytes(data))
-        reply = reader.gets()
-        if reply is not False:
-            return reply
-
-
-def _cause(error: BaseException) -> str:
-    """Return the cause in a few words; Trio's own message lists every address it tried."""
-    inner: BaseException | None = error
-    while inner is not None:
-        if isinstance(inner, BaseExceptionGroup):
-            inner = inner.exceptions[0]
-        elif isinstance(inner, socket.gaierror):
-            return "the host name can't be resolved"
-        elif isinstance(inner, OSError) and inner.errno and inner.__cause__ is None:
-            return os.strerror(inner.errno).lower()
-        elif inner.__cause__ is None:
-            return str(inner)
+async def _connect(endpoint: Endpoint, via: Path | None) -> socket.socket:
+    """Trio tries all addresses of a host name together, so a dead one does not use up the timeout."""
+    try:
+        if via is None:
+            stream = await trio.open_tcp_stream(endpoint.address.host, endpoint.address.port)
         else:
-            inner = inner.__cause__
-    return str(error)
+            stream = await trio.open_unix_socket(via)
+    except OSError as error:
+        first = error.__cause__.exceptions[0] if isinstance(error.__cause__, ExceptionGroup) else error
+        raise NotRunningError(no_answer(endpoint, first)) from None
+    return socket.socket(fileno=stream.socket.detach())
+
+
+class _OneCommand(Client):
+    """Sends one command over a given connection, and raises the errors of this module."""
+
+    def __init__(self, endpoint: Endpoint, connection: socket.socket) -> None:
+        super().__init__(endpoint)
+        self._connection = connection
+        self._received_bytes = 0
+        connection.settimeout(endpoint.timeout_s)
+
+    def execute(self, words: Sequence[str]) -> object:
+        with closing(self):
+            return self.pipeline([words])[0]
+
+    def open_socket(self) -> socket.socket:
+        return self._connection.dup()
+
+    def receive_bytes(self, wait_s: float | None = None) -> bytes:
+        data = super().receive_bytes(wait_s)
+        self._received_bytes += len(data)
+        if self._received_bytes > REPLY_BYTES_MAX:
+            raise hiredis.ProtocolError("the reply is too long")
+        return data
+
+    def checked(self, reply: Any, _subject: str = "") -> None:
+        """Only the reply to the login comes here."""
+        if isinstance(reply, Exception):
+            raise AccessDeniedError(self.endpoint.address, reply)
+
+    def error_for(self, error: Exception, _is_connecting: bool) -> Exception:
+        endpoint = self.endpoint
+        hint = "" if endpoint.tls else f" {endpoint.tls_hint}"
+        if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
+            return NoAnswerError(explain(error, own="this client (--cert)", other=f"the {endpoint}"))
+        if isinstance(error, OSError):
+            return NoAnswerError(no_answer(endpoint, error) + hint)
+        if isinstance(error, ValueError):
+            return click.BadParameter("it is not a host name", param_hint="--sni")
+        return NoAnswerError(
+            f"The server at {endpoint.address.client} does not speak the Redis protocol.{hint}"
+        )

@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from redraft.base.address import Address, parse_address
 from redraft.base.setting_types import Setting
 from redraft.base.settings import SETTINGS
 from redraft.cli.client.credentials import login_options
@@ -15,13 +16,14 @@ from redraft.cli.client.own_node import choose_node
 from redraft.cli.client.tls_options import has_tls_options, tls_options
 
 
-def _choose_address(context: click.Context, _option: click.Parameter, at: str) -> str:
+def _choose_address(context: click.Context, _option: click.Parameter, at: str) -> Address:
     is_given = context.get_parameter_source("at") is not click.core.ParameterSource.DEFAULT
-    return choose_node(context, at if is_given else None, tls=has_tls_options()) or at
+    return parse_address(choose_node(context, at if is_given else None, tls=has_tls_options()) or at)
 
 
 _address_option = click.option(
     "--at",
+    "address",
     envvar="REDRAFT_AT",
     default="127.0.0.1:6379",
     show_default=True,
@@ -88,7 +90,7 @@ class SettingOption(click.Option):
         text = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", setting.doc).replace("`", "")  # Markdown as plain text
         super().__init__(
             [setting.flag],
-            metavar=_metavar(setting),
+            metavar="|".join(setting.choices) or setting.kind.placeholder,
             help=text + (f"  [default: {shown}]" if shown not in ("", "0") else ""),
         )
         self.section = setting.section
@@ -97,7 +99,3 @@ class SettingOption(click.Option):
 def setting_flags() -> list[click.Parameter]:
     """Return a flag for each setting but secret ones, which other users could read in the process list."""
     return [SettingOption(each) for each in SETTINGS if not each.secret]
-
-
-def _metavar(setting: Setting) -> str:
-    return "|".join(setting.choices) if setting.choices else setting.kind.placeholder

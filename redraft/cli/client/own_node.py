@@ -20,6 +20,7 @@ from redraft.base.config import Config
 from redraft.base.config_loader import in_container, load_config
 from redraft.base.errors import ConfigError
 from redraft.base.local_login import FLAGS
+from redraft.cli.client.kept_options import command_state
 from redraft.node.transport.certificates import load_authorities, load_certificate
 
 _OWN_NODE: Final = "redraft.own_node"
@@ -27,8 +28,7 @@ _OWN_NODE: Final = "redraft.own_node"
 
 def own_node() -> Config | None:
     """Return the settings of the container's node, if that is the node which the running command asks."""
-    context = click.get_current_context(silent=True)
-    return context.meta.get(_OWN_NODE) if context is not None else None
+    return command_state().get(_OWN_NODE)
 
 
 def choose_node(context: click.Context, at: str | None, *, tls: bool) -> str | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.cli.client.status_report import Report
+from redraft.tools.status import Report
 
 
 class StatusChanges:

@@ -10,8 +10,9 @@ import trio
 
 from redraft.base.address import Address
 from redraft.cli.client.node_client import NoAnswerError, fetch
-from redraft.cli.client.status_report import GroupRow, Report, fetch_merged_report, merge_with_others
+from redraft.cli.client.status_report import fetch_merged_report, merge_with_others
 from redraft.server.monitoring.vitals import Overview
+from redraft.tools.status import GroupRow, Report
 
 SETTLE_S: Final = 0.5
 """A follower is in sync if it has what was committed so long ago."""

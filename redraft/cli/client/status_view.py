@@ -17,7 +17,7 @@ from redraft.base.address import Address
 from redraft.base.plurals import counted, plural
 from redraft.base.progress import format_amount, most_telling
 from redraft.base.units import format_duration, format_size
-from redraft.cli.client.status_report import GroupRow, NodeRow, Report
+from redraft.tools.status import GroupRow, NodeRow, Report
 
 PIPE_COLUMNS = 10_000  # rich cuts tables to the width of the console, which is 80 in a pipe
 LARGE_LAG = 1000  # entries; beyond it a follower's lag is red

@@ -1,7 +1,4 @@
-"""`--tls` and its like, under redis-cli's names, for the commands that talk to a node.
-
-The options are kept in click's context, so that commands need not pass them on.
-"""
+"""`--tls` and its like, under redis-cli's names, for the commands that talk to a node."""
 
 from __future__ import annotations
 
@@ -9,14 +6,11 @@ import ssl
 from pathlib import Path
 from typing import Any, Final
 
-import click
-import trio
-
+from redraft.cli.client.kept_options import KeptOptions
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.own_node import needs_tls, node_context, own_node
 from redraft.node.transport.certificates import load_authorities, load_certificate
 
-_OPTIONS: Final = "redraft.tls_options"
 _FILE: Final = {"type": LocalPath(), "metavar": "FILE"}
 _DECLARED: Final[dict[str, dict[str, Any]]] = {
     "tls": {"is_flag": True, "help": "Connect with TLS. The next four options imply this."},
@@ -27,24 +21,18 @@ _DECLARED: Final[dict[str, dict[str, Any]]] = {
 }
 
 
-def tls_options(command: Any) -> Any:
-    """Add the options to a command."""
-
-    def keep(context: click.Context, option: click.Parameter, value: object) -> None:
-        context.meta.setdefault(_OPTIONS, {})[option.name] = value
-
-    for name, details in reversed(_DECLARED.items()):
-        variable = f"REDRAFT_{name.upper()}"
-        add = click.option(  # eager, as the default of --at depends on them
-            f"--{name}", envvar=variable, expose_value=False, is_eager=True, callback=keep, **details
-        )
-        command = add(command)
-    return command
+# They are eager, because the default of --at depends on them.
+tls_options: Final = KeptOptions(
+    {
+        f"--{name}": {"envvar": f"REDRAFT_{name.upper()}", "is_eager": True, **details}
+        for name, details in _DECLARED.items()
+    }
+)
 
 
 def has_tls_options() -> bool:
     """Whether the running command was given any of the options."""
-    return any(_given().values())
+    return any(tls_options.given.values())
 
 
 def uses_tls() -> bool:
@@ -69,7 +57,7 @@ def given_context() -> ssl.SSLContext | None:
     """Return the TLS context of the running command, None without TLS; raises ConfigError."""
     if not uses_tls():
         return None
-    given, node = _given(), own_node()
+    given, node = tls_options.given, own_node()
     if node is not None and node.tls_port and not (given["cacert"] or given["cert"] or given["sni"]):
         return node_context(node)
     return client_context(given["cacert"], given["cert"], given["key"])
@@ -77,24 +65,4 @@ def given_context() -> ssl.SSLContext | None:
 
 def given_server_name() -> str | None:
     """Return the running command's `--sni`."""
-    return _given().get("sni")
-
-
-async def open_stream(host: str, port: int) -> trio.abc.Stream:
-    """Connect as the running command's options say; raises OSError or ConfigError."""
-    context = given_context()
-    stream = await trio.open_tcp_stream(host, port)
-    if context is None:
-        return stream
-    try:
-        return trio.SSLStream(
-            stream, context, server_hostname=given_server_name() or host, https_compatible=True
-        )
-    except ValueError:
-        await stream.aclose()
-        raise click.BadParameter("it is not a host name", param_hint="--sni") from None
-
-
-def _given() -> dict[str, Any]:
-    context = click.get_current_context(silent=True)
-    return dict(context.meta.get(_OPTIONS, {})) if context is not None else {}
+    return tls_options.given.get("sni")

@@ -15,7 +15,8 @@ from redraft.base.errors import RedraftError
 from redraft.base.progress import BYTES, Countdown
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
 from redraft.cli.client.progress import Progress
-from redraft.cli.client.status_report import GroupRow, Report, fetch_report, merge_with_others
+from redraft.cli.client.status_report import fetch_report, merge_with_others
+from redraft.tools.status import GroupRow, Report
 
 POLL_S = 0.5
 MERGE_S = 2.0

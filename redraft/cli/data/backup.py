@@ -11,10 +11,11 @@ from typing import Final
 
 import click
 
+from redraft.base.address import Address
 from redraft.base.plurals import counted
 from redraft.base.units import format_size
-from redraft.cli.client.endpoint import node_endpoint
 from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
 from redraft.storage.archive.reader import Archive
@@ -25,7 +26,7 @@ from redraft.tools.backup.point_in_time import Replay
 from redraft.tools.backup.restore import check_is_empty, check_restorable, restore
 from redraft.tools.backup.rotation import rotate_backups
 from redraft.tools.backup.state import BackupState, open_backup
-from redraft.tools.transfer.client import Client
+from redraft.tools.client import Client
 from redraft.tools.transfer.reporter import Reporter
 
 LATEST: Final = "latest"
@@ -89,12 +90,14 @@ def backup() -> None:
 @_parents_option
 @at_option
 @timeout_option(60.0)
-def save(directory: Path, since: Path | None, parents: Sequence[Path], at: str, timeout_s: float) -> None:
+def save(
+    directory: Path, since: Path | None, parents: Sequence[Path], address: Address, timeout_s: float
+) -> None:
     """Write a consistent backup of the whole cluster to a new directory.
 
     The cluster keeps serving clients. To resume an interrupted backup, run the same command again.
     """
-    endpoint = node_endpoint(at, timeout_s)
+    endpoint = node_endpoint(address, timeout_s)
     with file_errors(directory):
         earlier = _chain(since, parents) if since else None
         try:
@@ -118,12 +121,12 @@ def save(directory: Path, since: Path | None, parents: Sequence[Path], at: str, 
 @at_option
 @work_dir_option
 @timeout_option(60.0)
-def rotate(directory: Path, keep: int, at: str, work_dir: Path | None, timeout_s: float) -> None:
+def rotate(directory: Path, keep: int, address: Address, work_dir: Path | None, timeout_s: float) -> None:
     """Add a full backup to a directory of backups, verify it, and then delete the oldest ones.
 
     Each backup is named after its time. Renamed backups and those of other clusters are never deleted.
     """
-    endpoint = node_endpoint(at, timeout_s)
+    endpoint = node_endpoint(address, timeout_s)
 
     def take(place: Path) -> None:
         try:
@@ -209,7 +212,7 @@ def parse_time(text: str) -> int | None:
 @timeout_option(60.0)
 def restore_command(
     directory: Path,
-    at: str,
+    address: Address,
     to: str | None,
     parents: Sequence[Path],
     archives: Sequence[Path],
@@ -228,7 +231,7 @@ def restore_command(
             f"--to and --archive must be used together; `--to {LATEST}` uses the whole archive."
         )
     to_ms = None if to is None else parse_time(to)
-    endpoint = node_endpoint(at, timeout_s)
+    endpoint = node_endpoint(address, timeout_s)
     with Client(endpoint) as client:
         if not flush:
             check_is_empty(client)

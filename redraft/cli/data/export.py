@@ -7,17 +7,18 @@ from pathlib import Path
 
 import click
 
+from redraft.base.address import Address
 from redraft.base.plurals import counted
 from redraft.base.units import format_size
-from redraft.cli.client.endpoint import node_endpoint
 from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
 from redraft.cli.data.backup import file_errors, work_dir_option
 from redraft.commands.generic.dialects import Dialect
 from redraft.storage.engine.disk_store import fsync_path
 from redraft.tools.backup.export import export
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from redraft.tools.transfer.reporter import Reporter
 
 
@@ -36,7 +37,7 @@ from redraft.tools.transfer.reporter import Reporter
 @at_option
 @timeout_option(60.0)
 def export_command(
-    file: Path, force: bool, dialect: str, work_dir: Path | None, at: str, timeout_s: float
+    file: Path, force: bool, dialect: str, work_dir: Path | None, address: Address, timeout_s: float
 ) -> None:
     """Write all keys and functions to an RDB file.
 
@@ -44,7 +45,7 @@ def export_command(
     Valkey, can load it. Hashes with expiring fields need Redis 7.4 or Valkey 9, and JSON and Bloom filters
     need modules.
     """
-    endpoint = node_endpoint(at, timeout_s)
+    endpoint = node_endpoint(address, timeout_s)
     with file_errors(file):
         if str(file) == "-" or (file.exists() and not file.is_file()):
             raise TransferError("FILE must be a regular file; `redis-cli --rdb -` writes to a pipe.")

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 from pathlib import Path
-from typing import Any
 
 import click
 
-from redraft.cli.client.endpoint import node_endpoint
+from redraft.base.address import Address
+from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
 from redraft.cli.data.source_options import is_server, source_endpoint, source_options
-from redraft.tools.transfer.client import Client
+from redraft.tools.client import Client
 from redraft.tools.transfer.file_import import import_file
 from redraft.tools.transfer.live_import import LiveImport, finish_without_source
 from redraft.tools.transfer.reporter import Reporter
@@ -61,9 +61,8 @@ def import_command(
     pause_s: int,
     method: str,
     without_source: bool,
-    at: str,
+    address: Address,
     timeout_s: float,
-    **options: Any,
 ) -> None:
     """Import an RDB file, an append-only file, or a running Redis or Valkey.
 
@@ -77,7 +76,7 @@ def import_command(
     redraft import redis://old:6379 --cut-over   finish; then move the applications
     """
 
-    server = source_endpoint(source, timeout_s, options) if is_server(source) else None
+    server = source_endpoint(source, timeout_s, source_options.given) if is_server(source) else None
     if server is None and (cut_over or without_source or method != "auto"):
         raise click.UsageError("--cut-over, --method and --without-source need a server as SOURCE.")
     if server is not None and replace:
@@ -85,7 +84,7 @@ def import_command(
     if flush and (replace or without_source):
         raise click.UsageError("--flush can't be combined with --replace or --without-source.")
     reporter = Reporter(click.echo, Progress)
-    with Client(dataclasses.replace(node_endpoint(at, timeout_s), client_name=CLIENT_NAME)) as node:
+    with Client(dataclasses.replace(node_endpoint(address, timeout_s), client_name=CLIENT_NAME)) as node:
         target = Target(node)
         try:
             if server is None:

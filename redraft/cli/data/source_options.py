@@ -11,9 +11,10 @@ import click
 
 from redraft.base.address import Address
 from redraft.base.config_loader import read_password
+from redraft.cli.client.kept_options import KeptOptions
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.tls_options import client_context
-from redraft.tools.transfer.client import Endpoint
+from redraft.tools.client import Endpoint
 
 _USES_TLS: Final = {"redis": False, "valkey": False, "rediss": True, "valkeys": True}
 _HOW_TO_LOG_IN: Final = (
@@ -33,13 +34,7 @@ _DECLARED: Final[dict[str, dict[str, Any]]] = {
     "key": {**_FILE, "help": "The client certificate's private key, if it is in a separate file."},
     "sni": {"metavar": "NAME", "help": "The name in the source's certificate. Default: its host name."},
 }
-
-
-def source_options(command: Any) -> Any:
-    """Add the options to a command."""
-    for name, details in reversed(_DECLARED.items()):
-        command = click.option(f"--source-{name}", **details)(command)
-    return command
+source_options: Final = KeptOptions({f"--source-{name}": details for name, details in _DECLARED.items()})
 
 
 def is_server(source: str) -> bool:

@@ -22,19 +22,19 @@ from typing import Final
 
 import click
 
-from redraft.base.address import parse_addresses
+from redraft.base.address import parse_address, parse_addresses
 from redraft.base.errors import ConfigError, RedraftError
 from redraft.base.local_login import LOCAL_LOGIN
 from redraft.base.plurals import counted, plural
 from redraft.cli.client.credentials import given_credentials, login_options
-from redraft.cli.client.endpoint import node_endpoint
 from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import timeout_option
 from redraft.cli.client.own_node import choose_node
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.tls_options import has_tls_options, tls_options
+from redraft.tools.client import Endpoint, RefusedError
 from redraft.tools.consistency.history import Outcome
-from redraft.tools.transfer.client import Endpoint, RefusedError
 from redraft.tools.verify.page import render
 from redraft.tools.verify.run import POLL_S, RUN_ID_BYTES, Options, Run, remove_keys
 from redraft.tools.verify.servers import IN_USE_MAX
@@ -146,13 +146,13 @@ def _endpoints(texts: Sequence[str], timeout_s: float) -> list[Endpoint]:
     }
     try:
         if is_default["addresses"] and (own := choose_node(context, None, tls=has_tls_options())):
-            endpoint = node_endpoint(own, timeout_s)
+            endpoint = node_endpoint(parse_address(own), timeout_s)
             login = endpoint.login_elsewhere if is_default["node_dir"] else endpoint.login  # for all nodes
             return [_of_run(dataclasses.replace(endpoint, login=login or ()))]
         names = dict.fromkeys(address.client for text in texts for address in parse_addresses(text))
         if not 1 <= len(names) <= IN_USE_MAX:
             raise ConfigError(f"--at needs between 1 and {IN_USE_MAX} addresses.")
-        return [_of_run(node_endpoint(name, timeout_s)) for name in names]
+        return [_of_run(node_endpoint(parse_address(name), timeout_s)) for name in names]
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
 

@@ -42,11 +42,11 @@ import trio
 
 from redraft.base.locality import is_within
 from redraft.cli.client.node_client import NoAnswerError
-from redraft.cli.client.status_report import NodeRow
 from redraft.cli.client.topology_change import ChangeRefusedError
 from redraft.cli.pod.api import Api, ApiError, DeniedError, Scale
 from redraft.cli.pod.names import Addresses, locality_of
 from redraft.cli.pod.server import Server
+from redraft.tools.status import NodeRow
 
 DENIED_S: Final = 5.0
 """An API server that has just started may refuse requests for a moment."""

@@ -14,7 +14,7 @@ from typing import Final
 from redraft.base.address import Address, parse_address
 from redraft.base.errors import ConfigError
 from redraft.base.locality import NAME_CHARACTERS_MAX, parse_locality
-from redraft.cli.client.status_report import NodeRow
+from redraft.tools.status import NodeRow
 
 ORDINAL: Final = "{ordinal}"
 HOST_TIER: Final = "host"

@@ -21,10 +21,11 @@ from redraft.base.config import Config
 from redraft.base.errors import ConfigError
 from redraft.cli.client.credentials import local_credentials
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
-from redraft.cli.client.status_report import NodeRow, read_report
+from redraft.cli.client.status_report import read_report
 from redraft.cli.client.topology_change import ChangeRefusedError
 from redraft.cli.serve.node_process import ChildProcess, node_command
 from redraft.node.startup.data_directory import is_formed, saved_topology
+from redraft.tools.status import NodeRow
 
 TIMEOUT_S: Final = 10.0
 RELOADED_FILES: Final = (

@@ -22,9 +22,10 @@ from redraft.base.address import Address
 from redraft.base.errors import ConfigError
 from redraft.cli.client.credentials import local_credentials
 from redraft.cli.client.node_client import NoAnswerError
-from redraft.cli.client.status_report import Report, fetch_report
+from redraft.cli.client.status_report import fetch_report
 from redraft.cli.serve.local_directory import node_environment
 from redraft.cli.serve.process_end import describe_exit, read_log
+from redraft.tools.status import Report
 
 ANSWER_TIMEOUT_S = 2.0
 LOG_TAIL_BYTES = 4096

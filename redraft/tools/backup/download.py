@@ -44,7 +44,7 @@ from redraft.tools.backup.manifest import (
 )
 from redraft.tools.backup.snapshot_copy import SnapshotCopy
 from redraft.tools.backup.sources import Sources
-from redraft.tools.transfer.client import Client, Endpoint, RefusedError, UnavailableError
+from redraft.tools.client import Client, Endpoint, RefusedError, UnavailableError
 from redraft.topology.state import TOPOLOGY_GROUP
 
 POLL_S: Final = 0.02

@@ -12,7 +12,7 @@ from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.download import take_backup
 from redraft.tools.backup.recipient import Recipient, module_of
 from redraft.tools.backup.state import BackupState, open_backup
-from redraft.tools.transfer.client import Client, Endpoint, TransferError
+from redraft.tools.client import Client, Endpoint, TransferError
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.reporter import Reporter

@@ -14,7 +14,7 @@ from redraft.commands.generic.data_types import MODULE_OF_COMMAND
 from redraft.commands.generic.dialects import Dialect, in_dialect
 from redraft.commands.rdb.module_value import name_of
 from redraft.commands.rdb.payload import MODULE_VALUE, PayloadReader
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from redraft.tools.transfer.records import KeyRecord, quoted
 
 _TYPES_OF_VALKEY: Final = ("ReJSON-RL",)

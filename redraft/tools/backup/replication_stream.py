@@ -30,7 +30,7 @@ from redraft.tools.backup.propagation import Effect
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.sources import Sources
 from redraft.tools.backup.state import BackupState, open_backup
-from redraft.tools.transfer.client import Client, Endpoint, TransferError, UnavailableError
+from redraft.tools.client import Client, Endpoint, TransferError, UnavailableError
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.topology.state import TOPOLOGY_GROUP
 

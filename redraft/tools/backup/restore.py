@@ -13,7 +13,7 @@ from redraft.base.resp import CommandError
 from redraft.commands.acl.rules import apply_rules, rules_of
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.state import BackupState
-from redraft.tools.transfer.client import Client, Endpoint, Word
+from redraft.tools.client import Client, Endpoint, Word
 from redraft.tools.transfer.loader import load_in_parallel, load_libraries
 from redraft.tools.transfer.records import quoted
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions

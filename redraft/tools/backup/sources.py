@@ -10,9 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
-from redraft.base.address import Address, parse_address
 from redraft.tools.backup.manifest import BackupError
-from redraft.tools.transfer.client import (
+from redraft.tools.client import (
     Client,
     Endpoint,
     TransferError,
@@ -20,41 +19,17 @@ from redraft.tools.transfer.client import (
     Word,
     encode_command,
 )
+from redraft.tools.status import Report
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SILENCE_MAX_S: Final = 20.0
 """After this time without an answer another node is asked."""
 
 
-class _Member(msgspec.Struct):
-    id: int
-    address: str
-    tls_port: int = 0
-    primary_port: int = 0
-    machine: str = ""
-
-
-class _Group(msgspec.Struct):
-    id: int
-    voters: list[int]
-    keys: int | None = None
-    """None: the node has no replica."""
-
-
-class _Status(msgspec.Struct):
-    """Of the reply to REDRAFT STATUS."""
-
-    node: int
-    cluster_id: str
-    nodes: list[_Member]
-    groups: list[_Group]
-    semantics: int = 0
-
-
-def _status_of(client: Client) -> _Status:
+def _status_of(client: Client) -> Report:
     """Ask a node who it is; the connection stays open unless that fails."""
     try:
-        return msgspec.json.decode(client.call("REDRAFT", "STATUS"), type=_Status)
+        return msgspec.json.decode(client.call("REDRAFT", "STATUS"), type=Report)
     except TransferError:
         client.close()
         raise
@@ -91,20 +66,14 @@ class Sources:
         ]
         """The processes that share the first node's client port, and its local user."""
         if len(self._machine) > 1:  # a new connection must not arrive at another one
-            self._endpoint = replace(self._endpoint, address=self._address_of(first))
+            self._endpoint = replace(
+                self._endpoint, address=first.own_address(tls=self._endpoint.tls is not None)
+            )
             client.close()
             self._clients[self._first] = connect(self._endpoint)
 
-    def _address_of(self, member: _Member) -> Address:
-        address = parse_address(member.address)
-        if self._endpoint.tls is not None:
-            return address._replace(port=member.tls_port)
-        return (
-            address._replace(port=member.primary_port) if member.machine and member.primary_port else address
-        )
-
-    def _learn(self, status: _Status) -> None:
-        self._keys |= {each.id: each.keys for each in status.groups if each.keys is not None}
+    def _learn(self, status: Report) -> None:
+        self._keys |= {each.id: each.keys for each in status.groups if each.role != "none"}
         self._voters = {each.id: each.voters for each in self._status.groups}
         self._voters[TOPOLOGY_GROUP] = [member.id for member in self._status.nodes]
 
@@ -115,7 +84,7 @@ class Sources:
 
     def refresh(self) -> list[int]:
         """Ask where the replicas are now; return the groups."""
-        self._status = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STATUS"), type=_Status)
+        self._status = msgspec.json.decode(self.call(self.node_of(TOPOLOGY_GROUP), "STATUS"), type=Report)
         if self._status.cluster_id != self.cluster_id:
             raise BackupError("A node of another cluster has answered: the backup can't go on.")
         self._learn(self._status)
@@ -202,7 +171,7 @@ class Sources:
         member = next((each for each in self._status.nodes if each.id == node), None)
         if member is None:
             raise UnavailableError(f"Node {node} has left the cluster.")
-        address = self._address_of(member)
+        address = member.own_address(tls=self._endpoint.tls is not None)
         login = self._first_login if node in self._machine else self._endpoint.login_elsewhere
         if login is None:
             raise UnavailableError(f"Node {node} is needed too, for which a local user can't log in.")

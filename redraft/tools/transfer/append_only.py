@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from redraft.base.errors import ConfigError
 from redraft.base.redis_conf_syntax import directives_in
 from redraft.commands.command import Words
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 
 _PART_NAME: Final = re.compile(r".+\.\d+\.(base\.rdb|base\.aof|incr\.aof)")
 _INCREMENT_NAME: Final = re.compile(r"(.+)\.(\d+)\.incr\.aof")

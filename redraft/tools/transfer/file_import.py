@@ -21,8 +21,8 @@ from redraft.base.plurals import counted
 from redraft.base.resp import CommandError
 from redraft.commands.command import Words
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.tools.client import TransferError, encode_command
 from redraft.tools.transfer.append_only import CommandLog, Commands, is_part, listed_files
-from redraft.tools.transfer.client import TransferError, encode_command
 from redraft.tools.transfer.follower import OWN_COMMANDS, Follower
 from redraft.tools.transfer.held_deadlines import hold_record, release_deadlines
 from redraft.tools.transfer.json_dialects import JsonModule, check_commands

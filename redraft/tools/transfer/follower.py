@@ -27,7 +27,7 @@ from redraft.commands.hashes import hash_commands
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.replica.state.request_slots import reads_other_slots
 from redraft.storage.keyspace.budget import EXCEEDED
-from redraft.tools.transfer.client import RefusedError, TransferError, encode_command
+from redraft.tools.client import RefusedError, TransferError, encode_command
 from redraft.tools.transfer.json_dialects import JsonModule, adapt
 from redraft.tools.transfer.list_moves import MOVES, ListEnds
 from redraft.tools.transfer.records import KeyRecord, quoted

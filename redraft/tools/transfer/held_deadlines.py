@@ -14,7 +14,7 @@ from typing import Final
 from redraft.commands.hashes import hash_payload
 from redraft.commands.hashes.field_expiry_commands import FIELD_DEADLINE_MS_MAX
 from redraft.commands.rdb.payload import add_footer
-from redraft.tools.transfer.client import Client, Command, TransferError
+from redraft.tools.client import Client, Command, TransferError
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.reporter import Reporter
 from redraft.tools.transfer.target import Target

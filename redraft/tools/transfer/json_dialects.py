@@ -22,7 +22,7 @@ from redraft.commands.json.paths.values import Work
 from redraft.commands.json.payload import NAME
 from redraft.commands.rdb.module_value import ModuleReader, module_type
 from redraft.commands.rdb.payload import PayloadReader
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from redraft.tools.transfer.records import KeyRecord, quoted
 
 REWRITE_FIRST: Final = "Run BGREWRITEAOF on the source, or import an RDB file or the running server."

@@ -15,7 +15,7 @@ from redraft.base.limits import MIB
 from redraft.commands.command import Words
 from redraft.commands.lists.table import LISTS
 from redraft.commands.table.all_commands import COMMANDS
-from redraft.tools.transfer.client import Client
+from redraft.tools.client import Client
 
 MOVED_BYTES: Final = 8 * MIB
 """After so many, further moves are left as they are; nor is a list read whose ends are larger."""

@@ -25,7 +25,7 @@ from redraft.base.limits import MIB
 from redraft.commands.command import Words
 from redraft.commands.generic.data_types import MODULE_OF_COMMAND
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.tools.transfer.client import SCAN_KEYS, Command, RefusedError
+from redraft.tools.client import SCAN_KEYS, Command, RefusedError
 from redraft.tools.transfer.follower import COPIED_BYTES_MAX, Follower, Key, Step
 from redraft.tools.transfer.held_deadlines import hold_record
 from redraft.tools.transfer.records import KeyRecord

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from redraft.tools.client import RefusedError, TransferError
 from redraft.tools.transfer import scan_import
-from redraft.tools.transfer.client import RefusedError, TransferError
 from redraft.tools.transfer.held_deadlines import release_deadlines
 from redraft.tools.transfer.live_follower import stale_keys, stale_set
 from redraft.tools.transfer.psync_import import PsyncImport

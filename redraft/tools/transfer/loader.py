@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import Final
 
 from redraft.base.limits import CLIENT_READ_BYTES, MIB
-from redraft.tools.transfer.client import Client, Command, Endpoint, encode_command
+from redraft.tools.client import Client, Command, Endpoint, encode_command
 from redraft.tools.transfer.records import KeyRecord, quoted
 from redraft.tools.transfer.values import commands_for
 

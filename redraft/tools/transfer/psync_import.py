@@ -7,7 +7,7 @@ import tempfile
 import time
 from typing import Final
 
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from redraft.tools.transfer.file_import import open_rdb
 from redraft.tools.transfer.held_deadlines import hold_record, release_deadlines
 from redraft.tools.transfer.live_follower import LiveFollower

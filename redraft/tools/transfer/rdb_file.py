@@ -43,7 +43,7 @@ from redraft.commands.rdb.payload import (
 )
 from redraft.commands.sorted_sets import sorted_set_payload
 from redraft.commands.streams import stream_payload
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from redraft.tools.transfer.json_dialects import JsonModule
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.values import TYPES, unsupported

@@ -24,7 +24,7 @@ from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.budget import EXCEEDED, UNLIMITED
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.tools.transfer.client import Client, Command, TransferError
+from redraft.tools.client import Client, Command, TransferError
 from redraft.tools.transfer.loader import by_database, pipelines, windows
 from redraft.tools.transfer.records import KeyRecord, quoted
 from redraft.tools.transfer.values import commands_for

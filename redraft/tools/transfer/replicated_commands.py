@@ -22,7 +22,7 @@ from redraft.commands.rdb.payload import FOOTER_BYTES, VERSION_7_2, add_footer
 from redraft.commands.streams.idempotence import content_id
 from redraft.commands.streams.references import RULES
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
-from redraft.tools.transfer.client import TransferError
+from redraft.tools.client import TransferError
 from redraft.tools.transfer.held_deadlines import hold, hold_field, hold_record
 from redraft.tools.transfer.records import KeyRecord, quoted
 from redraft.tools.transfer.values import commands_for

@@ -20,7 +20,7 @@ from typing import IO, Final
 import hiredis
 
 from redraft.base.limits import GIB, KIB
-from redraft.tools.transfer.client import Client, Endpoint, TransferError, UnavailableError, encode_command
+from redraft.tools.client import Client, Endpoint, TransferError, UnavailableError, encode_command
 from redraft.tools.transfer.spool import Spool
 from redraft.tools.transfer.target import START_AGAIN
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from redraft.base.limits import MIB
-from redraft.tools.transfer.client import Client, TransferError
+from redraft.tools.client import Client, TransferError
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.reporter import Reporter
 from redraft.tools.transfer.source import Source

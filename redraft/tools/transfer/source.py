@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from redraft.commands.table.all_commands import ROWS
-from redraft.tools.transfer.client import Client, RefusedError, TransferError
+from redraft.tools.client import Client, RefusedError, TransferError
 from redraft.tools.transfer.target import START_AGAIN
 
 _WRITES: Final = {

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from redraft.tools.transfer.client import (
+from redraft.tools.client import (
     Client,
     Command,
     RefusedError,

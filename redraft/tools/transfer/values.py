@@ -35,7 +35,7 @@ from redraft.commands.rdb.payload import (
 )
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import format_id
-from redraft.tools.transfer.client import Command, TransferError
+from redraft.tools.client import Command, TransferError
 from redraft.tools.transfer.json_dialects import check_document
 from redraft.tools.transfer.records import KeyRecord, quoted
 

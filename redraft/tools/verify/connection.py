@@ -20,8 +20,8 @@ import hiredis
 
 from redraft.base.config_loader import read_password
 from redraft.base.errors import ConfigError
+from redraft.tools.client import Client, Endpoint, RefusedError, TransferError
 from redraft.tools.consistency.history import NOT_EXECUTED, Outcome
-from redraft.tools.transfer.client import Client, Endpoint, RefusedError, TransferError
 from redraft.tools.verify.calls import Call, Words, printable
 
 _READS: Final = ("GET", "LRANGE")

@@ -13,8 +13,8 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
+from redraft.tools.client import TransferError
 from redraft.tools.consistency.history import Outcome
-from redraft.tools.transfer.client import TransferError
 from redraft.tools.verify.calls import Call
 from redraft.tools.verify.connection import Connection
 from redraft.tools.verify.rounds import WORKLOADS, Rounds

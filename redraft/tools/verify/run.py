@@ -18,9 +18,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final
 
+from redraft.tools.client import Client, Endpoint, TransferError, UnavailableError
 from redraft.tools.consistency.history import Outcome
 from redraft.tools.consistency.linearizability import SearchTooLargeError
-from redraft.tools.transfer.client import Client, Endpoint, TransferError, UnavailableError
 from redraft.tools.verify.calls import Call, Workload
 from redraft.tools.verify.connection import Connection
 from redraft.tools.verify.load import RECONNECT_S, Load

@@ -23,7 +23,8 @@ import msgspec
 
 from redraft.base.address import Address, parse_address
 from redraft.base.errors import ConfigError
-from redraft.tools.transfer.client import Endpoint, TransferError, UnavailableError
+from redraft.tools.client import Endpoint, TransferError, UnavailableError
+from redraft.tools.status import NodeRow, Report
 from redraft.tools.verify.connection import Connection
 
 IN_USE_MAX: Final = 16
@@ -46,19 +47,6 @@ class ReplicaError(TransferError):
 
 class UnsuitableError(TransferError):
     """The server is not one that this run can use."""
-
-
-class _Member(msgspec.Struct):
-    hex_id: str
-    address: str
-    tls_port: int = 0
-    machine: str = ""
-
-
-class _Status(msgspec.Struct):
-    """What is needed of the reply to REDRAFT STATUS."""
-
-    nodes: list[_Member]
 
 
 @dataclass(eq=False)
@@ -141,7 +129,7 @@ class Servers:
         if login is None:  # a local user can log in at its own node only
             return []
         try:
-            members = msgspec.json.decode(connection.client.call("REDRAFT", "STATUS"), type=_Status).nodes
+            members = msgspec.json.decode(connection.client.call("REDRAFT", "STATUS"), type=Report).nodes
         except (TransferError, msgspec.DecodeError, TypeError):
             connection.close()
             return []
@@ -220,7 +208,7 @@ def _is_tunnel(asked: Address, announced: Collection[Address]) -> bool:
     return bool(announced) and not is_announced and all(each.is_loopback for each in announced)
 
 
-def _address(member: _Member, asked: Endpoint) -> Address | None:
+def _address(member: NodeRow, asked: Endpoint) -> Address | None:
     """Return the client address of a member, unless it can't be meant for this machine."""
     with suppress(ConfigError):
         host, port, _ = address = parse_address(member.address)

@@ -1,4 +1,4 @@
-"""A blocking client with pipelines, for tools that move data; it talks to redraft nodes and to Redis."""
+"""The RESP client of all commands and tools.  It blocks, and talks to redraft nodes and to Redis."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
@@ -137,12 +137,7 @@ class Client:
 
     def call_in(self, database: int, commands: Sequence[Command]) -> list[Any]:
         """Do `call_all` in a database, with retries: the commands must be safe to repeat."""
-
-        def attempt() -> list[Any]:
-            self.select(database)
-            return self.call_all(commands)
-
-        return self.retry(attempt)
+        return [self.checked(reply) for reply in self.pipeline_in(database, commands)]
 
     def pipeline_in(self, database: int, commands: Sequence[Command]) -> list[Any]:
         """Do `call_in`, but return the errors that trying again does not cure."""
@@ -151,7 +146,7 @@ class Client:
             self.select(database)
             replies = self.pipeline(commands)
             for reply in replies:
-                with suppress(RefusedError):
+                if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(_TEMPORARY):
                     self.checked(reply)
             return replies
 
@@ -213,7 +208,7 @@ class Client:
         return replies
 
     def receive_bytes(self, wait_s: float | None = None) -> bytes:
-        """Return the next bytes unparsed; with `wait_s`, silence for so long returns none."""
+        """Return the next bytes unparsed; with `wait_s`, return none after that many seconds of silence."""
         with self._failures():
             if (connection := self._socket) is None:
                 raise ConnectionError("the connection was lost")
@@ -264,13 +259,19 @@ class Client:
             yield
         except (OSError, ValueError, hiredis.ProtocolError) as error:
             self.close()
-            endpoint = self.endpoint
-            hint = "" if self._has_replied or endpoint.tls else f" {endpoint.tls_hint}"
-            if isinstance(error, ConnectionError | ssl.SSLEOFError) and not is_connecting:
-                raise UnavailableError(f"The {endpoint} has closed the connection.{hint}") from None
-            if isinstance(error, hiredis.ProtocolError):
-                raise TransferError(f"The {endpoint} does not speak the Redis protocol.{hint}") from None
-            raise _explained(error, endpoint) from None
+            raise self.error_for(error, is_connecting) from None
+
+    def error_for(self, error: Exception, is_connecting: bool) -> Exception:
+        """Return the exception that explains a failure of the connection."""
+        endpoint = self.endpoint
+        hint = "" if self._has_replied or endpoint.tls else f" {endpoint.tls_hint}"
+        if isinstance(error, ConnectionError | ssl.SSLEOFError) and not is_connecting:
+            return UnavailableError(f"The {endpoint} has closed the connection.{hint}")
+        if isinstance(error, hiredis.ProtocolError):
+            return TransferError(f"The {endpoint} does not speak the Redis protocol.{hint}")
+        if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
+            return TransferError(explain(error, own="this client", other=f"the {endpoint}"))
+        return UnavailableError(no_answer(endpoint, error))
 
 
 def encode(commands: Sequence[Command]) -> bytes:
@@ -283,13 +284,14 @@ def encode_command(words: Command) -> bytes:
     return hiredis.pack_command(tuple(words))  # type: ignore[arg-type, no-any-return]  # a wrong stub
 
 
-def _explained(error: Exception, endpoint: Endpoint) -> TransferError:
-    if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
-        return TransferError(explain(error, own="this client", other=f"the {endpoint}"))
+def no_answer(endpoint: Endpoint, error: Exception) -> str:
+    """Return the sentence that says why a server can't be reached."""
     if isinstance(error, TimeoutError):
         cause = "timed out"
     elif isinstance(error, socket.gaierror) or not isinstance(error, OSError):
         cause = "the host name can't be resolved"
+    elif error.errno and not isinstance(error, ssl.SSLError):
+        cause = os.strerror(error.errno).lower()
     else:
-        cause = (error.strerror or str(error)).lower()
-    return UnavailableError(f"No {endpoint.role} answers at {endpoint.address.client} ({cause}).")
+        cause = str(error).lower()
+    return f"No {endpoint.role} answers at {endpoint.address.client} ({cause})."

@@ -1,0 +1,154 @@
+"""The fields of the reply to REDRAFT STATUS, as all commands and tools read it.
+
+A report is one node's view: of a group that it leads it knows all replicas, of other groups only its own.
+The fields have defaults, because other releases may leave some out.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec import field
+
+from redraft.base.address import Address, parse_address
+from redraft.base.progress import Operation
+
+
+class NodeRow(msgspec.Struct):
+    """A member of the cluster."""
+
+    id: int
+    hex_id: str = ""
+    address: str = ""
+    primary_port: int = 0
+    replica_port: int = 0
+    peer_port: int = 0
+    alive: bool = False
+    rtt_ms: float | None = None
+    leaving: bool = False
+    draining: bool = False
+    tls_port: int = 0
+    locality: str = ""
+    disk_full: bool = False
+    over_memory: bool = False
+    machine: str = ""
+    """Its id; "" in a cluster where each node is a machine of its own."""
+    process: int = 0
+    refuses_login: bool = False
+    """Set by `merge_with_others`."""
+
+    def own_address(self, *, tls: bool) -> Address:
+        """Return where a client reaches this very node, although a machine's client port is shared."""
+        address = parse_address(self.address)
+        if tls:
+            return address._replace(port=self.tls_port)
+        return address._replace(port=self.primary_port) if self.machine and self.primary_port else address
+
+
+class ReplicaRow(msgspec.Struct):
+    """A replica of a group, as the group's leader knows it."""
+
+    node: int
+    match_index: int = 0
+    state: str = ""
+
+
+class LockRow(msgspec.Struct):
+    """A transaction that has locked keys of a group."""
+
+    transaction: str
+    slots: int = 0
+    keys: int | None = 0
+    """None: all keys of the slots."""
+    first_keys: list[str] = []
+    waits_for: list[int] = []
+    """Those of its groups that have no leader."""
+
+
+class GroupRow(msgspec.Struct):
+    """A group; `leader` is 0 or null while none is known."""
+
+    id: int
+    slots: list[tuple[int, int]] = []
+    role: str = ""
+    leader: int | None = 0
+    term: int = 0
+    commit_index: int = 0
+    applied_index: int = 0
+    last_index: int = 0
+    replicas: list[ReplicaRow] = []
+    keys: int = 0
+    stored_bytes: int = 0
+    snapshot_index: int = 0
+    snapshot_sending: dict[int, tuple[int, int]] = {}
+    """By follower: (bytes received, size) of the snapshot that the reporting node sends."""
+    voters: list[int] = []
+    reconfiguring: bool = field(name="moving", default=False)
+    dropping: bool = False
+    locks: list[LockRow] = []
+    digest_index: int = 0
+    digest: str = ""
+    lags: dict[int, int] | None = None
+    """By follower; set by `redraft.cli.client.status_lags` where they are known."""
+
+
+class MigrationRow(msgspec.Struct):
+    """A migration of slots; only the node that carries it out knows its `phase` and progress."""
+
+    id: int
+    slots: list[tuple[int, int]] = []
+    source: int = 0
+    target: int = 0
+    cancelled: bool = False
+    accepted: bool = False
+    phase: str = ""
+    keys: int = 0
+    keys_to_do: int = 0
+    changed: int = 0
+    bytes: int = 0
+    bytes_per_s: int = 0
+    remaining_s: float | None = None
+
+
+class SetAsideRow(msgspec.Struct):
+    """A replica that has stopped before an entry, because its node kept dying there."""
+
+    group: int
+    node: int
+    entry: int
+    command: str = ""
+    rebuilt_from: int = 0
+
+
+class Report(msgspec.Struct):
+    """One node's view of itself and its cluster."""
+
+    node: int = 0
+    hex_id: str = ""
+    cluster_id: str = ""
+    version: str = ""
+    ready: bool = False
+    nodes: list[NodeRow] = []
+    groups: list[GroupRow] = []
+    uptime_s: float = 0.0
+    epoch: int = 0
+    migrations: list[MigrationRow] = field(name="moves", default_factory=list)
+    next_migration: int = field(name="next_move", default=0)
+    """Above the ids of all migrations that the node knows of."""
+    operations: list[Operation] = []
+    semantics: int = 0
+    set_aside: list[SetAsideRow] = []
+
+    def group(self, group_id: int) -> GroupRow | None:
+        """Return the group with that id, None if there is none."""
+        return next((group for group in self.groups if group.id == group_id), None)
+
+    def machines(self) -> list[list[NodeRow]]:
+        """Return the nodes of each machine, in the order of their processes' numbers."""
+        found: dict[str | int, list[NodeRow]] = {}
+        for row in self.nodes:
+            found.setdefault(row.machine or row.id, []).append(row)
+        return [sorted(rows, key=lambda row: row.process) for rows in found.values()]
+
+    def machine_of(self, node_id: int) -> list[NodeRow]:
+        """Return the nodes of a member's machine, [] if there is no such member."""
+        return next((rows for rows in self.machines() if any(row.id == node_id for row in rows)), [])
