@@ -1,8 +1,4 @@
-"""One server process: started with its output in a file, killed, stopped, continued, asked to end.
-
-Holds no knowledge of what the process is.  Always: a process started here is ended here, by its id;
-and whoever finds one dead that nobody killed hears of it with the end of its log.
-"""
+"""A child process that a test may pause and kill.  Any other end is an error, which shows its log."""
 
 from __future__ import annotations
 
@@ -12,21 +8,20 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from redraft.cli.serve.process_end import describe_exit, read_log
-
-STOP_S = 15.0
-LOG_TAIL_BYTES = 8_192
+from redraft.cli.serve.child_process import LOG_TAIL_BYTES, ChildProcess, describe_exit
 
 
 class DiedError(AssertionError):
     """A process ended that nobody had ended; the message holds the end of its log."""
 
 
-class Process:
+class Process(ChildProcess):
     """A command that is run, again and again, with its output appended to one log file.
 
     It joins the process `group`, or else has a session of its own; either way Ctrl-C does not reach it.
     """
+
+    log: Path
 
     def __init__(
         self,
@@ -37,101 +32,44 @@ class Process:
         *,
         group: int | None = None,
     ) -> None:
+        super().__init__(log)
         self.name = name
         self.command = list(command)
-        self.log = log
         self.environment = dict(environment)
         self._group = group
-        self._log_start = 0
-        self._child: subprocess.Popen[bytes] | None = None
-
-    @property
-    def running(self) -> bool:
-        """Started and not ended by us; it may have died all the same, see `check`."""
-        return self._child is not None
-
-    @property
-    def pid(self) -> int:
-        assert self._child is not None, f"{self.name} is not running"
-        return self._child.pid
 
     def start(self) -> None:
-        assert self._child is None, f"{self.name} is running already"
+        """Run the command."""
         self.log.parent.mkdir(parents=True, exist_ok=True)
-        with self.log.open("ab") as output:
-            self._child = subprocess.Popen(  # noqa: S603 - the caller's own command
-                self.command,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                env=self.environment,
-                start_new_session=self._group is None,
-                process_group=self._group,
-            )
+        self.spawn(
+            self.command,
+            stdin=subprocess.DEVNULL,
+            env=self.environment,
+            start_new_session=self._group is None,
+            process_group=self._group,
+        )
 
     def check(self) -> None:
-        """Raise `DiedError` when the process ended and it was not us who ended it."""
-        if self._child is not None and self._child.poll() is not None:
-            code = self._child.returncode
-            self._child = None
-            raise DiedError(f"{self.name} exited unexpectedly ({describe_exit(code)}):\n{self.tail()}")
-
-    def kill(self) -> None:
-        """kill -9, and wait until it is gone."""
-        self.check()
-        self._end(signal.SIGKILL)
-
-    def stop(self, timeout_s: float = STOP_S) -> int:
-        """SIGTERM, and wait for a clean end; returns the exit code; raises when it does not end in time."""
-        self.check()
-        assert self._child is not None
-        child = self._child
-        child.terminate()
-        try:
-            code = child.wait(timeout_s)
-        except subprocess.TimeoutExpired:
-            self._end(signal.SIGKILL)
-            raise AssertionError(
-                f"{self.name} did not exit on SIGTERM within {timeout_s:g} s\n{self.tail()}"
-            ) from None
-        self._child = None
-        return code
-
-    def wait(self, timeout_s: float = STOP_S) -> int:
-        """Wait for it to end by itself; returns the exit code."""
-        assert self._child is not None
-        code = self._child.wait(timeout_s)
-        self._child = None
-        return code
+        """Raise `DiedError` if the process has ended by itself."""
+        if self.running and self._popen.poll() is not None:
+            raise DiedError(f"{self.name} exited unexpectedly ({describe_exit(self.wait())}):\n{self.tail()}")
 
     def pause(self) -> None:
-        """SIGSTOP; returns once the kernel says that it is stopped."""
+        """Send SIGSTOP, and return once the kernel says that the process is stopped."""
         self.check()
         os.kill(self.pid, signal.SIGSTOP)
         os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
-        os.kill(self.pid, signal.SIGCONT)
+        """Let a paused process continue."""
+        self.signal(signal.SIGCONT)
 
     def discard(self) -> None:
-        """End it whatever its state; for clean-up."""
-        if self._child is not None:
-            self._end(signal.SIGKILL)
-
-    def _end(self, number: signal.Signals) -> None:
-        assert self._child is not None
-        self._child.send_signal(number)
-        self._child.wait()
-        self._child = None
-
-    def output(self) -> str:
-        """All that it said since `forget_output`."""
-        return read_log(self.log, self._log_start)
+        """End the process, whatever its state."""
+        if self.running:
+            self.signal(signal.SIGKILL)
+            self.wait(None)
 
     def tail(self) -> str:
-        """The end of that."""
-        return read_log(self.log, self._log_start, LOG_TAIL_BYTES) or "(no output)"
-
-    def forget_output(self) -> None:
-        """Leave out of `output` and `tail` what it has said so far."""
-        self._log_start = self.log.stat().st_size
+        """Return the end of its log, for a message."""
+        return self.output(LOG_TAIL_BYTES) or "(no output)"

@@ -6,7 +6,7 @@ import io
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -14,7 +14,7 @@ import pytest
 import trio
 from rich.console import Console
 
-from redraft.cli.serve import local, local_view, node_process, process_end
+from redraft.cli.serve import child_process, local, local_directory, local_view
 from redraft.cli.serve.local import LocalCluster
 from redraft.cli.serve.local_directory import LocalDirectory
 from redraft.cli.serve.local_view import LocalView
@@ -103,7 +103,7 @@ def test_local_says_that_python_replaces_the_c_extension(
     """The cluster works, but at a quarter of its speed."""
     monkeypatch.setattr(local_view, "PURE_REASON", "it is not built")
     screen = io.StringIO()
-    LocalView(Console(file=screen, width=120), directory).start([])
+    LocalView(Console(file=screen, width=120), directory, []).start()
     assert "pure Python, about four times slower: it is not built" in screen.getvalue()
 
 
@@ -180,7 +180,7 @@ async def test_local_nodes_stop_when_their_parent_dies(directory: LocalDirectory
     async with running(directory) as one:
         await one.screen.shows("The cluster is up")
         for child in one.cluster.nodes:
-            await child.close_stdin()
+            child._popen.stdin.close()
     assert one.code == 1
     assert "All nodes have exited." in one.text
 
@@ -191,14 +191,14 @@ async def test_local_nodes_stop_when_their_parent_dies(directory: LocalDirectory
 )
 def test_exit_codes_are_described(code: int, words: str) -> None:
     """An exit code is told as people say it."""
-    assert process_end.describe_exit(code) == words
+    assert child_process.describe_exit(code) == words
 
 
 def test_node_environment_has_the_settings_of_the_user(monkeypatch: pytest.MonkeyPatch) -> None:
     """But not those that `redraft local` sets itself."""
     for name in ("MAXMEMORY", "LISTEN", "DIR", "PEER_PORT", "CONFIG", "CLUSTER_SECRET"):
         monkeypatch.setenv(f"REDRAFT_{name}", "1")
-    kept = {name for name in node_process.node_environment() if name.startswith("REDRAFT_")}
+    kept = {name for name in local_directory.node_environment() if name.startswith("REDRAFT_")}
     assert "REDRAFT_MAXMEMORY" in kept
     assert not kept & {
         f"REDRAFT_{name}" for name in ("LISTEN", "DIR", "PEER_PORT", "CONFIG", "CLUSTER_SECRET")
@@ -207,5 +207,4 @@ def test_node_environment_has_the_settings_of_the_user(monkeypatch: pytest.Monke
 
 def test_nodes_run_this_installation() -> None:
     """With the interpreter of the command itself."""
-    build: Callable[[], list[str]] = node_process.node_command
-    assert build() == [sys.executable, "-m", "redraft", "server"]
+    assert list(child_process.NODE_COMMAND) == [sys.executable, "-m", "redraft", "server"]

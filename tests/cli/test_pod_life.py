@@ -87,7 +87,7 @@ class World:
     def previous_locality(self) -> str:
         return self.saved_locality
 
-    async def start(self, cluster: Sequence[Address], locality: str) -> None:
+    def start(self, cluster: Sequence[Address], locality: str) -> None:
         self.starts.append((len(cluster), locality))
         self.ended = trio.Event()
 

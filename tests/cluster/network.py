@@ -19,6 +19,14 @@ class Network(_network.Network):
     def __init__(self, size: int) -> None:
         super().__init__(HOST, size)
 
+    def cut(self, *pairs: Pair) -> None:
+        """Cut more pairs."""
+        self.cut_only(*self.cut_pairs, *pairs)
+
+    def heal(self) -> None:
+        """Let everything through, what was held back first."""
+        self.cut_only()
+
     def command(self, *flags: str) -> Command:
         """Return how to start a node whose peers are reached through the relays."""
         plain = redraft_command(*flags)

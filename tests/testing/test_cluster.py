@@ -25,7 +25,7 @@ async def test_links_can_be_cut_from_a_test_that_runs_on_trio() -> None:
     with Network(2).running() as network:
         network.cut((0, 1), (1, 0))
         network.cut_only((1, 0))
-        assert [pair for pair, gate in network._open.items() if not gate.is_set()] == [(1, 0)]
+        assert list(network.cut_pairs) == [(1, 0)]
 
 
 def test_an_error_that_leaves_the_block_carries_the_logs(tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ from redraft.cli.pod.api import Api
 from redraft.cli.pod.life import Options, Pod
 from redraft.cli.pod.names import HOST_TIER, Addresses, parse_pod_name
 from redraft.cli.pod.server import Server
+from redraft.cli.serve.lifetimes import background_tasks
 from redraft.cli.serve.logs import reopen_log_file, start_logging
 
 SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -152,11 +153,9 @@ def _socket_directory() -> TemporaryDirectory[str]:
 
 
 async def _run(life: Pod, server: Server) -> int:
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         await nursery.start(_take_signals, life, server)
-        code = await life.run()
-        nursery.cancel_scope.cancel()
-    return code
+        return await life.run()
 
 
 async def _take_signals(life: Pod, server: Server, task_status: trio.TaskStatus[None]) -> None:

@@ -33,10 +33,9 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -46,6 +45,7 @@ from redraft.cli.client.topology_change import ChangeRefusedError
 from redraft.cli.pod.api import Api, ApiError, DeniedError, Scale
 from redraft.cli.pod.names import Addresses, locality_of
 from redraft.cli.pod.server import Server
+from redraft.cli.serve.lifetimes import move_on_when
 from redraft.tools.status import NodeRow
 
 DENIED_S: Final = 5.0
@@ -54,7 +54,6 @@ STOPPING_INTERVAL_S: Final = 1.0
 MEMBERS_INTERVAL_S: Final = 60.0
 """How often the members are read while the StatefulSet keeps its size and none has to be removed."""
 
-_T = TypeVar("_T")
 
 log = logging.getLogger("redraft.pod")
 
@@ -99,38 +98,22 @@ class Pod:
     async def run(self) -> int:
         """Run the server until the pod may end or the server ends by itself, and return the exit code."""
         while True:
-            start = await self._unless_terminated(self._until_may_start)
-            if start is None:
+            async with move_on_when(self._terminated.wait):
+                listed, locality = await self._until_may_start()
+            if self._terminated.is_set():
                 return 0
-            listed, locality = start
-            await self._server.start([self._options.addresses.of(each) for each in listed], locality)
+            self._server.start([self._options.addresses.of(each) for each in listed], locality)
             is_outdated = False
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._end_with_server, nursery.cancel_scope)
-                is_outdated = bool(await self._unless_terminated(partial(self._watch, listed)))
+            async with move_on_when(self._server.wait):
+                async with move_on_when(self._terminated.wait):
+                    await self._watch(listed)
+                is_outdated = not self._terminated.is_set()
                 if not is_outdated:
                     await self._until_may_stop()
                 self._server.stop()
+            code = await self._server.wait()
             if not is_outdated:
-                return await self._server.wait()
-
-    async def _end_with_server(self, scope: trio.CancelScope) -> None:
-        await self._server.wait()
-        scope.cancel()
-
-    async def _unless_terminated(self, work: Callable[[], Awaitable[_T]]) -> _T | None:
-        """Return the result of some work, or None as soon as the pod has to end."""
-        result = None
-        async with trio.open_nursery() as nursery:
-
-            async def cancel_when_terminated() -> None:
-                await self._terminated.wait()
-                nursery.cancel_scope.cancel()
-
-            nursery.start_soon(cancel_when_terminated)
-            result = await work()
-            nursery.cancel_scope.cancel()
-        return None if self._terminated.is_set() else result
+                return code
 
     # ---- starting ----
 
@@ -185,7 +168,7 @@ class Pod:
 
     # ---- running ----
 
-    async def _watch(self, listed: list[int]) -> bool:
+    async def _watch(self, listed: list[int]) -> None:
         """Remove members that are not wanted.  Returns only if the server needs another list (rule 3)."""
         checked, checked_s = None, -math.inf
         while True:
@@ -197,7 +180,7 @@ class Pod:
             if not self._server.is_member():
                 if await self._read_pods_and_claims(scale) not in (None, listed):
                     log.info("the set of pods or volumes changed before this node became a member")
-                    return True
+                    return
             elif scale != checked or trio.current_time() - checked_s >= MEMBERS_INTERVAL_S:
                 checked, checked_s = await self._remove_unwanted(), trio.current_time()
 

@@ -23,7 +23,7 @@ from redraft.cli.client.credentials import local_credentials
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
 from redraft.cli.client.status_report import read_report
 from redraft.cli.client.topology_change import ChangeRefusedError
-from redraft.cli.serve.node_process import ChildProcess, node_command
+from redraft.cli.serve.child_process import NODE_COMMAND, ChildProcess
 from redraft.node.startup.data_directory import is_formed, saved_topology
 from redraft.tools.status import NodeRow
 
@@ -60,7 +60,7 @@ class Server:
         topology, own = saved_topology(self._config.dir), self._config.own_address.client
         return next((node.locality for node in topology.nodes if node.address == own), "") if topology else ""
 
-    async def start(self, cluster: Sequence[Address], locality: str) -> None:
+    def start(self, cluster: Sequence[Address], locality: str) -> None:
         """Start the process.  With an empty `cluster` it can only resume; a configured locality wins."""
         flags = {
             "advertise": self._config.own_address,
@@ -71,14 +71,13 @@ class Server:
         }
         if self._config.container and not self._config.listen_given:
             flags["listen"] = self._config.listen._replace(host=ALL_ADDRESSES)
-        self._process = ChildProcess()
-        await self._process.spawn(
-            [*node_command(), "--stop-with-stdin", *(f"--{name}={value}" for name, value in flags.items())]
+        self._process.spawn(
+            [*NODE_COMMAND, "--stop-with-stdin", *(f"--{name}={value}" for name, value in flags.items())]
         )
 
     async def wait(self) -> int:
         """Wait until the process has ended, and return its exit code as a shell would."""
-        code = await self._process.wait()
+        code = await self._process.ended()
         return code if code >= 0 else 128 - code
 
     def stop(self) -> None:

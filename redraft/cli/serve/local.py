@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 
 import click
@@ -18,11 +19,12 @@ from redraft.base.errors import ConfigError
 from redraft.base.settings import SETTING_BY_NAME
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.status_changes import StatusChanges
+from redraft.cli.serve.child_process import NODE_COMMAND, describe_exit
+from redraft.cli.serve.lifetimes import background_tasks
 from redraft.cli.serve.local_directory import OWN_SETTINGS, PORT_SETTINGS, LocalDirectory, ignored_variables
+from redraft.cli.serve.local_node import LocalNode
 from redraft.cli.serve.local_view import LocalView
-from redraft.cli.serve.node_process import NodeProcess, node_command
 from redraft.cli.serve.port_checks import check_ports
-from redraft.cli.serve.process_end import describe_exit
 
 START_POLL_S = 0.05
 CHANGES_POLL_S = 1.0
@@ -89,15 +91,12 @@ def local(path: Path, config_file: Path | None, http_port: int | None, **flags: 
         extra["http_port"] = http_port
     if flags["engine"] is not None:
         flags["engine"] = SETTING_BY_NAME["engine"].read(flags["engine"])
-    directory = LocalDirectory.open(path, flags)
-    try:
+    with closing(LocalDirectory.open(path, flags)) as directory:
         configs = directory.configs(extra)
         check_ports(configs, "choose another one with --port")
         directory.save(extra)
-        cluster = LocalCluster(directory, Console(), node_command(), configs[0].http_port)
+        cluster = LocalCluster(directory, Console(), NODE_COMMAND, configs[0].http_port)
         return trio.run(cluster.run)
-    finally:
-        directory.close()
 
 
 def _extra_settings(config_file: Path | None) -> dict[str, object]:
@@ -125,65 +124,45 @@ class LocalCluster:
     ) -> None:
         self._directory = directory
         self._command = command
-        self._view = LocalView(console, directory, http_port)
-        self.nodes = [
-            NodeProcess(
-                number,
-                address,
-                directory.log_of(number),
-                directory.settings_of(number),
-                directory.data_of(number),
-            )
-            for number, address in enumerate(directory.shape.addresses, start=1)
-        ]
+        self.nodes = [LocalNode(directory, number + 1) for number in range(directory.shape.nodes)]
+        self._view = LocalView(console, directory, self.nodes, http_port)
         self._up = False
         self._stopping = False
         self._stopping_since = 0.0
-        self._ended = trio.Event()  # every process has ended
-        self._exit_code = 0
+        self._has_failed = False
 
     async def run(self) -> int:
         """Run until all nodes have stopped or died; return the exit code."""
         try:
             await self._run_nodes()
         finally:
-            for node in self.nodes:
-                node.kill()
-        self._view.finish_table(self.nodes)
-        if self._exit_code == 0:
-            self._view.print(
-                f"Stopped. The data is in {self._directory.path}; run the same command to continue."
-            )
-        else:
+            self._signal_nodes(signal.SIGKILL)
+        if self._has_failed or not self._stopping:
             self._view.print("All nodes have exited.")
-        return self._exit_code
+            return 1
+        self._view.print(f"Stopped. The data is in {self._directory.path}; run the same command to continue.")
+        return 0
 
     async def _run_nodes(self) -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._forward_signals)
+        async with background_tasks() as background, trio.open_nursery() as running:
+            await background.start(self._forward_signals, background)
             for node in self.nodes:
-                await node.start(self._command)
-                nursery.start_soon(self._watch, node)
-            self._view.start(self.nodes)
-            nursery.start_soon(self._report)
-            await self._ended.wait()
-            nursery.cancel_scope.cancel()
+                node.start(self._command)
+                running.start_soon(self._watch, node)
+            self._view.start()
+            background.start_soon(self._report)
 
-    async def _watch(self, node: NodeProcess) -> None:
-        """Wait for a node's process to end, and report it; when the last one ends, so does the cluster."""
-        code = await node.wait()
+    async def _watch(self, node: LocalNode) -> None:
+        """Wait for a node's process to end, and report it."""
+        code = await node.ended()
         if not self._stopping:
             self._report_death(node, code)
         elif code != 0:
             self._view.event(
                 f"Node {node.number} did not stop cleanly ({describe_exit(code)}); see {node.log}", "red"
             )
-        if not any(each.running for each in self.nodes):
-            self._exit_code = self._exit_code if self._stopping else 1
-            self._ended.set()
 
-    def _report_death(self, node: NodeProcess, code: int) -> None:
-        self._view.finish_table(self.nodes)
+    def _report_death(self, node: LocalNode, code: int) -> None:
         last_line = node.last_log_line() if code >= 0 else ""
         self._view.event(f"Node {node.number} has exited ({describe_exit(code)}); see {node.log}", "bold red")
         if last_line:
@@ -191,7 +170,7 @@ class LocalCluster:
         if self._up:
             self._view.print(f"          Start it again with: redraft server --config {node.settings}")
         else:
-            self._exit_code = 1
+            self._has_failed = True
             self._stop_nodes()
 
     async def _report(self) -> None:
@@ -200,14 +179,12 @@ class LocalCluster:
             await self._until_ready()
         if patience.cancelled_caught:
             logs = ", ".join(str(node.log) for node in self.nodes if not node.ready)
-            self._view.finish_table(self.nodes)
             self._view.event(f"Startup is taking longer than usual; see {logs}", "yellow")
             await self._until_ready()
         if self._stopping:
             return
         self._up = True
-        self._view.finish_table(self.nodes)
-        self._view.banner(self.nodes)
+        self._view.banner()
         await self._report_changes()
 
     async def _until_ready(self) -> None:
@@ -216,7 +193,7 @@ class LocalCluster:
                 for node in self.nodes:
                     if node.running:
                         nursery.start_soon(node.update_report)
-            self._view.update(self.nodes)
+            self._view.update()
             if all(node.ready for node in self.nodes):
                 return
             await trio.sleep(START_POLL_S)
@@ -235,32 +212,32 @@ class LocalCluster:
                         self._view.event(sentence)
             await trio.sleep(CHANGES_POLL_S)
 
-    async def _forward_signals(self) -> None:
+    async def _forward_signals(self, nursery: trio.Nursery, task_status: trio.TaskStatus[None]) -> None:
         """Stop all nodes cleanly at the first signal, kill them at the second."""
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
-            async with trio.open_nursery() as nursery:
-                async for _ in signals:
-                    if self._stopping:
-                        if trio.current_time() - self._stopping_since > DOUBLE_SIGNAL_S:
-                            self._kill_nodes("Second signal: killing the nodes.")
-                    else:
-                        self._view.finish_table(self.nodes)
-                        self._view.event("Stopping the nodes. Press Ctrl-C again to kill them.")
-                        self._stop_nodes()
-                        nursery.start_soon(self._kill_late)
+            task_status.started()
+            async for _ in signals:
+                if not self._stopping:
+                    self._view.event("Stopping the nodes. Press Ctrl-C again to kill them.")
+                    self._stop_nodes()
+                    nursery.start_soon(self._kill_late)
+                elif trio.current_time() - self._stopping_since > DOUBLE_SIGNAL_S:
+                    self._kill_nodes("Second signal: killing the nodes.")
 
     def _stop_nodes(self) -> None:
         self._stopping = True
         self._stopping_since = trio.current_time()
-        for node in self.nodes:
-            node.signal(signal.SIGTERM)
+        self._signal_nodes(signal.SIGTERM)
 
     async def _kill_late(self) -> None:
         await trio.sleep(STOP_S)
         self._kill_nodes(f"The nodes did not stop within {STOP_S:g} s: killing them.")
 
     def _kill_nodes(self, reason: str) -> None:
-        self._exit_code = 1
+        self._has_failed = True
         self._view.event(reason, "red")
+        self._signal_nodes(signal.SIGKILL)
+
+    def _signal_nodes(self, number: signal.Signals) -> None:
         for node in self.nodes:
-            node.signal(signal.SIGKILL)
+            node.signal(number)

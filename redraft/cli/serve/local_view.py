@@ -22,7 +22,7 @@ from redraft.accel.native import PURE_REASON
 from redraft.base.plurals import counted, plural
 from redraft.cli.client.status_view import format_numbers
 from redraft.cli.serve.local_directory import LocalDirectory
-from redraft.cli.serve.node_process import NodeProcess
+from redraft.cli.serve.local_node import LocalNode
 
 STYLES = {"ready": "green", "starting": "dim"}
 
@@ -30,14 +30,17 @@ STYLES = {"ready": "green", "starting": "dim"}
 class LocalView:
     """Writes to the terminal, or file, of one `redraft local`."""
 
-    def __init__(self, console: Console, directory: LocalDirectory, http_port: int = 0) -> None:
+    def __init__(
+        self, console: Console, directory: LocalDirectory, nodes: Sequence[LocalNode], http_port: int = 0
+    ) -> None:
         self._url = f"http://127.0.0.1:{http_port}/" if http_port else ""
         self._console = console
         self._directory = directory
+        self._nodes = nodes
         self._shown: dict[int, str] = {}
         self._live: Live | None = None
 
-    def start(self, nodes: Sequence[NodeProcess]) -> None:
+    def start(self) -> None:
         """Print what is started, and show the state of the nodes from now on."""
         shape = self._directory.shape
         action = "Starting a new cluster" if self._directory.new else "Restarting the cluster"
@@ -55,30 +58,31 @@ class LocalView:
                 Text(f"The nodes run in pure Python, about four times slower: {PURE_REASON}", "yellow")
             )
         if self._console.is_terminal:
-            self._live = Live(self._table(nodes), console=self._console, auto_refresh=False, transient=True)
+            self._live = Live(self._table(), console=self._console, auto_refresh=False, transient=True)
             self._live.start()
 
-    def update(self, nodes: Sequence[NodeProcess]) -> None:
+    def update(self) -> None:
         """Show the present state of the nodes."""
         if self._live is not None:
-            self._live.update(self._table(nodes), refresh=True)
+            self._live.update(self._table(), refresh=True)
             return
-        for node in nodes:
+        for node in self._nodes:
             state = node.state()
             if self._shown.get(node.number) != state:
                 self._shown[node.number] = state
                 self._line(Text(f"node {node.number}  {node.address.client}  {state}"))
 
-    def finish_table(self, nodes: Sequence[NodeProcess]) -> None:
+    def _finish_table(self) -> None:
         """Draw the table of nodes for the last time, if it is still redrawn."""
         if self._live is not None:
             self._live.update(Text(""), refresh=True)
             self._live.stop()
             self._live = None
-            self._console.print(self._table(nodes))
+            self._console.print(self._table())
 
-    def banner(self, nodes: Sequence[NodeProcess]) -> None:
+    def banner(self) -> None:
         """Print how to use the cluster."""
+        self._finish_table()
         shape = self._directory.shape
         port = shape.port
         at = "" if port == 6379 else f" --at 127.0.0.1:{port}"
@@ -91,7 +95,7 @@ class LocalView:
         if self._url:
             rows.append((self._url, "the same in a browser; /metrics for Prometheus"))
         if shape.nodes > 2:
-            rows.append((f"kill -9 {nodes[1].pid}", "crash node 2; no acknowledged write is lost"))
+            rows.append((f"kill -9 {self._nodes[1].pid}", "crash node 2; no acknowledged write is lost"))
         rows.append(("Ctrl-C", "stop; the same command restarts it"))
         if not self._console.is_terminal:
             self._line(Text(f"The cluster is up: redis-cli -p {port}, redraft status{at}"))
@@ -115,15 +119,16 @@ class LocalView:
         self._line(Text(sentence))
 
     def _line(self, text: Text) -> None:
+        self._finish_table()
         self._console.print(text, soft_wrap=True)
 
-    def _table(self, nodes: Sequence[NodeProcess]) -> Group:
+    def _table(self) -> Group:
         table = Table.grid(padding=(0, 2))
-        for node in nodes:
+        for node in self._nodes:
             state = node.state()
             style = STYLES.get(state, "red" if node.exit_code is not None else "yellow")
             waiting = node.running and not node.ready
-            leads = [] if node.report is None else _led_by(node)
+            leads = [each.id for each in node.report.groups if each.role == "leader"] if node.report else []
             table.add_row(
                 Spinner("dots", style=style) if waiting else Text("●", style=style),
                 Text(f"node {node.number}", style="bold"),
@@ -133,8 +138,3 @@ class LocalView:
                 Text(f"pid {node.pid}  log {node.log}", style="dim"),
             )
         return Group(Text(""), table, Text(""))
-
-
-def _led_by(node: NodeProcess) -> list[int]:
-    assert node.report is not None
-    return [group.id for group in node.report.groups if group.role == "leader"]

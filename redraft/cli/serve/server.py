@@ -10,7 +10,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -28,9 +28,9 @@ from redraft.base.settings import SETTING_BY_NAME
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.options import SectionedCommand, setting_flags
 from redraft.cli.serve.free_ports import describe_ports, with_free_ports
+from redraft.cli.serve.lifetimes import background_tasks, until_stdin_closes
 from redraft.cli.serve.local_directory import SHAPE_FILE
 from redraft.cli.serve.logs import reopen_log_file, start_logging
-from redraft.cli.serve.node_process import until_stdin_closes
 from redraft.cli.serve.port_checks import check_ports
 from redraft.cli.serve.rejoining import RetiredError
 from redraft.cli.serve.supervision import FAILED, REMOVED, RETIRED, SIGNALLED, Supervision
@@ -100,10 +100,13 @@ def server(
                 f"{config.dir} is a directory of `redraft local`: use that command, or choose another --dir."
             )
         if config.processes:
-            return _run_machine(config, flags, stop_with_stdin, serving)
+            Security(config)  # A mistake in the certificates is reported once, not by each process.
+            with _running():
+                return supervise(config, flags, stop_with_stdin=stop_with_stdin, serving=serving)
         check_alone(config.dir)
         check_ports([config], "choose another address with --listen")
-        _run_node(config, load, _stop_with_stdin if stop_with_stdin else None, serving=serving)
+        with _running():
+            trio.run(_run, config, load, _stop_with_stdin if stop_with_stdin else None, None, serving)
     except Exception as error:
         reason, is_json = reason_of(error), config.log_format == "json"
         if config.logfile or is_json:
@@ -137,16 +140,6 @@ def _print_ports(config: Config) -> None:
         os.write(sys.stdout.fileno(), f"{describe_ports(config)}\n".encode())
 
 
-def _run_machine(
-    config: Config, flags: Mapping[str, str | None], stop_with_stdin: bool, serving: _Serving
-) -> int:
-    Security(config)  # a mistake in the certificates is said once
-    with _sighup_held():
-        code = supervise(config, flags, stop_with_stdin=stop_with_stdin, serving=serving)
-    log.info("stopped")
-    return code
-
-
 def _run_supervised(supervision: Supervision) -> int:
     """Run one process of a machine; why it ends goes to the log and to the supervisor."""
     load = partial(supervision.load, os.environ)
@@ -157,7 +150,8 @@ def _run_supervised(supervision: Supervision) -> int:
         supervision.say(FAILED, str(error))
         return error.exit_code
     try:
-        _run_node(config, load, supervision.obey, supervision)
+        with _running():
+            trio.run(_run, config, load, supervision.obey, supervision, lambda: None)
     except Exception as error:
         reason = reason_of(error)
         if isinstance(reason, RetiredError):
@@ -173,25 +167,15 @@ def _run_supervised(supervision: Supervision) -> int:
     return 0
 
 
-def _run_node(
-    config: Config,
-    load: Callable[[], Config],
-    watch: _Watch | None,
-    supervision: Supervision | None = None,
-    serving: _Serving = lambda: None,
-) -> None:
-    with _sighup_held():
-        trio.run(_run, config, Security(config), load, watch, supervision, serving)
-    log.info("stopped")
-
-
 @contextmanager
-def _sighup_held() -> Iterator[None]:
+def _running() -> Iterator[None]:
+    """Keep SIGHUP from ending the process, and log a clean end."""
     signal.signal(signal.SIGHUP, lambda *_: None)  # SIG_IGN would drop one that `main` has held back
     try:
         yield
     finally:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    log.info("stopped")
 
 
 def _log_start(config: Config) -> None:
@@ -235,21 +219,20 @@ def _with_possible_clients(config: Config) -> Config:
 
 async def _run(
     config: Config,
-    security: Security,
     load: Callable[[], Config],
     watch: _Watch | None,
     supervision: Supervision | None,
     serving: _Serving,
 ) -> None:
+    security = Security(config)
     stop = trio.Event()
-    async with trio.open_nursery() as nursery:
+    async with background_tasks() as nursery:
         await nursery.start(_stop_on_signal, stop, supervision)
         _log_start(config)
         await nursery.start(_reload_on_signal, security, load)
         if watch is not None:
             nursery.start_soon(watch, stop)
         await serve(_with_possible_clients(config), stop, security, supervision, serving)
-        nursery.cancel_scope.cancel()
 
 
 async def _stop_on_signal(

@@ -23,7 +23,7 @@ import os
 import secrets
 import signal
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -39,10 +39,10 @@ from redraft.base.limits import PROCESSES_MAX
 from redraft.base.process_config import process_configs, process_directory
 from redraft.base.setting_types import AUTO
 from redraft.base.system_cores import usable_cores
+from redraft.cli.serve.child_process import NODE_COMMAND, ChildProcess, describe_exit
+from redraft.cli.serve.lifetimes import background_tasks, until_stdin_closes
 from redraft.cli.serve.logs import reopen_log_file
-from redraft.cli.serve.node_process import ChildProcess, node_command, until_stdin_closes
 from redraft.cli.serve.port_checks import check_ports
-from redraft.cli.serve.process_end import describe_exit
 from redraft.cli.serve.supervision import (
     CHANGED,
     LEAVE,
@@ -61,7 +61,7 @@ from redraft.node.transport.listening import close_listener, listen_unix, reserv
 RESTART_FIRST_S: Final = 0.1
 RESTART_LAST_S: Final = 30.0
 STEADY_S: Final = 10.0
-"""A process that has served for so long is started again after the shortest pause."""
+"""A process that has served this long is started again after the shortest pause."""
 _PINNED: Final = ("listen", "dir", "processes")
 """A process that is started again reads the configuration file anew, but for these settings."""
 _READ_BY_EACH: Final = ("file", "requirepass_file", "aclfile")
@@ -100,7 +100,7 @@ def supervise(
             "redraft %s, pid %d, processes: %d, data directory %s",
             *(__version__, os.getpid(), config.processes, config.dir.absolute()),
         )
-        supervisor = Supervisor(config.processes, numbers, directory, assignment, node_command())
+        supervisor = Supervisor(config.processes, numbers, directory, assignment, NODE_COMMAND)
         supervisor.on_ready = serving
         return trio.run(supervisor.run, stop_with_stdin)
 
@@ -126,12 +126,12 @@ def _can_be_read_again(path: Path) -> bool:
     return path.is_file() and not str(path).startswith(("/dev/fd/", "/dev/stdin", "/proc/self/"))
 
 
-class _Process:
-    """One number of the machine, over all its starts."""
+class _Process(ChildProcess):
+    """The machine's process with this number, over all its starts."""
 
     def __init__(self, number: int) -> None:
+        super().__init__()
         self.number = number
-        self.child = ChildProcess()
         self.machine = ""
         """The id of its machine while it serves, else ""."""
         self.serving_since_s = 0.0
@@ -142,12 +142,17 @@ class _Process:
         """Whether it waits for a sponsor."""
         self.orders: set[str] = set()
         """What it was told since its start.  A ping is removed when it is answered."""
-        self.telling = trio.Lock()
         self.watchdog = Watchdog()
         self.last_word = ""
         self.failure = ""
         """Why it could not start, until it does."""
         self.removed = False
+
+    def order(self, order: str) -> None:
+        """Give an order once.  So the pipe can't fill up, even if the process hangs."""
+        if self.running and order not in self.orders:
+            self.orders.add(order)
+            self.tell(order.encode())
 
     @property
     def is_no_sponsor(self) -> bool:
@@ -164,7 +169,7 @@ class Supervisor:
         numbers: list[int],
         directory: MachineDirectory,
         assignment: Assignment,
-        command: list[str],
+        command: Sequence[str],
     ) -> None:
         self._count = count
         self._directory = directory
@@ -181,7 +186,7 @@ class Supervisor:
 
     async def run(self, stop_with_stdin: bool = False) -> int:
         """Run until all processes have ended; return the exit code, or raise why none can serve."""
-        async with trio.open_nursery() as background:
+        async with background_tasks() as background:
             await background.start(self._take_signals)
             if stop_with_stdin:
                 background.start_soon(self._stop_with_stdin)
@@ -189,7 +194,6 @@ class Supervisor:
             async with trio.open_nursery() as nursery:
                 for process in self._processes:
                     nursery.start_soon(self._keep_running, process)
-            background.cancel_scope.cancel()
         if self._error is not None:
             raise self._error
         if not self._stop.is_set():
@@ -245,15 +249,15 @@ class Supervisor:
         return False
 
     async def _run_once(self, process: _Process) -> int:
-        process.child, process.orders, process.last_word = ChildProcess(), set(), ""
+        process.orders, process.last_word = set(), ""
         try:
-            reports = await self._start(process)
+            reports = self._start(process)
         except (OSError, DirectoryError) as error:
             process.failure = str(error)
             return 1
         self._notice_change()
         reason, rest = "", b""
-        async with reports, trio.open_nursery() as watching:
+        async with reports, background_tasks() as watching:
             async for data in reports:
                 *lines, rest = (rest + data).split(b"\n")
                 for word, _, text in (line.decode().partition(" ") for line in lines):
@@ -268,8 +272,7 @@ class Supervisor:
                         self._assignment = self._assignment.with_changes(text)
                     else:
                         process.last_word, reason = word, text
-            watching.cancel_scope.cancel()
-        code = await process.child.wait()
+        code = await process.ended()
         if code > 0 and not process.machine:
             process.failure = reason or f"It exited with {describe_exit(code)}: see the log."
         return code
@@ -278,14 +281,14 @@ class Supervisor:
         while True:
             if PING not in process.orders:
                 process.watchdog.answered()
-                await self._order(process, PING)
-            elif process.watchdog.missed(activity_of(process.child.pid)):
+                process.order(PING)
+            elif process.watchdog.missed(activity_of(process.pid)):
                 log.error("process %d is hung and will be killed", process.number)
-                process.child.kill()
+                process.signal(signal.SIGKILL)
                 return
             await trio.sleep(CHECK_S)
 
-    async def _start(self, process: _Process) -> trio.lowlevel.FdStream:
+    def _start(self, process: _Process) -> trio.lowlevel.FdStream:
         """Start a process, and return the pipe on which it reports."""
         self._directory.create(process.number)
         ours, theirs = os.pipe()
@@ -298,9 +301,8 @@ class Supervisor:
             unix_socket=self._assignment.unix_socket if process.number < self._count else None,
         )
         try:
-            await process.child.spawn(
+            process.spawn(
                 [*self._command, "--process", str(process.number)],
-                first_line=msgspec.json.encode(assignment),
                 env={name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"},
                 pass_fds=[each for each in (theirs, assignment.unix_socket) if each is not None],
             )
@@ -309,6 +311,7 @@ class Supervisor:
             raise
         finally:
             os.close(theirs)
+        process.tell(msgspec.json.encode(assignment))
         return trio.lowlevel.FdStream(ours)
 
     async def _makes_room(self, process: _Process) -> bool:
@@ -335,7 +338,6 @@ class Supervisor:
     async def _direct(self) -> None:
         """Give the orders that follow from the state of the processes, whenever that has changed."""
         while True:
-            changed = self._changed
             if not self._stop.is_set():
                 self._report_readiness()
                 if all(each.removed or each.failure or each.waits for each in self._processes) and not any(
@@ -347,19 +349,12 @@ class Supervisor:
                 sponsor = process.sponsor
                 lost_sponsor = sponsor is not None and sponsor.is_no_sponsor
                 if self._stop.is_set() or (lost_sponsor and not process.machine):
-                    await self._order(process, STOP)
+                    process.order(STOP)
             if not self._stop.is_set():
-                await self._dismiss_surplus()
-            await changed.wait()
+                self._dismiss_surplus()
+            await self._changed.wait()
 
-    async def _order(self, process: _Process, order: str) -> None:
-        if process.child.running and order not in process.orders:
-            process.orders.add(order)
-            child = process.child
-            async with process.telling:
-                await child.tell(order.encode())
-
-    async def _dismiss_surplus(self) -> None:
+    def _dismiss_surplus(self) -> None:
         members = [each for each in self._processes if not each.removed]
         surplus = [
             each for each in members if each.number >= self._count or self._directory.is_leaving(each.number)
@@ -378,7 +373,7 @@ class Supervisor:
                     "process %d is no longer needed: it will leave once its replicas have moved",
                     process.number,
                 )
-                await self._order(process, LEAVE)
+                process.order(LEAVE)
 
     def _report_readiness(self) -> None:
         """The machine is ready when its members serve, as far as they can; new processes may take long."""
@@ -417,12 +412,12 @@ class Supervisor:
                 if number == signal.SIGHUP:
                     reopen_log_file()
                     for process in self._processes:
-                        process.child.signal(signal.SIGHUP)
+                        process.signal(signal.SIGHUP)
                 elif self._stop.is_set():
                     log.warning("second signal: stopping immediately")
                     self._exit_code = 128 + number
                     for process in self._processes:
-                        process.child.kill()
+                        process.signal(signal.SIGKILL)
                 else:
                     self.stop(signal.Signals(number).name)
 

@@ -14,8 +14,8 @@ import select
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager, closing
+from collections.abc import Callable
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -28,6 +28,7 @@ from redraft.base.config import Config
 from redraft.base.container import host_addresses
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
 from redraft.base.system_memory import system_memory
+from redraft.cli.serve.lifetimes import background_tasks, move_on_when
 from redraft.cli.serve.rejoining import Rejoining, RetiredError
 from redraft.commands import semantics
 from redraft.node.allocator import ProcessHeap
@@ -132,7 +133,7 @@ async def _serve_as_one_node(
             tls_ports=config.tls_ports,
         )
         security.watch(partial(peers.secure, security))
-        async with _background_tasks() as nursery:
+        async with background_tasks() as nursery:
             await nursery.start(peers.listen, config.peer_host, config.peer_port)
             http = await _open_http_port(nursery, config, security, reactor, directory)
             cluster = await _form_or_join(bootstrap, peers, config, stop)
@@ -284,22 +285,13 @@ async def _form_or_join(
     bootstrap: Bootstrap, peers: Peers, config: Config, stop: trio.Event
 ) -> InitialCluster | None:
     """Form a cluster with the other initial nodes, or join one by a member; None if stopped before."""
-    cluster: InitialCluster | None = None
-    async with trio.open_nursery() as nursery:
-
-        async def cancel_on_stop() -> None:
-            await stop.wait()
-            nursery.cancel_scope.cancel()
-
-        nursery.start_soon(cancel_on_stop)
+    async with move_on_when(stop.wait):
         if config.auto_join:
-            cluster = await find_cluster(bootstrap, peers, config.join)
-        elif bootstrap.is_joining and config.join is not None:
-            cluster = await join_cluster(bootstrap, peers, config.join)
-        else:
-            cluster = await form_cluster(bootstrap, peers)
-        nursery.cancel_scope.cancel()
-    return cluster
+            return await find_cluster(bootstrap, peers, config.join)
+        if bootstrap.is_joining and config.join is not None:
+            return await join_cluster(bootstrap, peers, config.join)
+        return await form_cluster(bootstrap, peers)
+    return None
 
 
 def _node(
@@ -414,7 +406,7 @@ async def _run(
         http.watch(observer)
     _log_access(front, node)
     try:
-        async with _background_tasks() as nursery:
+        async with background_tasks() as nursery:
             nursery.start_soon(driver.run)
 
             async def keep_linked() -> None:
@@ -484,11 +476,3 @@ async def _until_removed(node: Node, peers: Peers) -> None:
         f"Node {node_id} was removed from the cluster: its data directory {directory} can no longer be "
         "used. To add this machine again, start it with --join and an empty directory."
     )
-
-
-@asynccontextmanager
-async def _background_tasks() -> AsyncIterator[trio.Nursery]:
-    """Return a nursery whose tasks are cancelled at the end of the block."""
-    async with trio.open_nursery() as nursery:
-        yield nursery
-        nursery.cancel_scope.cancel()

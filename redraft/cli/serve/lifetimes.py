@@ -1,0 +1,40 @@
+"""Ties the life of Trio tasks to a block, to an event, or to the parent process."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+import trio
+
+
+@asynccontextmanager
+async def background_tasks() -> AsyncIterator[trio.Nursery]:
+    """Return a nursery whose tasks are cancelled at the end of the block."""
+    async with trio.open_nursery() as nursery:
+        yield nursery
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def move_on_when(wait: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    """Leave the block as soon as `wait` returns."""
+
+    async def cancel() -> None:
+        await wait()
+        nursery.cancel_scope.cancel()
+
+    async with background_tasks() as nursery:
+        nursery.start_soon(cancel)
+        yield
+
+
+async def until_stdin_closes() -> None:
+    """In a child: return when the parent has ended."""
+    descriptor = sys.stdin.fileno()
+    while True:
+        await trio.lowlevel.wait_readable(descriptor)
+        if not os.read(descriptor, 4096):
+            return
