@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
-import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -15,6 +12,7 @@ from tomlkit.exceptions import TOMLKitError
 from redraft.base.config import Config
 from redraft.base.config_loader import read_text
 from redraft.base.errors import ConfigError
+from redraft.base.files import replace_file
 from redraft.base.redis_conf_syntax import is_redis_conf, quoted
 from redraft.base.redis_settings import BUFFER_LIMITS
 from redraft.base.settings import SETTING_BY_NAME
@@ -26,7 +24,7 @@ def rewrite_config(path: Path, config: Config, names: Iterable[str]) -> None:
     try:
         text = read_text(path, "The configuration file")
         rewrite = _as_redis_conf if is_redis_conf(path, text) else _as_toml
-        _replace(path, rewrite(text, config, sorted(names)).encode())
+        replace_file(path, rewrite(text, config, sorted(names)).encode())
     except (OSError, TOMLKitError) as error:
         raise ConfigError(f"The configuration file {path} can't be rewritten: {error}.") from None
 
@@ -68,21 +66,3 @@ def _directive(config: Config, name: str) -> tuple[str, list[str]]:
     return name.replace("_", "-"), [
         str(value.absolute()) if isinstance(value, Path) else _shown(config, name)
     ]
-
-
-def _replace(path: Path, data: bytes) -> None:
-    descriptor, draft = tempfile.mkstemp(dir=path.parent, prefix=path.name)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            shutil.copymode(path, draft)
-            file.write(data)
-            file.flush()
-            os.fsync(descriptor)
-        os.replace(draft, path)
-    finally:
-        Path(draft).unlink(missing_ok=True)
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)

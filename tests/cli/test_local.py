@@ -77,7 +77,7 @@ async def running(
 @pytest.fixture
 def directory(tmp_path: Path) -> LocalDirectory:
     """A new local directory with free ports."""
-    return LocalDirectory.open(tmp_path / "data", {"port": free_client_port(3, LOCALHOST)})
+    return LocalDirectory(tmp_path / "data", {"port": free_client_port(3, LOCALHOST)})
 
 
 def interrupt() -> None:

@@ -20,7 +20,7 @@ from tests.cluster.ports import LOCALHOST, free_client_port
 
 def made(path: Path, **asked: object) -> None:
     """Make a local directory and leave it."""
-    directory = LocalDirectory.open(path, asked)
+    directory = LocalDirectory(path, asked)
     directory.save({})
     directory.close()
 
@@ -29,7 +29,7 @@ def test_local_directory_continues_a_cluster(tmp_path: Path) -> None:
     """Without flags, or with the same ones."""
     made(tmp_path, nodes=5, groups=7, port=7000, engine="hash")
     for asked in ({}, {"nodes": 5, "groups": None}):
-        directory = LocalDirectory.open(tmp_path, asked)
+        directory = LocalDirectory(tmp_path, asked)
         assert directory.shape == ClusterShape(5, 7, 7000, "hash")
         assert not directory.new
         directory.close()
@@ -44,17 +44,17 @@ def test_local_directory_refuses_other_flags(tmp_path: Path, name: str, value: o
     with pytest.raises(
         ConfigError, match=rf"created with --{name} .* --{name} {value} can't change.*another --dir"
     ):
-        LocalDirectory.open(tmp_path, {name: value})
-    LocalDirectory.open(tmp_path, {}).close()
+        LocalDirectory(tmp_path, {name: value})
+    LocalDirectory(tmp_path, {}).close()
 
 
 def test_local_directory_refuses_a_second_user(tmp_path: Path) -> None:
     """The error has the pid of the first."""
-    first = LocalDirectory.open(tmp_path, {})
+    first = LocalDirectory(tmp_path, {})
     with pytest.raises(DirectoryError, match=rf"in use by a running `redraft local` \(pid {os.getpid()}\)"):
-        LocalDirectory.open(tmp_path, {})
+        LocalDirectory(tmp_path, {})
     first.close()
-    LocalDirectory.open(tmp_path, {}).close()
+    LocalDirectory(tmp_path, {}).close()
 
 
 def test_local_directory_refuses_other_directories_and_files(tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ def test_local_directory_refuses_other_directories_and_files(tmp_path: Path) -> 
         (tmp_path / "letters" / "data", "can't be used"),
     ):
         with pytest.raises(DirectoryError, match=sentence) as caught:
-            LocalDirectory.open(path, {})
+            LocalDirectory(path, {})
         assert "--dir" in str(caught.value)
 
 
@@ -75,7 +75,7 @@ def test_local_directory_refuses_a_read_only_directory() -> None:
     with pytest.raises(
         DirectoryError, match=r"/proc\S* can't be (used|written) \(.*choose another directory with --dir"
     ):
-        LocalDirectory.open(Path("/proc/self/task"), {})
+        LocalDirectory(Path("/proc/self/task"), {})
 
 
 def test_local_directory_refuses_a_corrupt_or_newer_file(tmp_path: Path) -> None:
@@ -88,7 +88,7 @@ def test_local_directory_refuses_a_corrupt_or_newer_file(tmp_path: Path) -> None
     ):
         (tmp_path / "local.json").write_text(text)
         with pytest.raises(DirectoryError, match=sentence):
-            LocalDirectory.open(tmp_path, {})
+            LocalDirectory(tmp_path, {})
 
 
 def test_local_directory_refuses_invalid_flags(tmp_path: Path) -> None:
@@ -99,7 +99,7 @@ def test_local_directory_refuses_invalid_flags(tmp_path: Path) -> None:
         ({"engine": "x"}, "choose"),
     ):
         with pytest.raises(ConfigError, match=sentence):
-            LocalDirectory.open(tmp_path, asked)
+            LocalDirectory(tmp_path, asked)
     assert not (tmp_path / "local.json").exists()
 
 
@@ -116,7 +116,7 @@ def test_local_directory_has_a_private_secret(tmp_path: Path) -> None:
 
 def test_local_directory_writes_complete_settings(tmp_path: Path) -> None:
     """A node can be started with node-N.toml from any directory."""
-    directory = LocalDirectory.open(tmp_path, {"port": 7100, "groups": 2})
+    directory = LocalDirectory(tmp_path, {"port": 7100, "groups": 2})
     directory.save({"maxmemory": "1gb", "heartbeat_ms": 50})
     configs = [load_config(file=directory.settings_of(number)) for number in (1, 2, 3)]
     directory.close()
@@ -134,7 +134,7 @@ def test_local_directory_passes_on_whether_the_groups_were_chosen(
 ) -> None:
     """The controller may split the groups of a cluster with the default number only."""
     made(tmp_path, **flags)
-    directory = LocalDirectory.open(tmp_path, flags)
+    directory = LocalDirectory(tmp_path, flags)
     directory.save({})
     directory.close()
     config = load_config(file=directory.settings_of(1))

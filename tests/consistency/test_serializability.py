@@ -8,10 +8,10 @@ from collections import defaultdict
 import pytest
 
 from redraft.tools.consistency.history import Outcome
-from redraft.tools.consistency.serializability import Append, Read, Transaction, find_anomaly
+from redraft.tools.consistency.serializability import Append, ObservedTransaction, Read, find_anomaly
 
 
-def history(text: str) -> list[Transaction]:
+def history(text: str) -> list[ObservedTransaction]:
     """Return the transactions of a text, one a line: `start-end operations`, an end of ? is unknown.
 
     `x+1` appends 1 to x, `x=12` reads 1 and 2.  A line that ends with ! is of a failed transaction.
@@ -28,7 +28,7 @@ def history(text: str) -> list[Transaction]:
             Append(word[0], word[2:]) if word[1] == "+" else Read(word[0], tuple(word[2:])) for word in words
         )
         transactions.append(
-            Transaction(operations, float(start), float("inf") if end == "?" else float(end), outcome)
+            ObservedTransaction(operations, float(start), float("inf") if end == "?" else float(end), outcome)
         )
     return transactions
 
@@ -77,10 +77,10 @@ def test_checker_accepts_correct_histories(text: str) -> None:
     assert find_anomaly(history(text)) is None
 
 
-def _execute(rng: random.Random, count: int, *, torn: bool) -> list[Transaction]:
+def _execute(rng: random.Random, count: int, *, torn: bool) -> list[ObservedTransaction]:
     """Execute transactions one after the other; with `torn`, some read one key a moment too early."""
     lists: defaultdict[str, tuple[str, ...]] = defaultdict(tuple)
-    found: list[Transaction] = []
+    found: list[ObservedTransaction] = []
     for number in range(count):
         operations: list[Append | Read] = []
         before = dict(lists)
@@ -98,12 +98,12 @@ def _execute(rng: random.Random, count: int, *, torn: bool) -> list[Transaction]
                 first, second = sorted(written)[:2]
                 old = tuple(value for value in before[first] if not value.startswith(f"{number - 1}."))
                 found.append(
-                    Transaction(
+                    ObservedTransaction(
                         (Read(first, old), Read(second, before[second])), number - 1, number + 1, Outcome.OK
                     )
                 )
         start = number - rng.random() * 3
-        found.append(Transaction(tuple(operations), start, number + rng.random() * 3, Outcome.OK))
+        found.append(ObservedTransaction(tuple(operations), start, number + rng.random() * 3, Outcome.OK))
     return found
 
 

@@ -13,8 +13,8 @@ import random
 import sys
 from pathlib import Path
 
+from redraft.base.files import fsync_path
 from redraft.storage.engine import registry, rocksdb, rocksdb_compaction
-from redraft.storage.engine.disk_store import fsync_path
 from tests.engine.syscall_recorder import mark
 
 NUMBER = b"batch"

@@ -238,7 +238,7 @@ def test_retirement_that_is_interrupted_is_finished_by_the_next_start(
 
     with closing(member_in(tmp_path)) as directory, monkeypatch.context() as patch:
         old, rename = directory.identity, Path.rename
-        patch.setattr(data_directory, "sync_directory", fail_at_last)
+        patch.setattr(data_directory, "fsync_path", fail_at_last)
         patch.setattr(Path, "rename", lambda source, target: (rename(source, target), fail_at_last()))
         with pytest.raises(OSError, match="crash"):
             directory.retire()

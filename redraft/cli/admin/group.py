@@ -12,7 +12,7 @@ import trio
 
 from redraft.base.address import Address
 from redraft.base.errors import ConfigError
-from redraft.cli.admin.slots import find_migration, wait_for_migration
+from redraft.cli.admin.slots import find_migration
 from redraft.cli.client.node_client import NoAnswerError
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
 from redraft.cli.client.status_lags import with_lags
@@ -24,6 +24,7 @@ from redraft.cli.client.topology_change import (
     ChangeStalledError,
     submit,
     wait_for_change,
+    wait_for_migration,
 )
 from redraft.tools.status import MigrationRow, Report
 
@@ -86,8 +87,8 @@ def split(
     number = trio.run(submit, address, timeout_s, *words)
     click.echo(f"group {number} created, moving slots of group {group_id} to it")
     if wait:
-        trio.run(wait_for_migration, address, lambda report: _migration_to(report, number), stall_s)
-        created = trio.run(fetch_report, address, timeout_s).group(number)
+        report = trio.run(wait_for_migration, address, lambda report: _migration_to(report, number), stall_s)
+        created = report.group(number)
         if created is None or not created.slots:
             raise ChangeRefusedError(f"The migration was cancelled: group {number} exists, but has no slots.")
         click.echo(f"group {number} owns its slots")
@@ -116,8 +117,8 @@ def merge(group_id: int, into: int, address: Address, timeout_s: float, wait: bo
     number = trio.run(submit, address, timeout_s, "MERGE-GROUPS", str(group_id), str(into))
     click.echo(f"migration {number}: moving all slots of group {group_id} to group {into}")
     if wait:
-        trio.run(wait_for_migration, address, lambda report: find_migration(report, number), stall_s)
-        left = trio.run(fetch_report, address, timeout_s).group(group_id)
+        report = trio.run(wait_for_migration, address, lambda report: find_migration(report, number), stall_s)
+        left = report.group(group_id)
         if left is not None and left.slots:
             raise ChangeRefusedError(f"Migration {number} was cancelled: group {group_id} is not dropped.")
         click.echo(f"group {group_id} has no slots and will be dropped shortly")

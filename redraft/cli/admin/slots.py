@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import click
 import trio
 
 from redraft.base.address import Address
 from redraft.base.errors import ConfigError
-from redraft.cli.client.node_client import NoAnswerError
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
-from redraft.cli.client.progress import Progress
-from redraft.cli.client.status_report import fetch_merged_report, fetch_report
+from redraft.cli.client.status_report import fetch_merged_report
 from redraft.cli.client.status_view import migrations_table, stdout_console
-from redraft.cli.client.topology_change import ChangeRefusedError, StallCheck, submit
+from redraft.cli.client.topology_change import ChangeRefusedError, submit, wait_for_migration
 from redraft.tools.status import MigrationRow, Report
-
-POLL_S = 0.25
-SILENT_S = 15.0
-"""How long no node may answer before waiting for a migration is given up."""
 
 
 @click.group()
@@ -49,8 +41,7 @@ def move(ranges: str, to: int, address: Address, timeout_s: float, wait: bool, s
     number = trio.run(submit, address, timeout_s, "MOVE-SLOTS", ranges, str(to))
     click.echo(f"migration {number}: moving slots {ranges} to group {to}")
     if wait:
-        trio.run(wait_for_migration, address, lambda report: find_migration(report, number), stall_s)
-        report = trio.run(fetch_report, address, timeout_s)
+        report = trio.run(wait_for_migration, address, lambda report: find_migration(report, number), stall_s)
         if _owner(report, ranges) != to:
             raise ChangeRefusedError(f"Migration {number} was cancelled: the slots have not moved.")
         click.echo(f"group {to} owns slots {ranges}")
@@ -84,31 +75,6 @@ def find_migration(report: Report, migration_id: int) -> MigrationRow | None:
     # One entry can begin several migrations, whose ids are then above the epoch.
     known = report.epoch >= migration_id or report.next_migration > migration_id
     return row or (None if known else MigrationRow(migration_id))
-
-
-async def wait_for_migration(
-    address: Address, find: Callable[[Report], MigrationRow | None], stall_s: float
-) -> None:
-    """Show the progress of a migration until `find` returns None; raises ChangeStalledError."""
-    stall = StallCheck(stall_s)
-    answered_s = trio.current_time()
-    with Progress("migration") as progress:
-        while True:
-            try:
-                report = await fetch_merged_report(address, SILENT_S)
-            except NoAnswerError:
-                if trio.current_time() - answered_s > SILENT_S:
-                    raise
-            else:
-                answered_s = trio.current_time()
-                row = find(report)
-                if row is None:
-                    return
-                text = stall.check(
-                    report, row.phase or "waiting", (row.phase, row.keys, row.changed, row.bytes)
-                )
-                progress.update(row.keys, row.keys_to_do, f"{row.bytes_per_s / 1e6:.1f} MB/s, {text}")
-            await trio.sleep(POLL_S)
 
 
 def _owner(report: Report, ranges: str) -> int:

@@ -1,7 +1,7 @@
 """Sends a change of the topology to a node, and waits until it has taken effect.
 
 A change can need a node that is down.  The cluster waits for it without end, or until the controller takes
-another one; who waits for the cluster is told, and ends some time (`StallCheck`).
+another one.  A command names that node, and stops waiting after a while (`StallCheck`).
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from redraft.base.progress import BYTES, Countdown
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.status_report import fetch_report, merge_with_others
-from redraft.tools.status import GroupRow, Report
+from redraft.tools.status import GroupRow, MigrationRow, Report
 
 POLL_S = 0.5
+MIGRATION_POLL_S = 0.25
 MERGE_S = 2.0
 """How often the other nodes are asked too: only the leaders know how far their snapshots are."""
 REPORT_TIMEOUT_S = 5.0
@@ -97,35 +98,61 @@ async def wait_for_change(
     SILENT_S, and ChangeStalledError.  `concerns` tells the groups that are still to move, for the progress.
     """
     stall, countdown = StallCheck(stall_s), Countdown()
-    printed, polled_node = "", 0
-    answered_s = merged_s = trio.current_time()
-    merged: Report | None = None
+    printed, report, merged = "", Report(), Report()
+    merged_s = trio.current_time()
+    end_of_node = NoAnswerError if len(removed) == 1 else NotRunningError
     with Progress("moving", unit=BYTES) as progress:
-        while True:
-            try:
-                report = await fetch_report(address, REPORT_TIMEOUT_S)
-            except NoAnswerError as error:
-                if polled_node in removed and (len(removed) == 1 or isinstance(error, NotRunningError)):
-                    return
-                if trio.current_time() - answered_s > SILENT_S:
-                    raise
-            else:
-                polled_node, answered_s = report.node, trio.current_time()
-                text = pending(report)
-                if report.epoch >= epoch and not text:
-                    return
-                if text and (silent_nodes(report) or answered_s - merged_s >= MERGE_S):
-                    merged, merged_s = await merge_with_others(report), answered_s
+        while next_report := await _next_report(address, (end_of_node,) if report.node in removed else ()):
+            report = next_report
+            if text := pending(report):
+                if silent_nodes(report) or trio.current_time() - merged_s >= MERGE_S:
+                    merged_s = trio.current_time()
+                    merged = await merge_with_others(report)
                     done, total = countdown.count(bytes_to_move(filter(concerns, merged.groups)))
                     if total:
                         progress.update(done, total)
-                if text:
-                    sent = [group.snapshot_sending for group in merged.groups] if merged else []
-                    text = stall.check(report, text, (text, sent))
-                if text and text != printed:
+                text = stall.check(report, text, (text, [group.snapshot_sending for group in merged.groups]))
+                if text != printed:
                     progress.say(f"waiting: {text}")
-                printed = text
+            elif report.epoch >= epoch:
+                return
+            printed = text
             await trio.sleep(POLL_S)
+
+
+async def wait_for_migration(
+    address: Address, find: Callable[[Report], MigrationRow | None], stall_s: float
+) -> Report:
+    """Show a migration's progress until `find` returns None, and return the node's report of that time.
+
+    Raises NoAnswerError and ChangeStalledError.
+    """
+    stall = StallCheck(stall_s)
+    with Progress("migration") as progress:
+        while True:
+            report = await _next_report(address, timeout_s=SILENT_S)
+            assert report is not None
+            if (row := find(await merge_with_others(report))) is None:
+                return await fetch_report(address, SILENT_S)
+            text = stall.check(report, row.phase or "waiting", (row.phase, row.keys, row.changed, row.bytes))
+            progress.update(row.keys, row.keys_to_do, f"{row.bytes_per_s / 1e6:.1f} MB/s, {text}")
+            await trio.sleep(MIGRATION_POLL_S)
+
+
+async def _next_report(
+    address: Address, expected: tuple[type[Exception], ...] = (), timeout_s: float = REPORT_TIMEOUT_S
+) -> Report | None:
+    """Ask a node until it answers, for SILENT_S at most.  Return None after an `expected` error."""
+    deadline_s = trio.current_time() + SILENT_S
+    while True:
+        try:
+            return await fetch_report(address, timeout_s)
+        except expected:
+            return None
+        except NoAnswerError:
+            if trio.current_time() > deadline_s:
+                raise
+        await trio.sleep(POLL_S)
 
 
 def bytes_to_move(groups: Iterable[GroupRow]) -> int:

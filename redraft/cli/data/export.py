@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from redraft.base.address import Address
+from redraft.base.files import fsync_path
 from redraft.base.plurals import counted
 from redraft.base.units import format_size
 from redraft.cli.client.local_path import LocalPath
@@ -16,7 +17,6 @@ from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
 from redraft.cli.data.backup import file_errors, work_dir_option
 from redraft.commands.generic.dialects import Dialect
-from redraft.storage.engine.disk_store import fsync_path
 from redraft.tools.backup.export import export
 from redraft.tools.client import TransferError
 from redraft.tools.transfer.reporter import Reporter

@@ -91,7 +91,7 @@ def local(path: Path, config_file: Path | None, http_port: int | None, **flags: 
         extra["http_port"] = http_port
     if flags["engine"] is not None:
         flags["engine"] = SETTING_BY_NAME["engine"].read(flags["engine"])
-    with closing(LocalDirectory.open(path, flags)) as directory:
+    with closing(LocalDirectory(path, flags)) as directory:
         configs = directory.configs(extra)
         check_ports(configs, "choose another one with --port")
         directory.save(extra)

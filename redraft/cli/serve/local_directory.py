@@ -10,14 +10,13 @@ DIR/node-N/       the data directory of node N
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import secrets
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 import msgspec
 
@@ -25,12 +24,14 @@ from redraft.base.address import Address
 from redraft.base.config import Config
 from redraft.base.config_loader import load_config
 from redraft.base.errors import ConfigError, DirectoryError
+from redraft.base.files import replace_file, take_lock
 from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN, NODES_MAX
 from redraft.base.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.system_memory import system_memory
 
 HOST = "127.0.0.1"
 SHAPE_FILE = "local.json"
+LOCK_FILE = "local.lock"
 FORMAT = 1
 OWN_SETTINGS = ("listen", "advertise", "cluster", "cluster_secret_file", "dir", "engine", "groups")
 """Settings that `redraft local` sets; its nodes get others from --config and the environment."""
@@ -72,39 +73,29 @@ class ClusterShape:
 class LocalDirectory:
     """The directory, locked by this process; `new` if it has no cluster yet."""
 
-    def __init__(
-        self, path: Path, lock: int, shape: ClusterShape, *, new: bool, groups_given: bool = False
-    ) -> None:
-        self.path = path
-        self.shape = shape
-        self.new = new
-        self._lock = lock
-        self._groups_given = groups_given or shape.groups != ClusterShape().groups
-
-    @classmethod
-    def open(cls, path: Path, flags: Mapping[str, Any]) -> Self:
+    def __init__(self, path: Path, flags: Mapping[str, Any]) -> None:
         """Lock the directory and read the cluster's shape, or take it from the flags (None: not given).
 
         Raises DirectoryError or ConfigError.  Writes nothing but the lock.
         """
         given = {name: value for name, value in flags.items() if value is not None}
-        groups_given = "groups" in given
         contents = _contents(path)
-        lock = _lock(path)
+        self.path = path
+        self._lock = _lock(path)
         try:
             saved = _read_shape(path)
-            if saved is None:
-                if contents - {"local.lock"}:
-                    raise DirectoryError(
-                        f"{path} is not empty and does not belong to `redraft local`: "
-                        "choose another directory with --dir."
-                    )
-                return cls(path, lock, ClusterShape(**given), new=True, groups_given=groups_given)
-            _check_same(path, saved, given)
+            if saved is None and contents - {LOCK_FILE}:
+                raise DirectoryError(
+                    f"{path} is not empty and does not belong to `redraft local`: "
+                    "choose another directory with --dir."
+                )
+            self.shape = saved or ClusterShape(**given)
+            _check_same(path, self.shape, given)
         except BaseException:
-            os.close(lock)
+            self.close()
             raise
-        return cls(path, lock, saved, new=False, groups_given=groups_given)
+        self.new = saved is None
+        self._groups_given = "groups" in given or self.shape.groups != ClusterShape().groups
 
     def close(self) -> None:
         """Unlock the directory."""
@@ -205,23 +196,17 @@ def _contents(path: Path) -> set[str]:
 
 def _lock(path: Path) -> int:
     try:
-        lock = os.open(path / "local.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
-    except OSError as error:
-        raise DirectoryError(
-            f"{path} can't be written ({error.strerror}): choose another directory with --dir."
-        ) from None
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return take_lock(path / LOCK_FILE, 0o644)
     except BlockingIOError:
-        owner = os.pread(lock, 20, 0).decode(errors="replace").strip()
-        os.close(lock)
+        owner = (path / LOCK_FILE).read_text(errors="replace").strip()
         raise DirectoryError(
             f"{path} is in use by a running `redraft local` (pid {owner or 'unknown'}): "
             "stop it, or choose another directory with --dir."
         ) from None
-    os.ftruncate(lock, 0)
-    os.pwrite(lock, f"{os.getpid()}\n".encode(), 0)
-    return lock
+    except OSError as error:
+        raise DirectoryError(
+            f"{path} can't be written ({error.strerror}): choose another directory with --dir."
+        ) from None
 
 
 def _read_shape(path: Path) -> ClusterShape | None:
@@ -252,16 +237,8 @@ def _check_same(path: Path, saved: ClusterShape, given: Mapping[str, Any]) -> No
 
 
 def _write(path: Path, text: str, mode: int = 0o644) -> None:
-    """Replace a file atomically."""
-    draft = path.with_name(path.name + ".new")
     try:
-        draft.unlink(missing_ok=True)
-        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-        draft.replace(path)
+        replace_file(path, text.encode(), mode=mode)
     except OSError as error:
         raise DirectoryError(
             f"{path} can't be written ({error.strerror}): choose another directory with --dir."

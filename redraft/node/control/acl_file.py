@@ -7,10 +7,7 @@ Errors give the line and the rule by number and quote nothing, as they are logge
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
-import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +18,7 @@ import msgspec
 from redraft.base.config import Config
 from redraft.base.config_loader import read_password, read_text
 from redraft.base.errors import ConfigError
+from redraft.base.files import replace_file
 from redraft.base.limits import ACL_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.acl.rules import apply_rules, describe, new_user, with_password
@@ -99,18 +97,8 @@ def _parse_user(words: list[bytes]) -> UserRecord:
 def save_users(users: Iterable[UserRecord], path: Path) -> None:
     """Replace an ACL file atomically; raises ConfigError."""
     content = b"".join(_line(user, path) + b"\n" for user in users)
-    target = path.resolve()
     try:
-        with tempfile.TemporaryDirectory(dir=target.parent) as folder:
-            fresh = Path(folder, target.name)
-            fresh.touch(mode=0o600)
-            with fresh.open("wb") as file:
-                file.write(content)
-                file.flush()
-                os.fsync(file.fileno())
-            with suppress(FileNotFoundError):
-                shutil.copymode(target, fresh)
-            fresh.replace(target)
+        replace_file(path.resolve(), content)
     except OSError as error:
         raise ConfigError(f"The ACL file {path} can't be written: {error.strerror}.") from None
 

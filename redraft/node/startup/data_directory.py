@@ -30,7 +30,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import logging
 import os
 import pwd
@@ -45,6 +44,7 @@ import msgspec
 
 from redraft.base.address import Address, parse_address
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.files import fsync_path, take_lock
 from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.base.process_config import PROCESSES
 from redraft.commands import semantics
@@ -217,7 +217,7 @@ class DataDirectory:
         lock = -1
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            sync_directory(path.absolute().parent)
+            fsync_path(path.absolute().parent)
             lock = _take_lock(path)
             directory = cls(path, lock, _read(path))
             if _former(path, directory.identity).exists():
@@ -360,7 +360,7 @@ class DataDirectory:
         """
         kept = _former(self.path, self.identity)
         kept.mkdir(mode=0o700, exist_ok=True)
-        sync_directory(self.path)
+        fsync_path(self.path)
         _write(kept / IDENTITY, _encode(self.identity))
         self._move(kept, NODE_FILES)
         self.save(msgspec.structs.replace(new_identity(), must_join=True))
@@ -370,8 +370,8 @@ class DataDirectory:
         for name in names:
             if (self.path / name).exists():
                 (self.path / name).rename(kept / name)
-        sync_directory(kept)
-        sync_directory(self.path)
+        fsync_path(kept)
+        fsync_path(self.path)
 
     def delete_former_nodes(self, topology: Topology) -> None:
         """Delete the retired nodes that never were members, or that this node's cluster has removed.
@@ -449,23 +449,15 @@ def _boot_id() -> str:
 
 
 def _take_lock(path: Path) -> int:
-    lock = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return take_lock(path / LOCK, 0o600)
     except BlockingIOError:
-        holder = os.read(lock, 20).decode(errors="replace").strip()
-        os.close(lock)
+        holder = (path / LOCK).read_text(errors="replace").strip()
         process = f" (process {holder})" if holder.isdigit() else ""
         raise DirectoryError(
             f"Data directory {path} is in use by a running node{process}: "
             "stop that node, or choose another directory with --dir."
         ) from None
-    except OSError:
-        os.close(lock)
-        raise
-    os.ftruncate(lock, 0)
-    os.pwrite(lock, b"%d\n" % os.getpid(), 0)
-    return lock
 
 
 def _former(path: Path, identity: Identity) -> Path:
@@ -544,7 +536,7 @@ def _replace(path: Path, name: str, content: bytes) -> None:
         (path / RESERVE).unlink()
         _write(fresh, content)
     fresh.replace(path / name)
-    sync_directory(path)
+    fsync_path(path)
     _reserve(path, max(RESERVE_BYTES, 2 * len(content)))
 
 
@@ -574,15 +566,6 @@ def _reserve(path: Path, size: int) -> None:
     except OSError:
         if not present:
             reserve.unlink(missing_ok=True)
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable; raises OSError."""
-    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
 
 
 def describe_failure(path: Path, error: OSError) -> str:

@@ -23,14 +23,9 @@ from pathlib import Path
 from typing import Final
 
 from redraft.base.errors import DirectoryError
+from redraft.base.files import fsync_path
 from redraft.base.process_config import PROCESSES, process_directory
-from redraft.node.startup.data_directory import (
-    LOCK,
-    cluster_of,
-    describe_failure,
-    may_be_member,
-    sync_directory,
-)
+from redraft.node.startup.data_directory import LOCK, cluster_of, describe_failure, may_be_member
 
 LEAVING: Final = ".leaving"
 REMOVED: Final = ".removed"
@@ -97,7 +92,7 @@ class MachineDirectory:
         with _explained(self.path):
             if number:
                 (self.path / PROCESSES).mkdir(mode=0o700, exist_ok=True)
-                sync_directory(self.path)
+                fsync_path(self.path)
 
     def is_leaving(self, number: int) -> bool:
         """Whether a process may have asked for its removal."""
@@ -107,16 +102,16 @@ class MachineDirectory:
         """Record that a process is about to ask for its removal.  Durable when this returns."""
         with _explained(self.path):
             self._beside(number, LEAVING).touch(mode=0o600)
-            sync_directory(self.path / PROCESSES)
+            fsync_path(self.path / PROCESSES)
 
     def delete(self, number: int) -> None:
         """Delete the directory of a process that the cluster has removed."""
         assert number, "the directory of process 0 holds the others"
         with _explained(self.path):
             process_directory(self.path, number).rename(self._beside(number, REMOVED))
-            sync_directory(self.path / PROCESSES)
+            fsync_path(self.path / PROCESSES)
             self._beside(number, LEAVING).unlink(missing_ok=True)
-            sync_directory(self.path / PROCESSES)
+            fsync_path(self.path / PROCESSES)
             _remove(self._beside(number, REMOVED))
 
     def close(self) -> None:

@@ -32,7 +32,7 @@ from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import Session, items_of, words_in
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.history import Outcome
-from redraft.tools.consistency.serializability import Append, Read, Transaction, find_anomaly
+from redraft.tools.consistency.serializability import Append, ObservedTransaction, Read, find_anomaly
 
 LISTS_PER_GROUP = 2
 MORE_KEYS = 3
@@ -63,7 +63,7 @@ class Transactions:
     """The lists of a run, the clients that use them, and the history.  Each kind of client is a method."""
 
     def __init__(self, cluster: Cluster, rng: random.Random, *, one_tag: bool) -> None:
-        self.history: list[Transaction] = []
+        self.history: list[ObservedTransaction] = []
         self.names = [
             b"%d%b" % (at, tags_of_group(cluster, group.group_id)[0 if one_tag else at])
             for group in cluster.map.groups
@@ -389,14 +389,16 @@ class Transactions:
         """Append to two lists in one pipeline: with `ordered_pipelines` nobody sees only the second."""
         first, start = len(self.history), self._now()
         appends = [Append(name.decode(), str(number)) for number, name in enumerate(names[:2], first)]
-        self.history += [Transaction((each,), start) for each in appends]
+        self.history += [ObservedTransaction((each,), start) for each in appends]
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
             outcomes = list(map(outcome_of, replies or ()))
             for at, outcome in enumerate(outcomes):
                 if outcome is not Outcome.UNKNOWN:
-                    self.history[first + at] = Transaction((appends[at],), start, self._now(), outcome)
+                    self.history[first + at] = ObservedTransaction(
+                        (appends[at],), start, self._now(), outcome
+                    )
             if outcomes == [Outcome.OK] * 2 and self._cluster.config.ordered_pipelines:
                 self._ordered.append((appends[0], appends[1]))
 
@@ -473,7 +475,7 @@ class Transactions:
         `is_plain`: there is one command, which is sent without MULTI.
         """
         number, start = len(self.history), self._now()
-        self.history.append(Transaction(appends, start))
+        self.history.append(ObservedTransaction(appends, start))
         is_upgraded = process.node.context.semantics >= RELEASE_0_2
         is_script = is_upgraded and self._rng.random() < self.scripts_share
         if is_script:
@@ -497,9 +499,11 @@ class Transactions:
                     has_error = any(each.startswith(b"-") for each in got)
                     Checker.REPLIES.require(not has_error, f"a transaction was executed in part: {got}")
                     Checker.REPLIES.require(is_script or len(got) == len(commands), f"too few replies: {got}")
-                    self.history[number] = Transaction((*read(got), *appends), start, self._now(), outcome)
+                    self.history[number] = ObservedTransaction(
+                        (*read(got), *appends), start, self._now(), outcome
+                    )
             if outcome is Outcome.FAILED:
-                self.history[number] = Transaction(appends, start, self._now(), outcome)
+                self.history[number] = ObservedTransaction(appends, start, self._now(), outcome)
             self.counts[f"transaction_{outcome.value}"] += 1
 
         self.unanswered += 1

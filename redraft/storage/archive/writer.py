@@ -18,9 +18,9 @@ from typing import Final
 
 import msgspec
 
+from redraft.base.files import fsync_path
 from redraft.base.limits import MIB
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
-from redraft.storage.engine.disk_store import fsync_path
 
 FILE_BYTES: Final = 64 * MIB
 FILE_SECONDS: Final = 600

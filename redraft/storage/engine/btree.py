@@ -27,6 +27,7 @@ from zlib import crc32
 import lmdb
 
 from redraft.base.errors import StorageFailedError
+from redraft.base.files import fsync_path
 from redraft.base.read_gate import ReadGate
 from redraft.storage.engine.disk_store import (
     KeyRange,
@@ -34,7 +35,6 @@ from redraft.storage.engine.disk_store import (
     PageRequest,
     Write,
     allocate_file,
-    fsync_path,
     new_directory,
     note_damage,
     read_failure,

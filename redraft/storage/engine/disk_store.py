@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from redraft.base.errors import CorruptionError, StorageFailedError
+from redraft.base.files import fsync_path
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes it."""
@@ -107,15 +108,6 @@ def allocate_file(path: Path, bytes_min: int) -> None:
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         os.posix_fallocate(fd, 0, max(bytes_min, os.fstat(fd).st_size))
-    finally:
-        os.close(fd)
-
-
-def fsync_path(path: Path) -> None:
-    """Make a file's data or a directory's entries durable."""
-    fd = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(fd)
     finally:
         os.close(fd)
 

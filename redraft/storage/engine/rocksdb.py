@@ -38,6 +38,7 @@ from rocksdict import (
 
 from redraft.accel import library_reads
 from redraft.accel.library_syncs import redirect_syncs, unlocked_syncs
+from redraft.base.files import fsync_path
 from redraft.base.read_gate import ReadGate
 from redraft.storage.engine.disk_store import (
     PAGE_BYTES_MAX,
@@ -46,7 +47,6 @@ from redraft.storage.engine.disk_store import (
     PageRequest,
     StoreCorruptionError,
     Write,
-    fsync_path,
     new_directory,
     note_damage,
     read_failure,

@@ -21,13 +21,13 @@ from typing import Final, NoReturn
 import msgspec
 from msgspec import UNSET
 
+from redraft.base.files import fsync_path
 from redraft.base.limits import KIB
 from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
-from redraft.storage.engine.disk_store import fsync_path
 from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.chain import Chain, parent_of
 from redraft.tools.backup.group_file import SYNC_BYTES, GroupWriter, PlainWriter

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
@@ -22,9 +21,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
+from redraft.base.files import replace_file
 from redraft.base.limits import MIB
-from redraft.storage.archive.frames import open_to_append
-from redraft.storage.engine.disk_store import fsync_path
 
 FORMAT: Final = 2
 MANIFEST: Final = "manifest.json"
@@ -87,13 +85,8 @@ def sha256_of(path: Path) -> str:
 
 def write_json(path: Path, content: msgspec.Struct) -> None:
     """Replace a file atomically and durably."""
-    new = path.with_suffix(".new")
-    new.unlink(missing_ok=True)
-    with open_to_append(new) as file:
-        file.write(msgspec.json.format(msgspec.json.encode(content)) + b"\n")
-    fsync_path(new)
-    os.replace(new, path)
-    fsync_path(path.parent)
+    text = msgspec.json.format(msgspec.json.encode(content)) + b"\n"
+    replace_file(path, text, draft=path.with_suffix(".new"))
 
 
 def read_manifest(directory: Path) -> Manifest:

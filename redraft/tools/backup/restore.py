@@ -14,7 +14,7 @@ from redraft.commands.acl.rules import apply_rules, rules_of
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.state import BackupState
 from redraft.tools.client import Client, Endpoint, Word
-from redraft.tools.transfer.loader import load_in_parallel, load_libraries
+from redraft.tools.transfer.loader import load_in_parallel
 from redraft.tools.transfer.records import quoted
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
 from redraft.tools.transfer.reporter import Reporter
@@ -28,8 +28,9 @@ _LAYOUT: Final = "controller_layout"
 
 def check_is_empty(client: Client) -> None:
     """Raise BackupError if the cluster has keys."""
-    for database in range(_databases(client)):
-        if count := client.retry(partial(_count_keys, client, database)):
+    _name, databases = _call(client, "CONFIG", "GET", "databases")
+    for database in range(int(databases)):
+        if count := client.call_in(database, [("DBSIZE",)])[0]:
             raise BackupError(
                 f"The cluster is not empty: database {database} has {counted(count, 'key')}. Restore into a "
                 "new cluster, or use --flush to delete all keys in this one."
@@ -68,7 +69,8 @@ def restore(
         _configure(client, settings, after_keys=False)
         with _without_eviction(client), reporter.phase("restore", count, "keys") as meter:
             load_in_parallel(endpoint, state.records(), meter.update)
-        load_libraries(endpoint, state.libraries())
+        for library in state.libraries():
+            _call(client, "FUNCTION", "LOAD", "REPLACE", library)
         for script in state.scripts():
             _call(client, "SCRIPT", "LOAD", script)
         _configure(client, settings, after_keys=True)
@@ -127,15 +129,6 @@ def _check_users(users: Iterable[UserRecord]) -> None:
                 f"ACL SETUSER would refuse the rules of the user {quoted(user.name)}, so this backup can be "
                 "restored only with --data-only."
             ) from None
-
-
-def _databases(client: Client) -> int:
-    return int(_call(client, "CONFIG", "GET", "databases")[1])
-
-
-def _count_keys(client: Client, database: int) -> int:
-    client.select(database)
-    return int(client.call("DBSIZE"))
 
 
 def _call(client: Client, *words: Word) -> Any:

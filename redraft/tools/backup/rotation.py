@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from redraft.base.errors import RedraftError
-from redraft.storage.engine.disk_store import fsync_path
+from redraft.base.files import fsync_path
 from redraft.tools.backup.download import locked
 from redraft.tools.backup.manifest import MANIFEST, Manifest, read_manifest
 

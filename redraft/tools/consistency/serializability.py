@@ -31,6 +31,7 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from enum import Enum
+from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -52,7 +53,7 @@ class Read(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Transaction:
+class ObservedTransaction:
     """Operations that take effect together, at one moment between `start` and `end` (see `Outcome`)."""
 
     operations: tuple[Append | Read, ...]
@@ -74,7 +75,7 @@ class Anomaly(NamedTuple):
     """What is wrong, with the transactions that show it, and how each depends on the one before."""
 
     name: str
-    transactions: tuple[Transaction, ...]
+    transactions: tuple[ObservedTransaction, ...]
     dependencies: tuple[Dependency, ...] = ()
 
     def __str__(self) -> str:
@@ -96,7 +97,7 @@ Edges = defaultdict[int, dict[int, Dependency]]
 """Transactions by number, with those that depend on them.  Numbers below 0 are moments in time."""
 
 
-def find_anomaly(history: Iterable[Transaction]) -> Anomaly | None:
+def find_anomaly(history: Iterable[ObservedTransaction]) -> Anomaly | None:
     """Return an anomaly of a history, None if it is strictly serializable."""
     transactions = list(history)
     writers: dict[Append, int] = {}
@@ -111,17 +112,20 @@ def find_anomaly(history: Iterable[Transaction]) -> Anomaly | None:
     edges = _data_edges(transactions, writers, orders)
     _add_time(edges, transactions)
     for level in _LEVELS:
-        cycle = _shortest_cycle(edges, level)
-        if cycle is not None:
-            return _describe(cycle, edges, level, transactions)
+        graph = {node: [other for other in own if own[other] in level] for node, own in edges.items()}
+        try:
+            TopologicalSorter(graph).prepare()
+        except CycleError as found:
+            start = max(found.args[1])  # This is a transaction, since moments in time are below 0.
+            return _describe(_shortest_cycle(graph, start), edges, level, transactions)
     return None
 
 
 def _orders(
-    transactions: list[Transaction], writers: dict[Append, int]
+    transactions: list[ObservedTransaction], writers: dict[Append, int]
 ) -> tuple[dict[str, tuple[str, ...]], Anomaly | None]:
     """Return the longest value that was read of each key: the order of its writes, as far as it is known."""
-    longest: dict[str, tuple[tuple[str, ...], Transaction]] = {}
+    longest: dict[str, tuple[tuple[str, ...], ObservedTransaction]] = {}
     for transaction in transactions:
         if transaction.outcome is not Outcome.OK:
             continue
@@ -146,7 +150,7 @@ def _orders(
 
 
 def _data_edges(
-    transactions: list[Transaction], writers: dict[Append, int], orders: dict[str, tuple[str, ...]]
+    transactions: list[ObservedTransaction], writers: dict[Append, int], orders: dict[str, tuple[str, ...]]
 ) -> Edges:
     edges: Edges = defaultdict(dict)
 
@@ -186,7 +190,7 @@ def _data_edges(
     return edges
 
 
-def _add_time(edges: Edges, transactions: list[Transaction]) -> None:
+def _add_time(edges: Edges, transactions: list[ObservedTransaction]) -> None:
     """Add the order in real time: each end leads to the next end, and to what began before that one."""
     ended = sorted(
         (transaction.end, number)
@@ -203,68 +207,24 @@ def _add_time(edges: Edges, transactions: list[Transaction]) -> None:
             edges[-before].setdefault(number, Dependency.TIME)
 
 
-def _shortest_cycle(edges: Edges, level: Collection[Dependency]) -> list[int] | None:
-    """Return a cycle of these dependencies, as short as the first transaction found on one allows."""
-    component = _cyclic_component(edges, level)
-    if component is None:
-        return None
-    start = max(component)  # a transaction, if there is one: moments in time are below 0
-    came_from = {start: start}
+def _shortest_cycle(graph: dict[int, list[int]], start: int) -> list[int]:
+    """Return the shortest of the cycles that a transaction is on."""
+    came_from: dict[int, int] = {}
     queue = deque([start])
-    while queue:
+    while start not in came_from:
         node = queue.popleft()
-        for other, dependency in edges[node].items():
-            if dependency not in level or other not in component:
-                continue
-            if other == start:
-                cycle = [node]
-                while cycle[-1] != start:
-                    cycle.append(came_from[cycle[-1]])
-                return cycle[::-1]
+        for other in graph.get(node, ()):
             if other not in came_from:
                 came_from[other] = node
                 queue.append(other)
-    raise AssertionError("a component without a cycle")
-
-
-def _cyclic_component(edges: Edges, level: Collection[Dependency]) -> set[int] | None:
-    """Return a strongly connected component of more than one node (Tarjan's algorithm)."""
-    indexes: dict[int, int] = {}
-    low: dict[int, int] = {}
-    on_stack: dict[int, None] = {}
-    for root in list(edges):
-        if root in indexes:
-            continue
-        work = [(root, iter(list(edges[root].items())))]
-        indexes[root] = low[root] = len(indexes)
-        on_stack[root] = None
-        while work:
-            node, following = work[-1]
-            for other, dependency in following:
-                if dependency not in level:
-                    continue
-                if other not in indexes:
-                    indexes[other] = low[other] = len(indexes)
-                    on_stack[other] = None
-                    work.append((other, iter(list(edges[other].items()))))
-                    break
-                if other in on_stack:
-                    low[node] = min(low[node], indexes[other])
-            else:
-                work.pop()
-                if work:
-                    low[work[-1][0]] = min(low[work[-1][0]], low[node])
-                if low[node] == indexes[node]:
-                    component = set[int]()
-                    while node not in component:
-                        component.add(on_stack.popitem()[0])
-                    if len(component) > 1:
-                        return component
-    return None
+    cycle = [came_from[start]]
+    while cycle[-1] != start:
+        cycle.append(came_from[cycle[-1]])
+    return cycle[::-1]
 
 
 def _describe(
-    cycle: list[int], edges: Edges, level: Collection[Dependency], transactions: list[Transaction]
+    cycle: list[int], edges: Edges, level: Collection[Dependency], transactions: list[ObservedTransaction]
 ) -> Anomaly:
     """Return the anomaly that a cycle shows, without the moments in time on it."""
     dependencies = [edges[node][other] for node, other in zip(cycle, cycle[1:] + cycle[:1], strict=True)]

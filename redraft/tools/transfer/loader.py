@@ -28,21 +28,12 @@ CONNECTIONS: Final = 16
 """Of `load_in_parallel`.  One connection writes one pipeline in the time of a commit."""
 
 
-def load(
-    endpoint: Endpoint, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None
-) -> int:
+def load(client: Client, records: Iterable[KeyRecord], on_progress: Callable[[int], None]) -> int:
     """Write all records and return their number; raises TransferError.
 
-    `on_progress` is told how many records, from the first one on, the cluster has acknowledged.
+    `on_progress` is told how many records, from the first one on, the cluster has acknowledged.  Both it and
+    `records` may use the client too.
     """
-    with Client(endpoint) as client:
-        return load_with(client, records, on_progress)
-
-
-def load_with(
-    client: Client, records: Iterable[KeyRecord], on_progress: Callable[[int], None] = lambda _: None
-) -> int:
-    """Do what `load` does, with a client that `records` and `on_progress` may use too."""
     written = 0
     for window in windows(records):
         _write_window(client, window)
@@ -88,13 +79,6 @@ def by_database(window: list[KeyRecord]) -> Iterator[tuple[int, list[KeyRecord]]
     database_of = attrgetter("database")
     for database, alike in groupby(sorted(window, key=database_of), database_of):
         yield database, list(alike)
-
-
-def load_libraries(endpoint: Endpoint, sources: Iterable[bytes]) -> None:
-    """Load libraries of functions, replacing those of the same names; raises TransferError."""
-    with Client(endpoint) as client:
-        for source in sources:
-            client.retry(partial(client.call, "FUNCTION", "LOAD", "REPLACE", source))
 
 
 def windows(records: Iterable[KeyRecord], share: int = 1) -> Iterator[list[KeyRecord]]:

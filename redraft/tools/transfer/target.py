@@ -28,7 +28,7 @@ from redraft.tools.client import (
     UnavailableError,
     encode_command,
 )
-from redraft.tools.transfer.loader import load_with
+from redraft.tools.transfer.loader import load
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
 from redraft.tools.transfer.values import commands_for
@@ -269,7 +269,7 @@ class Target:
             self.check_owner()
             on_progress(written)
 
-        return load_with(self.client, map(self._named, records), progressed)
+        return load(self.client, map(self._named, records), progressed)
 
     def finish(self) -> None:
         """Delete the import's own key, or replace it with the source's key of that name."""

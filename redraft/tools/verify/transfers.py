@@ -16,7 +16,7 @@ from random import Random
 from typing import Final
 
 from redraft.tools.consistency.history import Outcome
-from redraft.tools.consistency.serializability import Append, Read, Transaction, find_anomaly
+from redraft.tools.consistency.serializability import Append, ObservedTransaction, Read, find_anomaly
 from redraft.tools.verify.calls import Call, Finding, finding, printable
 
 ACCOUNTS: Final = 4
@@ -46,7 +46,7 @@ class Transfers:
     def check(self, calls: Sequence[Call]) -> Finding | None:
         """Return why the transactions are not strictly serializable."""
         history = [
-            Transaction((*_reads(call), *_appends(call)), call.start, call.end, call.outcome)
+            ObservedTransaction((*_reads(call), *_appends(call)), call.start, call.end, call.outcome)
             for call in calls
         ]
         anomaly = find_anomaly(history)

@@ -1,0 +1,53 @@
+"""Syncs, replaces and locks small files.  All functions raise OSError."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+
+def fsync_path(path: Path) -> None:
+    """Make a file's data or a directory's entries durable."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def replace_file(path: Path, content: bytes, *, mode: int = 0o600, draft: Path | None = None) -> None:
+    """Write a file atomically and durably.  It keeps its permissions, and a new one gets `mode`.
+
+    A crash may leave `draft` behind.  Its default name is random, because several processes may be writing.
+    """
+    draft = draft or path.with_name(f"{path.name}.{os.urandom(4).hex()}")
+    draft.unlink(missing_ok=True)
+    try:
+        with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+            with suppress(FileNotFoundError):
+                shutil.copymode(path, draft)
+            file.write(content)
+        fsync_path(draft)
+        draft.replace(path)
+    finally:
+        draft.unlink(missing_ok=True)
+    fsync_path(path.parent)
+
+
+def take_lock(path: Path, mode: int) -> int:
+    """Lock a file, write this process's id into it, and return its descriptor.
+
+    Raises BlockingIOError if another process has the lock.
+    """
+    lock = os.open(path, os.O_RDWR | os.O_CREAT, mode)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.ftruncate(lock, 0)
+        os.pwrite(lock, b"%d\n" % os.getpid(), 0)
+    except OSError:
+        os.close(lock)
+        raise
+    return lock
