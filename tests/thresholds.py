@@ -60,7 +60,7 @@ SCALED_DOWN: dict[str, dict[str, object]] = {
     "node.requests.write_prefetch": {"HELD_BYTES_MIN": 40},
     "replica.proposals": {"KEPT_BYTES_MAX": 40},
     "replica.replica": {"SMALL_ENTRY_BYTES": 100},
-    "server.execution.dispatch": {"TOGETHER_MAX": 2},
+    "server.execution.planner": {"TOGETHER_MAX": 2},
     "transactions.batches": {"BATCH_BYTES_MAX": 60},
 }  # fmt: skip
 """The values, by the module that defines them.

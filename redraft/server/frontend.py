@@ -39,8 +39,8 @@ from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
 from redraft.replica.request import Request
 from redraft.server.cluster.peer_clients import ID_STEP, id_before_first
-from redraft.server.execution.executor import execute
 from redraft.server.execution.fast_path import FastPath
+from redraft.server.execution.planner import execute
 from redraft.server.execution.redirects import Redirects
 from redraft.server.node_commands import execute_for_peer
 from redraft.server.node_commands.config import take_changes

@@ -19,7 +19,7 @@ from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.replica.request import Request, deliver
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.request_slots import slots_of_request
-from redraft.server.execution.redirects import split_requests
+from redraft.server.protocol.folded_transactions import split_requests
 from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT
 from redraft.topology.cluster_map import Group
 from redraft.topology.slots import decode_ranges, owner_table, ranges_of

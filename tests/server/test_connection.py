@@ -136,7 +136,7 @@ def test_long_reply_is_sent_in_several_turns(site: Site, monkeypatch: pytest.Mon
     pieces = [b"%d" % (number % 10) * 10_000 for number in range(50)]
     before = site.reactor.cycles
     client.connection.leave_fast_path()
-    client.connection.send_large_replies([LongReply.of(pieces[0], pieces[1:])], None)
+    client.connection.send_replies([LongReply.of(pieces[0], pieces[1:])], None)
     client.expect(b"".join(pieces))
     assert site.reactor.cycles - before >= 20
     assert client.ask("PING") == b"+PONG\r\n"

@@ -15,7 +15,7 @@ from redraft.node.requests.batch_delay import CLIENTS_MIN
 from redraft.node.transport import reactor
 from redraft.replica.request import Request, deliver, refuse_all
 from redraft.server.clients.connection import FAST_PATH
-from redraft.server.execution import executor
+from redraft.server.execution import planner
 from redraft.server.sessions.session import Session
 from tests.server.harness import Client, Site, request
 
@@ -275,7 +275,7 @@ def test_fast_path_takes_a_pipeline_of_many_reads(site: Site) -> None:
     assert client.ask("SELECT", "1") == OK
     transaction = request("MULTI") + request("SET", "a", "v" * 171) + request("EXEC")
     count = 3 * CLIENT_READ_BYTES // len(transaction)
-    with patch.object(executor, "CommandDispatcher", side_effect=AssertionError):
+    with patch.object(planner, "Planner", side_effect=AssertionError):
         client.send(transaction * count)
         client.expect((OK + QUEUED + b"*1\r\n" + OK) * count)
 

@@ -223,8 +223,7 @@ def test_replies_to_a_subscriber_are_not_limited_like_messages() -> None:
 def test_pipelines_come_in_parts_and_in_order(seed: int, held: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Commands for several groups, local ones, writes: each gets the reply that it gets alone."""
     monkeypatch.setattr("tests.server.fake_node.REPLIES_BYTES_MAX", 3000)
-    monkeypatch.setattr("redraft.server.clients.pipeline.REPLIES_BYTES_MAX", 3000)
-    monkeypatch.setattr("redraft.server.clients.pipeline.LARGE_REPLY_BYTES", 600)
+    monkeypatch.setattr("redraft.server.execution.planner.REPLIES_BYTES_MAX", 3000)
     monkeypatch.setattr("redraft.server.protocol.output_buffer.LARGE_REPLY_BYTES", 600)
     rng = random.Random(seed)
     keys = [f"key{number}" for number in range(9)]  # in all three groups

@@ -12,7 +12,7 @@ from redraft.base.resp import encode_request, error
 from redraft.commands import semantics
 from redraft.commands.errors import several_groups
 from redraft.commands.semantics import OLDEST
-from redraft.server.sessions import multi
+from redraft.server.execution import queued_commands
 from redraft.transactions.scripting.programs import sha1hex
 from tests.commands.oracle import Oracle
 from tests.server.harness import Client, Site, request
@@ -305,7 +305,7 @@ def test_transaction_over_its_limits_is_aborted(one: Site, monkeypatch: pytest.M
     client = one.client()
     for name, value in (("TRANSACTION_BYTES_MAX", 100), ("TRANSACTION_COMMANDS_MAX", 3)):
         with monkeypatch.context() as patch:
-            patch.setattr(multi, name, value)
+            patch.setattr(queued_commands, name, value)
             client.ask("MULTI")
             client.connection.leave_fast_path()  # whose own limits are far below the real ones
             replies = [client.ask("INCR", "a") for _ in range(6)]

@@ -101,7 +101,7 @@ def test_connection_that_breaks_while_it_is_sent_to_leaves_no_memory(event: str)
             connection.leave_fast_path()
             if event == "long reply":
                 reply = LongReply.of(b"x" * 1000, [b"x" * 1000] * 2 * CLIENT_SEND_REPLIES)
-                connection.send_large_replies([reply], None)
+                connection.send_replies([reply], None)
             else:
                 for _ in range(2 * CLIENT_SEND_REPLIES):
                     connection.push(b"x" * 1000)

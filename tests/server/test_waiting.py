@@ -70,7 +70,7 @@ def test_large_command_waits_for_memory_and_outlives_a_hang_up() -> None:
     "end",
     [
         lambda client: client.connection.reply(b"+OK\r\n"),
-        lambda client: client.connection.send_large_replies([b"+OK\r\n"], None),
+        lambda client: client.connection.send_replies([b"+OK\r\n"], None),
         lambda client: client.connection.unblock(),
         lambda client: client.connection.close(),
         lambda client: client.sock.shutdown(socket.SHUT_WR),

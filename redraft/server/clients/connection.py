@@ -23,7 +23,7 @@ import select
 import socket
 from contextlib import suppress
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from redraft.base.address import Audience
 from redraft.base.limits import (
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from redraft.server.clients.connection_set import ConnectionSet
-    from redraft.server.clients.pipeline import Resumable
     from redraft.server.diagnostics.command_stats import Calls
     from redraft.server.ports.client_ports import Port
 
@@ -66,6 +65,17 @@ class State(Enum):
 OPEN, FAST_PATH, CLOSING, CLOSED = State  # the hot paths save a lookup
 
 _NEXT: Final = {OPEN: (FAST_PATH, CLOSING, CLOSED), FAST_PATH: (OPEN,), CLOSING: (CLOSED,), CLOSED: ()}
+
+
+class Resumable(Protocol):
+    """Commands that go on when the client has read the replies so far."""
+
+    @property
+    def held_bytes(self) -> int:
+        """The estimated memory that they need until then."""
+
+    def resume(self) -> None:
+        """Go on."""
 
 
 class Connection:
@@ -288,24 +298,16 @@ class Connection:
                     self.reader.read_ahead()
                 elif self._unfinished is not None:
                     unfinished, self._unfinished = self._unfinished, None
-                    unfinished.resume(clients.node.submit)
+                    unfinished.resume()
                 return
             if self.rest_of_scan is not None:
-                self.rest_of_scan.resume(clients.node.submit)
+                self.rest_of_scan.resume()
             elif (taken := self.reader.take()) is not None:
                 self._execute(self, *taken)
             else:
                 return
         if not self.blocked_on:
             clients.schedule(self)
-
-    def _go_on(self) -> None:
-        """All replies are with the kernel."""
-        reader = self.reader
-        if reader.readable or reader.unscanned or reader.ahead or self.rest_of_scan:
-            self.clients.schedule(self)
-        else:
-            self.join_fast_path()
 
     # ---- replies ----
 
@@ -325,59 +327,38 @@ class Connection:
         self.close_after_reply()
         self.reply(error(text))
 
-    def send_replies(self, replies: list[bytes]) -> None:
-        """The pipeline is complete: send its replies, which are small or a single one, and go on."""
-        if self._wait is not None:
-            self._end_wait(self._wait)
-        self.blocked_on = None
-        if self.state is CLOSED:
-            return
-        replies = self._answered(replies, is_complete=True)
-        if not replies:
-            self._go_on()
-            return
-        data = replies[0] if len(replies) == 1 else b"".join(replies)
-        self.clients.counters.bytes_out += len(data)
-        self._has_large_replies = len(data) > FAST_PATH_REPLY_BYTES_MAX
-        output = self.output
-        try:
-            output.write(data)
-        except OSError as failure:
-            self.on_broken(failure)
-            return
-        if not output.waiting:
-            self._go_on()
-        elif data is self.memory.shared_reply and output.count == 1:
-            self._wait_for_reader(self.memory.share(self, data))
-        else:
-            self._wait_for_reader(min(output.waiting, len(data)))
-
-    def send_large_replies(self, replies: list[bytes], rest: Resumable | None) -> None:
-        """Send the next replies of a pipeline; it is complete if there is no `rest`."""
+    def send_replies(self, replies: list[bytes], rest: Resumable | None = None) -> None:
+        """Send the next replies of a pipeline.  Any `rest` is resumed when the client has read them."""
         if self._wait is not None:
             self._end_wait(self._wait)
         self.blocked_on = None if rest is None else BlockedOn.GROUPS
         if self.state is CLOSED:
             return
-        self._unfinished, self._has_large_replies = rest, True
+        self._unfinished = rest
         replies = self._answered(replies, is_complete=rest is None)
-        output, before = self.output, self.output.waiting
+        output, before, size = self.output, self.output.waiting, 0
         try:
-            for data in join_small(replies):
-                self.clients.counters.bytes_out += len(data)
+            for data in join_small(replies) if len(replies) > 1 else replies:
+                size += len(data)
                 output.write(data)
         except OSError as failure:
             self.memory.buffered_bytes += output.waiting - before
             self.on_broken(failure)
             return
-        if output.waiting:
-            self._wait_for_reader(output.waiting - before)
+        self.clients.counters.bytes_out += size
+        self._has_large_replies = size > FAST_PATH_REPLY_BYTES_MAX
+        if output.waiting and replies:
+            is_shared = replies[0] is self.memory.shared_reply and len(replies) == output.count == 1
+            self._wait_for_reader(
+                self.memory.share(self, replies[0]) if is_shared else output.waiting - before
+            )
             return
-        self.memory.buffered_bytes -= before
-        if rest is not None:
+        self.memory.buffered_bytes += output.waiting - before  # A long reply also sends what was buffered.
+        reader = self.reader
+        if rest or reader.readable or reader.unscanned or reader.ahead or self.rest_of_scan:
             self.clients.schedule(self)
         else:
-            self._go_on()
+            self.join_fast_path()
 
     def _wait_for_reader(self, added: int) -> None:
         """Replies are buffered, `added` bytes by the last pipeline: take no commands until they are read."""

@@ -175,7 +175,7 @@ class _Relay:
         complaints.setblocking(False)
         connection.clients.reactor.register(output.fileno(), self._pass_on, select.EPOLLIN | select.EPOLLET)
 
-    def resume(self, _submit: object, /) -> None:
+    def resume(self) -> None:
         self._connection.block(BlockedOn.SYNC)
         self._is_wanted = True
         self._pass_on()
@@ -191,7 +191,7 @@ class _Relay:
         if data:
             self._is_wanted, self._has_begun = False, True
             connection.active_ms = connection.clients.now_ms
-            connection.send_large_replies([data], self)
+            connection.send_replies([data], self)
             return
         if not self._has_begun:
             connection.reply_and_close("ERR The export's process has died")

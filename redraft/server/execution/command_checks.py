@@ -1,6 +1,6 @@
 """The checks before a command of a restricted connection, and before a login.
 
-The dispatcher calls `check` before it queues, routes or executes a command, so it does not matter which
+The planner calls `check` before it queues, routes or executes a command, so it does not matter which
 groups have the keys.  Queued commands are checked again at EXEC.
 """
 
@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NoReturn
-
-from msgspec import Struct
+from typing import Final
 
 from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, error
@@ -21,16 +19,17 @@ from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.waiting import BlockedOn, Postponed, Wait
 from redraft.server.cluster import sentinel
-from redraft.server.node_commands.connection import login_name, select
+from redraft.server.node_commands.connection import login_name
 from redraft.server.protocol.resp_encoder import encode
-from redraft.server.sessions import authentication, multi
+from redraft.server.sessions import authentication
+from redraft.server.sessions.multi import EXEC, CommandQueue
 from redraft.server.sessions.session import Session
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.scripting.programs import NO_WRITES
 
 LOGINS: Final = ids_of(lambda command: command.logs_in)
 """Commands that are checked on any connection."""
-_EXEC: Final = COMMAND_IDS[b"exec"]
+_SELECT: Final = COMMAND_IDS[b"select"]
 
 _RULES_CHANGED: Final = (
     b"NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. "
@@ -76,11 +75,11 @@ def check(connection: Session, request: bytes, number: int) -> bytes | Postponed
                 and _is_paused(connection, words)
             ):
                 return Postponed(partial(connection.block, BlockedOn.PAUSE, Wait()))
-            if number == _EXEC and connection.transaction is not None:
+            if number == EXEC and connection.transaction is not None:
                 _check_queue(connection, user, connection.transaction)
     except CommandError as failure:
-        if number == _EXEC:
-            multi.forget(connection)
+        if number == EXEC:
+            connection.end_transaction()
             return error(exec_aborted(failure.reply[1:]))
         if connection.transaction is not None:
             connection.transaction.failed = True
@@ -175,24 +174,12 @@ def _record(connection: Session, user: User, denial: Denial) -> None:
         authentication.record(connection, denial.reason.name.lower(), denial.subject, user.name)
 
 
-class _Refusal(Struct, frozen=True):
-    """The handler of a queued command that is not allowed."""
-
-    text: bytes
-
-    def __call__(self, _connection: Session, _args: list[bytes]) -> NoReturn:
-        raise CommandError(self.text)
-
-
-def _check_queue(connection: Session, user: User, transaction: multi.Transaction) -> None:
-    """Replace the queued commands that the user may not execute now; as in Redis, the others are executed."""
-    commands = transaction.commands
-    for at, (_, handler, request, _) in enumerate(commands):
-        if not isinstance(handler, _Refusal) and (denial := user.check(split_request(request))):
+def _check_queue(connection: Session, user: User, queue: CommandQueue) -> None:
+    """Deny the queued commands that the user may not execute now.  As in Redis, the others are executed."""
+    for command in queue.commands:
+        if not command.denial and (denial := user.check(split_request(command.sent))):
             _record(connection, user, denial)
-            transaction.failed |= handler is select  # later commands have the keys of its database already
+            queue.failed |= command.number == _SELECT  # Later commands have the keys of its database already.
             what = _NO_LONGER.get(denial.reason)
-            text = _RULES_CHANGED + what if what else denial.error(user.name)
-            commands[at] = commands[at]._replace(handler=_Refusal(text))
-    if all(command.handler is not None for command in commands):
-        transaction.groups.clear()
+            command.denial = error(_RULES_CHANGED + what if what else denial.error(user.name))
+            command.group = 0

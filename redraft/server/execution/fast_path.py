@@ -16,6 +16,7 @@ date: detach it before using them or sending anything.
 
 from __future__ import annotations
 
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, islice
@@ -34,18 +35,16 @@ from redraft.commands.table.version_gate import screen
 from redraft.node.requests.batch_delay import ReturningClients
 from redraft.replica.request import Request
 from redraft.server.clients.connection import FAST_PATH
-from redraft.server.clients.pipeline import GroupPart, continue_pipeline
+from redraft.server.clients.pipeline import Part, Pipeline
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.execution import command_checks, local_calls, queued_commands
 from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES, profile_of, watch_of
 from redraft.server.execution.local_calls import Afterwards
-from redraft.server.execution.redirects import split_requests
 from redraft.server.execution.script_calls import make_call
 from redraft.server.ports.client_sockets import EVENTS
-from redraft.server.protocol.folded_transactions import with_keys_named
+from redraft.server.protocol.folded_transactions import split_requests, with_keys_named
 from redraft.server.scripts.calls import Call, Job
-from redraft.server.sessions import multi
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.transactions.outcomes import Outcome
@@ -70,7 +69,7 @@ class FastPath:
             front.config.ordered_pipelines,
         )
         self._returning = ReturningClients()
-        self._continued: dict[tuple[int, int], GroupPart] = {}
+        self._continued: dict[tuple[int, int], Part] = {}
         """By connection number and group: who takes the replies that a bundle owes a detached connection."""
 
     def attach(self, connection: Session) -> None:
@@ -94,10 +93,22 @@ class FastPath:
         if queued:
             queued_commands.continue_transaction(connection, split_requests(queued))
         if inflight:
-            connection.block(BlockedOn.GROUPS)
-            for request in continue_pipeline(connection, inflight):
-                self._continued[connection.number, request.group] = request
+            self._continue_pipeline(connection, inflight)
         return bool(unread)
+
+    def _continue_pipeline(self, connection: Session, inflight: Sequence[tuple[int, bytes | None]]) -> None:
+        """Take over a pipeline in flight, given the group of each command and its reply if that has come."""
+        counts = Counter([group for group, reply in inflight if reply is None])
+        parts = {group: Part((group, b"", count, False), connection.proto) for group, count in counts.items()}
+        received = deque([reply for _, reply in inflight if reply is not None])
+        order = [parts[group].replies if reply is None else received for group, reply in inflight]
+        connection.block(BlockedOn.GROUPS)
+        if not parts:
+            connection.send_replies(list(received))
+        for part in Pipeline(
+            list(parts.values()), order, self._front.node.submit, connection.send_replies
+        ).expect():
+            self._continued[connection.number, part.group] = part
 
     # ---- the way in ----
 
@@ -119,7 +130,7 @@ class FastPath:
             )
             front.counters.bytes_in += taken_bytes
             for number in unwatched:
-                multi.forget_watched(front.connections[number])
+                front.connections[number].unwatch()
             if answered:
                 self.reply(Bundle(self, (ANSWERED, b"", 0, 2, False, answered, False, [])), [])
             if local:
@@ -237,18 +248,18 @@ class FastPath:
         calls.began_ms = bundle.began_ms
         self._front.stats.end(calls, replies, client_of)
 
-    def follow_share(self, bundle: Bundle, number: int, request: GroupPart, last: Afterwards | None) -> None:
+    def follow_share(self, bundle: Bundle, number: int, request: Part, last: Afterwards | None) -> None:
         """A bundle is split: count a connection's share with its first replies, and end it with `last`."""
         stats, connection = self._front.stats, self._front.connections.get(number)
         calls = stats.begin(request.data, uses_keys=bundle.calls is None, is_folded=bundle.has_transactions)
         calls.began_ms, is_counted = bundle.began_ms, False
 
-        def on_replies(part: GroupPart, replies: list[bytes]) -> list[bytes]:
+        def on_replies(part: Part, replies: list[bytes]) -> list[bytes]:
             nonlocal is_counted
             if not is_counted:
                 is_counted = True
                 stats.end(calls, replies, lambda _nth: connection)
-            if last is None or part.postponed:
+            if last is None or not part.is_complete:
                 return replies
             return [*replies[:-1], last.finish(replies[-1], part.group)]
 
@@ -277,7 +288,7 @@ class FastPath:
                 connection.leave_fast_path()
                 connection.send_replies([unsent])
 
-    def request_of(self, number: int, group: int) -> GroupPart:
+    def request_of(self, number: int, group: int) -> Part:
         """Detach a connection, and return the request that takes the place of its share of a bundle."""
         connection = self._front.connections.get(number)
         if connection is not None:

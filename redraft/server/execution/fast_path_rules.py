@@ -1,6 +1,6 @@
 """What the fast path may take: the tables for the multiplexer, made from the command table and a session.
 
-Whatever they leave out goes through the dispatcher, which has the last word on every command.
+Whatever they leave out goes through the planner, which has the last word on every command.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from redraft.server.sessions.session import Session
 
 _MULTI, _EXEC, _WATCH = (COMMANDS_BY_NAME[name] for name in (b"multi", b"exec", b"watch"))
 _NOT_WATCHING: Final = Watch()
-_FOR_THE_DISPATCHER: Final = Watch(words=1)
+_FOR_THE_PLANNER: Final = Watch(words=1)
 
 
 def _role(command: Command) -> Role:
@@ -59,6 +59,6 @@ def profile_of(connection: Session) -> Profile:
 def watch_of(watched: WatchedKeys) -> Watch:
     """Return what the next EXEC has to say of watched keys."""
     if watched.size > CLIENT_READ_BYTES or len(groups := watched.groups) > 1:
-        return _FOR_THE_DISPATCHER
+        return _FOR_THE_PLANNER
     data = b"".join([bulk(b"%d" % each.since) + bulk(key) for key, each in watched.keys.items()])
     return Watch(groups.pop(), 2 * len(watched.keys), data)

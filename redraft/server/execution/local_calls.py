@@ -15,10 +15,9 @@ from redraft.base.resp import CommandError, error
 from redraft.commands.reply import NULL_ARRAY, OK
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.execution import command_checks
-from redraft.server.execution.redirects import split_requests
 from redraft.server.node_commands import HANDLERS
+from redraft.server.protocol.folded_transactions import split_requests
 from redraft.server.protocol.resp_encoder import encode
-from redraft.server.sessions import multi
 from redraft.server.sessions.handler import Reply
 from redraft.server.sessions.session import Session
 
@@ -49,7 +48,7 @@ class Afterwards(NamedTuple):
         if not reply.startswith(b":"):
             return reply
         if not self.connection.closed:
-            multi.add_watched(self.connection, group, split_request(self.requests)[1:], int(reply[1:-2]))
+            self.connection.watch(group, split_request(self.requests)[1:], int(reply[1:-2]))
         return OK
 
     def _execute(self, reply: bytes) -> bytes:

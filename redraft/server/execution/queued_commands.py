@@ -1,25 +1,25 @@
-"""Commands between MULTI and EXEC: checked and queued one by one, then sent to one group as one command.
+"""Commands between MULTI and EXEC, which are checked and queued one by one, and then executed together.
 
-A command is checked as far as possible without its group, and answered QUEUED.  EXEC makes a single request
-of the queue (`redraft.commands.transaction`).  That is handled like any other command: forwarded, logged
-once, retried, and answered in its place in the pipeline.
+A command is checked as far as possible without its group.  If all keys are in one group, EXEC makes a single
+request of the queue (`redraft.commands.transaction`), which takes its place in a pipeline like any other.
 
-Local commands (PING, CLIENT, ...) are executed once the group has replied, and not at all if a watched key
-has changed.  Their replies are inserted between those of the group.
+Local commands (PING, CLIENT, ...) are executed once the groups have replied, and not at all if a watched key
+has changed.  They divide the other commands into *segments*, between whose replies theirs are inserted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
+from functools import partial
+from itertools import islice
+from typing import Final
 
-from redraft.accel.scan import LOOSE, NO_KEY, SEVERAL, scan_args
+from redraft.accel.scan import KIND_READ, KIND_WRITE, LOOSE, NO_KEY, SEVERAL, scan_args
 from redraft.accel.words import split_request
-from redraft.base.limits import TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.limits import TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX, TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request, error
-from redraft.commands import transaction as group_transaction
-from redraft.commands.command import Command, CommandKind
+from redraft.commands.command import CommandKind
 from redraft.commands.errors import (
     CROSSSLOT,
     NOT_IN_TRANSACTION,
@@ -33,425 +33,279 @@ from redraft.commands.errors import (
     several_groups,
     wrong_arity,
 )
-from redraft.commands.reply import NULL_ARRAY, array
+from redraft.commands.reply import NULL_ARRAY, array_head
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of, reads_usage
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, OBJECT, ids_of, reads_usage
 from redraft.commands.table.unsupported import missing_command
+from redraft.commands.transaction import encode_exec
 from redraft.replica.state.execute import find_command
 from redraft.replica.state.request_slots import slots_of_requests
 from redraft.server.access.logins import NO_LOGIN
-from redraft.server.clients.pipeline import MixedPipeline
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.execution import long_commands
-from redraft.server.execution import script_calls as scripts
+from redraft.server.execution import long_commands, script_calls
 from redraft.server.node_commands import HANDLERS, is_memory_stats
 from redraft.server.node_commands.config import sets_password
-from redraft.server.node_commands.connection import hello, login_name, parse_hello, select
+from redraft.server.node_commands.connection import login_name, parse_hello
 from redraft.server.node_commands.scripting import QueuedScripts, waiting_handler
-from redraft.server.ports.client_ports import Port, RouteQuery
 from redraft.server.protocol.selected_database import stored_words
-from redraft.server.sessions import multi
-from redraft.server.sessions.handler import Handler, run, run_at_once
-from redraft.server.sessions.multi import QueuedCommand, Transaction, WatchedKeys
+from redraft.server.sessions.handler import run, run_at_once
+from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Executed, Outcome, WatchedKeyChanged, lacks_room
+from redraft.transactions.transaction import WatchedKey
 
-EXEC = COMMAND_IDS[b"exec"]
-NOT_QUEUED = ids_of(lambda command: command.never_queued)
-"""Commands that are executed at once inside a transaction too."""
-_SCRIPT, _FUNCTION = HANDLERS[b"script"], HANDLERS[b"function"]
+Way = int | bytes | Callable[[], None]
+"""The group that gets a command in a pipeline, or its reply, or a function that executes it alone."""
 
-QUEUED = b"+QUEUED\r\n"
-EMPTY_ARRAY = b"*0\r\n"
+QUEUED: Final = b"+QUEUED\r\n"
 
-
-class ScannedCommand(NamedTuple):
-    """A command as the scanner has found it; `slot` and `group` are as in `RouteQuery`."""
-
-    request: bytes
-    number: int
-    """Its index in the command table, negative when there is no such command."""
-    slot: int
-    argc: int
-    group: int
-    sent: bytes
-    """As in `QueuedCommand`."""
+_NOT_QUEUED: Final = ids_of(lambda command: command.never_queued)
+_DENIED_ON_OOM: Final = ids_of(lambda command: command.denied_on_oom)
+_WRITES: Final = ids_of(lambda command: command.kind is CommandKind.WRITE)
+_ON_ALL_GROUPS: Final = ids_of(lambda command: command.all_groups)
+_HELLO, _SCRIPT, _FUNCTION = (COMMAND_IDS[name] for name in (b"hello", b"script", b"function"))
 
 
-def applies_to(connection: Session, number: int, argc: int) -> bool:
-    """Return whether a command is to be queued, or is an EXEC that this module handles."""
+def applies_to(connection: Session, command: ScannedCommand) -> bool:
+    """Return whether a command is to be queued, or is an EXEC that ends the transaction and the watch."""
     if connection.transaction is None:
-        return number == EXEC and argc != 1
-    return number not in NOT_QUEUED or not COMMANDS[number].accepts(argc)
+        return command.number == EXEC and command.argc != 1
+    return command.number not in _NOT_QUEUED or not COMMANDS[command.number].accepts(command.argc)
 
 
-def runs_alone(connection: Session, number: int, argc: int) -> bool:
-    """Return whether a command is an EXEC with local commands in its queue, or for several groups."""
-    transaction = connection.transaction
-    if number != EXEC or argc != 1 or transaction is None or transaction.failed:
-        return False
-    groups = _groups_of(connection, transaction)
-    if connection.watched is not None:
-        groups |= connection.watched.groups
-    return (
-        len(groups) > 1
-        or SEVERAL in groups
-        or transaction.reads_usage
-        or any(command.handler is not None for command in transaction.commands)
-    )
-
-
-def add(pipeline: MixedPipeline, connection: Session, command: ScannedCommand) -> None:
-    """Queue a command that `applies_to` has accepted, or add the EXEC to the pipeline."""
-    if command.number != EXEC:
-        pipeline.add_reply(_queue(connection, command))
-        return
-    if command.argc != 1:
-        multi.forget(connection)
-        pipeline.add_reply(error(exec_aborted(wrong_arity(b"exec"))))
-        return
-    execution = _take_transaction(connection)
-    if isinstance(execution, bytes):
-        pipeline.add_reply(execution)
-    elif execution.group:
-        pipeline.add_command(execution.group, execution.request, execution.write)
-    else:
-        pipeline.add_reply(EMPTY_ARRAY)
-
-
-def execute_alone(connection: Session) -> None:
-    """Execute a transaction that has local commands, or that is for several groups."""
-    execution = _take_transaction(connection)
-    if isinstance(execution, bytes):
-        connection.reply(execution)
-    elif execution.group == SEVERAL:
-        _execute_in_several_groups(connection, execution)
-    elif execution.group:
-        connection.fan_out(
-            [(execution.group, execution.request)],
-            write=execution.write,
-            then=lambda replies: _reply_with_segments(connection, execution, replies[0]),
-        )
-    else:
-        _reply_with_segments(connection, execution, b"")
+def way_of(connection: Session, command: ScannedCommand) -> Way:
+    """Queue a command that `applies_to` has accepted and return its reply, or return the way of an EXEC."""
+    queue = connection.transaction
+    if queue is None or (command.number == EXEC and command.argc != 1):
+        return error(exec_aborted(wrong_arity(b"exec")))
+    if command.number == EXEC:
+        return _way_of_exec(connection, queue, command)
+    where = _refusal(connection, command) or _group_of(connection, command)
+    if isinstance(where, bytes):
+        command.is_refused = queue.failed = True
+        return where
+    command.group = where
+    if COMMANDS[command.number].name == b"select":
+        with suppress(CommandError):
+            queue.database = connection.databases.select(split_request(command.request)[1])
+    return enqueue(connection, queue, command)
 
 
 # ---- queueing ----
 
 
-def _queue(connection: Session, command: ScannedCommand) -> bytes:
-    """Queue a command; return QUEUED, or the error that makes the transaction fail."""
-    transaction = connection.transaction
-    assert transaction is not None
-    request, number, slot = command.request, command.number, command.slot
-    where = _destination(connection, command)
-    if (
-        isinstance(where, int)
-        and COMMANDS[number].denied_on_oom
-        and connection.front.node.is_group_over_memory(where)
-    ):
-        where = error(OVER_MEMORY)
-    if isinstance(where, bytes):
-        transaction.failed = True
-        return where
-    if transaction.failed:
-        return QUEUED  # and not kept, as it will not be executed
-    if not transaction.has_room(len(request)):
-        transaction.failed = True
-        return error(TRANSACTION_TOO_LARGE)
-    if _exceeds_budget(connection, transaction, len(request)):
-        transaction.failed = True
-        return error(too_much_memory(connection.front.node.request_memory))
-    if not isinstance(where, int):
-        multi.enqueue(connection, QueuedCommand(request, where, command.sent, transaction.database))
-        if where is select:
-            with suppress(CommandError):
-                transaction.database = connection.databases.select(split_request(request)[1])
-        return QUEUED
-    if slot == NO_KEY and where != SEVERAL:
-        transaction.keyless_group = where
+def enqueue(connection: Session, queue: CommandQueue, command: ScannedCommand) -> bytes:
+    """Queue a valid command if there is room.  Return QUEUED, or the error that fails the transaction."""
+    node, size = connection.front.node, queue.size + len(command.request)
+    command.is_queued = True
+    text: bytes | str
+    if command.number in _DENIED_ON_OOM and command.group and node.is_group_over_memory(command.group):
+        text = OVER_MEMORY
+    elif queue.failed:
+        return QUEUED  # It is not kept, because it will not be executed.
+    elif len(queue.commands) >= TRANSACTION_COMMANDS_MAX or size > TRANSACTION_BYTES_MAX:
+        text = TRANSACTION_TOO_LARGE
+    elif size * long_commands.COPIES > node.request_memory:
+        text = too_much_memory(node.request_memory)
     else:
-        transaction.groups.add(where)
-        transaction.slots.add(slot)
-    transaction.is_on_whole_keyspace |= COMMANDS[number].all_groups
-    transaction.has_scripts |= number in scripts.CALLS
-    transaction.reads_usage |= reads_usage(number, request) and connection.front.node.semantics >= RELEASE_0_2
-    transaction.write |= COMMANDS[number].kind is CommandKind.WRITE
-    multi.enqueue(connection, QueuedCommand(request, None, command.sent, transaction.database))
-    return QUEUED
-
-
-def _exceeds_budget(connection: Session, transaction: Transaction, added_bytes: int) -> bool:
-    """Whether the copies of a transaction's own bytes would need too much memory."""
-    return (transaction.size + added_bytes) * long_commands.COPIES > connection.front.node.request_memory
-
-
-def queue_plain(
-    connection: Session, requests: list[bytes], groups: list[int], slots: list[int], *, write: bool
-) -> bool:
-    """Queue commands of database 0 whose groups a scan has found; False: `add` has to look at each."""
-    transaction = connection.transaction
-    assert transaction is not None
-    size = sum(map(len, requests))
-    if transaction.failed or not transaction.has_room(size, len(requests)):
-        return False
-    if _exceeds_budget(connection, transaction, size):
-        return False
-    if any(map(connection.front.node.is_group_over_memory, set(groups))):
-        return False
-    transaction.groups.update(groups)
-    transaction.slots.update(slots)
-    transaction.write |= write
-    for request in requests:
-        multi.enqueue(connection, QueuedCommand(request, None, request, 0))
-    return True
+        connection.memory.buffered_bytes += queue.add(command)
+        return QUEUED
+    queue.failed = True
+    return error(text)
 
 
 def continue_transaction(connection: Session, requests: list[bytes]) -> None:
     """Take over a MULTI and the commands after it, which the fast path has checked and answered."""
     stats, database = connection.front.stats, connection.database
     stats.end(stats.begin(requests[0]), [], lambda _nth: connection)
-    connection.transaction = transaction = Transaction((), database)  # EXEC finds the groups
+    connection.transaction = queue = CommandQueue((), database)  # Without a map, EXEC finds the groups.
     for sent in requests[1:]:
-        number, slot, _argc = scan_args(sent)[0]
-        command = COMMANDS[number & (LOOSE - 1)]
-        if command.kind is CommandKind.LOCAL:
-            multi.enqueue(connection, QueuedCommand(sent, HANDLERS[command.name], sent, database))
-            continue
-        request = sent
-        if database:
-            request = encode_request(
-                stored_words(command, split_request(sent), database, connection.databases)
+        number, slot, argc = scan_args(sent)[0]
+        number &= LOOSE - 1
+        row = COMMANDS[number]
+        group = 0 if row.kind is CommandKind.LOCAL else NO_KEY
+        command = ScannedCommand(sent, sent, number, row.kind, slot, argc, group, database)
+        if group and database:
+            command.request = encode_request(
+                stored_words(row, split_request(sent), database, connection.databases)
             )
-        transaction.slots.add(slot)
-        transaction.write |= command.kind is CommandKind.WRITE
-        multi.enqueue(connection, QueuedCommand(request, None, sent, database))
+        connection.memory.buffered_bytes += queue.add(command)
 
 
-def _destination(connection: Session, scanned: ScannedCommand) -> int | Handler | bytes:
-    """Return a command's group, its handler if it is a local command, or an error reply."""
-    if scanned.number < 0:
-        return error(missing_command(split_request(scanned.request)))
-    command = COMMANDS[scanned.number]
-    if not command.accepts(scanned.argc):
-        return error(wrong_arity(command.name))
-    if command.subcommands:
+def _refusal(connection: Session, command: ScannedCommand) -> bytes | None:
+    """Return the error of a command that is malformed, or not allowed in a transaction."""
+    if command.number < 0:
+        return error(missing_command(split_request(command.request)))
+    row = COMMANDS[command.number]
+    if not row.accepts(command.argc):
+        return error(wrong_arity(row.name))
+    is_forbidden = row.no_multi
+    if row.subcommands:
+        words = split_request(command.request)
         try:
-            subcommand = find_command(scanned.number, split_request(scanned.request))
+            row = find_command(command.number, words)
         except CommandError as failure:
             return failure.reply
-        if subcommand.no_multi:
-            return error(NOT_IN_TRANSACTION)
-        if subcommand.name == b"config|set" and sets_password(split_request(scanned.request)):
-            return error(NOT_IN_TRANSACTION)
-    if command.name == b"hello" and _login_may_fail(connection, split_request(scanned.request)):
-        return error(NOT_IN_TRANSACTION)  # groups must know the protocol before the password is checked
-    if command.no_multi:
-        return error(NOT_IN_TRANSACTION)
-    if scanned.number in scripts.CALLS:  # nobody knows all its keys yet
-        return scripts.redirect(connection, scanned.request) or SEVERAL
-    if command.kind is CommandKind.LOCAL or is_memory_stats(scanned.number, scanned.request):
-        return HANDLERS[command.name]
-    port, write = connection.port, command.kind is CommandKind.WRITE
-    if command.all_groups:
-        if connection.writes_several_groups and len(port.leaders.all_groups) > 1:
+        is_forbidden |= row.no_multi or (row.name == b"config|set" and sets_password(words))
+    elif command.number == _HELLO and (name := login_name(split_request(command.request))) is not None:
+        # The groups must know the protocol before the password is checked, so the login must not fail.
+        is_forbidden |= not (name == DEFAULT_USER and connection.front.node.users.acl.is_open)
+    return error(NOT_IN_TRANSACTION) if is_forbidden else None
+
+
+def _group_of(connection: Session, command: ScannedCommand) -> int | bytes:
+    """Return a valid command's group, SEVERAL, 0 for a local command, or an error reply."""
+    row, port = COMMANDS[command.number], connection.port
+    if command.number in script_calls.CALLS:  # Nobody knows all its keys yet.
+        return script_calls.redirect(connection, command.request) or SEVERAL
+    if row.kind is CommandKind.LOCAL or is_memory_stats(command.number, command.request):
+        return 0
+    write = row.kind is CommandKind.WRITE
+    if not row.all_groups:
+        may_split = connection.writes_several_groups if write else port.splits_commands
+        if command.group == SEVERAL and may_split:
             return SEVERAL
-        return _only_group(port, command, write=write)
-    if scanned.group == SEVERAL and port.splits_commands and (not write or connection.writes_several_groups):
+        return connection.route(command.slot, command.group, write=write)
+    if connection.writes_several_groups and len(port.leaders.all_groups) > 1:
         return SEVERAL
-    return port.route(
-        RouteQuery(scanned.slot, scanned.group, write, connection.readonly, connection.audience)
-    )
-
-
-def _only_group(port: Port, command: Command, *, write: bool) -> int | bytes:
-    """Return the group of a command on the whole keyspace, which must be the only one in a transaction."""
-    scope = tuple(port.scope())
     if write and port.role != "master":
         return error(READ_ONLY)
-    if len(scope) != 1 or len(port.leaders.all_groups) != 1:
-        return error(several_groups(command.name))
-    return scope[0]
+    if len(port.scope()) != 1 or len(port.leaders.all_groups) != 1:
+        return error(several_groups(row.name))
+    return port.leaders.all_groups[0]
 
 
 # ---- EXEC ----
 
 
-class _Execution(NamedTuple):
-    """A transaction that is to be executed.
-
-    `group` is 0 when it has local commands only, or none, and SEVERAL when its keys are in several groups.
-    """
-
-    group: int
-    request: bytes
-    write: bool
-    commands: list[QueuedCommand]
-    watched: WatchedKeys | None
-    has_scripts: bool = False
-
-
-def _take_transaction(connection: Session) -> _Execution | bytes:
-    """End the connection's transaction; return how to execute it, or EXEC's reply if it can't be."""
-    transaction, watched = connection.transaction, connection.watched
-    assert transaction is not None
-    multi.forget(connection)
-    if transaction.failed:
+def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedCommand) -> Way:
+    """Return the way of an EXEC.  For one group, `command` becomes the request with the whole transaction."""
+    port, watch = connection.port, connection.watched
+    if queue.failed:
         return error(TRANSACTION_FAILED)
-    slot_map = connection.port.slot_map
-    groups = _groups_of(connection, transaction)
-    if watched is not None:
-        if watched.is_lost(slot_map):
-            return NULL_ARRAY[connection.proto]
-        groups |= watched.groups
+    if watch is not None and watch.is_lost(port.slot_map):
+        return NULL_ARRAY[connection.proto]
+    watched = list(watch.keys.values()) if watch is not None else []
+    remote = [each for each in queue.commands if each.group]
+    numbers = {each.number for each in remote}
+    slots = {each.slot for each in remote} - {NO_KEY}
+    groups = {each.group for each in remote if each.slot != NO_KEY or each.group == SEVERAL}
+    if queue.slot_map is not port.slot_map and SEVERAL not in groups:
+        groups = {port.slot_map[slot] for slot in slots_of_requests(_joined(remote))}
+    groups.update([each.group for each in watched])
     if 0 in groups:
         return error(SLOT_UNSERVED)
-    may_combine = connection.port.splits_commands or len(transaction.slots) == len(groups) == 1
-    if (transaction.has_scripts and SEVERAL in groups) or (transaction.reads_usage and may_combine):
-        return _Execution(SEVERAL, b"", True, transaction.commands, watched, has_scripts=True)
-    if len(groups) > 1 or SEVERAL in groups:
-        locks = transaction.write or watched is not None or transaction.is_on_whole_keyspace
-        if connection.writes_several_groups or (connection.port.splits_commands and not locks):
-            return _Execution(SEVERAL, b"", transaction.write, transaction.commands, watched)
-        return error(CROSSSLOT)
-    if connection.port.cluster_enabled and len(transaction.slots) > 1:
-        return error(CROSSSLOT)
-    group = groups.pop() if groups else transaction.keyless_group
-    request = _request(connection, transaction, watched) if group else b""
-    return _Execution(group, request, transaction.write, transaction.commands, watched)
-
-
-def _groups_of(connection: Session, transaction: Transaction) -> set[int]:
-    """Return the groups of the queued commands, by the current map of slots."""
-    slot_map = connection.port.slot_map
-    if slot_map is transaction.slot_map or SEVERAL in transaction.groups:
-        return set(transaction.groups)
-    return {slot_map[slot] for slot in _slots(transaction)}
-
-
-def _slots(transaction: Transaction) -> set[int]:
-    """Return the slots of all queued commands that are for a group."""
-    requests = [command.request for command in transaction.commands if command.handler is None]
-    return slots_of_requests(b"".join(requests))
-
-
-def _request(connection: Session, transaction: Transaction, watched: WatchedKeys | None) -> bytes:
-    """Return the EXEC for the group: a segment for each run of commands without a local one between."""
-    segments: list[group_transaction.Segment] = []
-    proto, run_of_requests = connection.proto, list[bytes]()
-    for request, handler, *_ in transaction.commands:
-        if handler is None:
-            run_of_requests.append(request)
-            continue
-        segments.append((len(run_of_requests), proto, b"".join(run_of_requests)))
-        run_of_requests = []
-        if handler is hello:
-            proto = _proto_after_hello(connection, proto, split_request(request))
-    segments.append((len(run_of_requests), proto, b"".join(run_of_requests)))
-    return encode_request(
-        group_transaction.encode_exec(
-            segments, [(key, each.since) for key, each in watched.keys.items()] if watched else ()
-        )
+    queue.runs_as_script = not numbers.isdisjoint(script_calls.CALLS) or (
+        OBJECT in numbers
+        and connection.front.node.semantics >= RELEASE_0_2
+        and (port.splits_commands or len(slots) == len(groups) == 1)
+        and any(reads_usage(each.number, each.request) for each in remote)
     )
+    write = not numbers.isdisjoint(_WRITES)
+    if queue.runs_as_script or len(groups) > 1 or SEVERAL in groups:
+        locks = write or watched or not numbers.isdisjoint(_ON_ALL_GROUPS)
+        if queue.runs_as_script or (connection.writes_several_groups if locks else port.splits_commands):
+            return partial(_execute_in_several_groups, connection, queue, watched)
+        return error(CROSSSLOT)
+    if port.cluster_enabled and len(slots) > 1:
+        return error(CROSSSLOT)
+    if not (groups or remote):
+        return partial(_reply, connection, queue, [b""] * (len(queue.commands) + 1))
+    group = groups.pop() if groups else remote[-1].group
+    segments = [(len(commands), proto, _joined(commands)) for proto, commands in _segments(connection, queue)]
+    command.request = encode_request(encode_exec(segments, [(each.key, each.since) for each in watched]))
+    command.kind = KIND_WRITE if write else KIND_READ
+    if len(segments) == 1:
+        return group
 
-
-def _execute_in_several_groups(connection: Session, execution: _Execution) -> None:
-    """Execute a transaction whose keys are in several groups."""
-    group_commands: list[ClientCommand] = []
-    proto, commands = connection.proto, execution.commands
-    queued_scripts = QueuedScripts()
-    for request, handler, *_ in commands:
-        if handler is None:
-            group_commands.append(ClientCommand(queued_scripts.resolved(request), proto))
-        elif handler is _SCRIPT:
-            queued_scripts.note(split_request(request))
-        elif handler is hello:
-            proto = _proto_after_hello(connection, proto, split_request(request))
-
-    def then(outcome: Outcome) -> None:
-        if isinstance(outcome, WatchedKeyChanged):
-            connection.reply(NULL_ARRAY[connection.proto])
-            return
-        if not isinstance(outcome, Executed):
-            reply = outcome.reply
-            connection.reply(error(exec_aborted(reply[1:])) if lacks_room(reply) else reply)
-            return
-        of_groups = iter(outcome.replies)
-        _reply_with_local(
-            connection,
-            commands,
-            lambda local: array([next(of_groups if each.handler is None else local) for each in commands]),
-        )
-
-    connection.block(BlockedOn.GROUPS)
-    watched = execution.watched.keys.values() if execution.watched is not None else ()
-    if execution.has_scripts:
-        databases = [command.database for command in commands if command.handler is None]
-        scripts.execute_transaction(connection, group_commands, databases, list(watched), then)
-    else:
-        connection.front.coordinator.execute(group_commands, then, list(watched))
-
-
-def _reply_with_local(
-    connection: Session, commands: list[QueuedCommand], join: Callable[[Iterator[bytes]], bytes]
-) -> None:
-    """Execute the local commands, and send what `join` makes of their replies."""
-    if {_SCRIPT, _FUNCTION}.isdisjoint([command.handler for command in commands]):
-        connection.reply(join(_run_local(connection, commands)))
-        return
-    connection.block(BlockedOn.GROUPS)
-    connection.front.node.scheduler.spawn(lambda: connection.reply(join(_run_local(connection, commands))))
-
-
-def _run_local(connection: Session, commands: list[QueuedCommand]) -> Iterator[bytes]:
-    """Execute the local commands, each when its reply is taken; beyond the limit they get an error."""
-    size = 0
-    for request, handler, *_ in commands:
-        if handler is None:
-            continue
-        if size > min(TRANSACTION_REPLIES_BYTES_MAX, connection.front.node.request_memory // 3):
-            yield error(TRANSACTION_REPLIES_TOO_LARGE)
-            continue
-        if connection.user is None:  # deleted while the groups executed their commands
-            yield error(NO_LOGIN)
-            continue
-        args = split_request(request)
-        if (waiting := waiting_handler(args)) is not None:
-            reply = run(connection, waiting, args) or b""
+    def answered(replies: list[bytes]) -> None:
+        if replies[0] in NULL_ARRAY or not replies[0].startswith(b"*"):  # It was not executed.
+            connection.reply(replies[0])
         else:
-            reply = run_at_once(connection, handler, args)
-        size += len(reply)
-        yield reply
+            _reply(connection, queue, split_request(replies[0]))  # Bulk strings read like a request.
+
+    return partial(connection.fan_out, [(group, command.request)], write=write, then=answered)
 
 
-def _login_may_fail(connection: Session, args: list[bytes]) -> bool:
-    """Whether a HELLO logs in, unless as the default user of an open cluster."""
-    name = login_name(args)
-    return name is not None and not (name == DEFAULT_USER and connection.front.node.users.acl.is_open)
+def _joined(commands: list[ScannedCommand]) -> bytes:
+    return b"".join([command.request for command in commands])
 
 
-def _proto_after_hello(connection: Session, proto: int, args: list[bytes]) -> int:
-    """Return the protocol after a HELLO; one with an error changes nothing."""
-    try:
-        return parse_hello(args, proto, connection.name)[0]
-    except CommandError:
-        return proto
+def _segments(connection: Session, queue: CommandQueue) -> list[tuple[int, list[ScannedCommand]]]:
+    """Return the protocol and the commands of each segment.  Some may be empty."""
+    proto = connection.proto
+    segments: list[tuple[int, list[ScannedCommand]]] = [(proto, [])]
+    for command in queue.commands:
+        if command.group:
+            segments[-1][1].append(command)
+            continue
+        if command.number == _HELLO and not command.denial:
+            with suppress(CommandError):
+                proto = parse_hello(split_request(command.request), proto, connection.name)[0]
+        segments.append((proto, []))
+    return segments
 
 
-def _reply_with_segments(connection: Session, execution: _Execution, reply: bytes) -> None:
-    """Execute the local commands, and insert their replies between those of the group."""
-    if execution.group and (reply in NULL_ARRAY or not reply.startswith(b"*")):
-        connection.reply(reply)  # a watched key has changed, or the group has not executed it
-        return
-    segments = iter(split_request(reply) if execution.group else ())  # bulk strings read like a request
+def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched: list[WatchedKey]) -> None:
+    if queue.runs_as_script:
+        scripts = QueuedScripts()
+        for command in queue.commands:
+            if command.group:
+                command.request = scripts.resolved(command.request)
+            elif command.number == _SCRIPT and not command.denial:
+                scripts.note(split_request(command.request))
+    segments = _segments(connection, queue)
+    commands = [ClientCommand(each.request, proto) for proto, segment in segments for each in segment]
 
-    def join(local_replies: Iterator[bytes]) -> bytes:
-        pieces = [b"*%d\r\n" % len(execution.commands), next(segments, b"")]
-        for local_reply in local_replies:
-            pieces += (local_reply, next(segments, b""))
-        return b"".join(pieces)
+    def ended(outcome: Outcome) -> None:
+        if isinstance(outcome, Executed):
+            replies = iter(outcome.replies)
+            _reply(connection, queue, [b"".join(islice(replies, len(segment))) for _, segment in segments])
+        elif isinstance(outcome, WatchedKeyChanged):
+            connection.reply(NULL_ARRAY[connection.proto])
+        else:
+            connection.reply(
+                error(exec_aborted(outcome.reply[1:])) if lacks_room(outcome.reply) else outcome.reply
+            )
 
-    _reply_with_local(connection, execution.commands, join)
+    connection.block(BlockedOn.GROUPS)
+    if queue.runs_as_script:
+        databases = [command.database for command in queue.commands if command.group]
+        script_calls.execute_transaction(connection, commands, databases, watched, ended)
+    else:
+        connection.front.coordinator.execute(commands, ended, watched)
+
+
+def _reply(connection: Session, queue: CommandQueue, segments: list[bytes]) -> None:
+    """Execute the local commands, and send their replies between those of the segments."""
+    local = [command for command in queue.commands if not command.group]
+
+    def reply() -> None:
+        pieces, size = [array_head(len(queue.commands)), segments[0]], 0
+        for command, segment in zip(local, segments[1:], strict=True):
+            own = _run_local(connection, command, size)
+            size += len(own)
+            pieces += (own, segment)
+        connection.reply(b"".join(pieces))
+
+    if any(command.number in {_SCRIPT, _FUNCTION} for command in local):  # These may wait for a group.
+        connection.block(BlockedOn.GROUPS)
+        connection.front.node.scheduler.spawn(reply)
+    else:
+        reply()
+
+
+def _run_local(connection: Session, command: ScannedCommand, earlier_reply_bytes: int) -> bytes:
+    if earlier_reply_bytes > min(TRANSACTION_REPLIES_BYTES_MAX, connection.front.node.request_memory // 3):
+        return error(TRANSACTION_REPLIES_TOO_LARGE)
+    if connection.user is None:  # The user was deleted while the groups executed their commands.
+        return error(NO_LOGIN)
+    if command.denial:
+        return command.denial
+    words = split_request(command.request)
+    if (waiting := waiting_handler(words)) is not None:
+        return run(connection, waiting, words) or b""
+    return run_at_once(connection, HANDLERS[words[0].lower()], words)

@@ -13,9 +13,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.node.transport.node_messages import Published
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.node_commands import HANDLERS, pubsub
-from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.scripts.calls import Call, Job, Transaction
 from redraft.server.sessions import authentication
@@ -123,21 +121,8 @@ def _redirect(connection: Session, call: Call) -> bytes:
     port = connection.port
     if not (port.cluster_enabled and call.keys):
         return b""
-    where = port.route(
-        RouteQuery(
-            *port.scanner.locate(call.keys), not call.is_read_only, connection.readonly, connection.audience
-        )
-    )
+    where = connection.route(*port.scanner.locate(call.keys), write=not call.is_read_only)
     return where if isinstance(where, bytes) else b""
-
-
-def execute_call(connection: Session, request: bytes) -> None:
-    """Run a script that came alone, and reply: it needs no dispatcher."""
-    front, call = connection.front, make_call(connection, request)
-    connection.calls = Calls(front.node.now_ms(), {call.name: 1}, request, request)
-    if front.monitors:
-        front.monitors.show(request, connection.database, connection.address, connection)
-    front.scripts.submit([call], lambda _jobs, outcomes: connection.reply(outcomes[0].reply))
 
 
 def execute_calls(connection: Session, requests: Sequence[bytes]) -> None:

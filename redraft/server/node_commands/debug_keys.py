@@ -22,7 +22,7 @@ from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.node.runtime.scheduler import Event
-from redraft.server.clients.pipeline import FanOut
+from redraft.server.clients.pipeline import fan_out, single_commands
 from redraft.server.protocol.resp_encoder import Status, Value
 from redraft.server.sessions.session import Session
 
@@ -130,7 +130,7 @@ class KeyInspector:
             raise CommandError(SLOT_UNSERVED)
         reader, values = hiredis.Reader(), []
         replies: Event[list[bytes]] = Event()
-        FanOut(requests, 2, False, replies.set).submit(self._node.submit)
+        fan_out(single_commands(requests, 2, write=False), self._node.submit, replies.set)
         for reply in replies.result():
             if reply.startswith(b"-"):
                 raise CommandError.of(reply)

@@ -7,11 +7,11 @@ from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
 from redraft.commands.reply import OK as OK_REPLY
-from redraft.server.clients.pipeline import FanOut
-from redraft.server.ports.client_ports import RouteQuery
+from redraft.server.clients.pipeline import fan_out, single_commands
+from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import Handler, Reply
-from redraft.server.sessions.multi import WATCHED_KEY_COST, Transaction, add_watched, forget, forget_watched
+from redraft.server.sessions.multi import WATCHED_KEY_COST, CommandQueue
 from redraft.server.sessions.session import Session
 
 
@@ -19,7 +19,7 @@ def multi(connection: Session, _args: list[bytes]) -> Value:
     """MULTI: queue the following commands."""
     if connection.transaction is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    connection.transaction = Transaction(connection.port.slot_map, connection.database)
+    connection.transaction = CommandQueue(connection.port.slot_map, connection.database)
     return OK
 
 
@@ -27,7 +27,7 @@ def discard(connection: Session, _args: list[bytes]) -> Value:
     """DISCARD: drop the queue and the watch."""
     if connection.transaction is None:
         raise CommandError("ERR DISCARD without MULTI")
-    forget(connection)
+    connection.end_transaction()
     return OK
 
 
@@ -39,7 +39,7 @@ def exec_without_multi(connection: Session, _args: list[bytes]) -> Value:
 
 def unwatch(connection: Session, _args: list[bytes]) -> Value:
     """UNWATCH: drop the watch."""
-    forget_watched(connection)
+    connection.unwatch()
     return OK
 
 
@@ -60,13 +60,14 @@ def watch(connection: Session, args: list[bytes]) -> Reply:
             connection.reply(failed[0])
             return
         if not connection.closed:
-            for group, own, reply in zip(requests.groups, groups.values(), replies, strict=True):
-                add_watched(connection, group, own, int(reply[1:-2]))
+            for part, own, reply in zip(parts, groups.values(), replies, strict=True):
+                connection.watch(part.group, own, int(reply[1:-2]))  # A redirect may have changed the group.
         connection.reply(OK_REPLY)
 
     commands = [(group, encode_request([args[0], *own])) for group, own in groups.items()]
-    requests = FanOut(commands, connection.proto, write=False, then=then)
-    connection.submit(requests)
+    parts = single_commands(commands, connection.proto, write=False, author=connection.author)
+    connection.block(BlockedOn.GROUPS)
+    fan_out(parts, connection.front.node.submit, then)
     return Reply.LATER
 
 
@@ -84,9 +85,7 @@ def _groups_of(connection: Session, keys: list[bytes]) -> dict[int, list[bytes]]
     slots = {key_slot(key) for key in keys}
     slot = slots.pop() if len(slots) == 1 else SEVERAL
     group = next(iter(groups)) if len(groups) == 1 else SEVERAL
-    where = port.route(
-        RouteQuery(slot, group, write=False, readonly=connection.readonly, audience=connection.audience)
-    )
+    where = connection.route(slot, group, write=False)
     if isinstance(where, bytes):
         raise CommandError.of(where)
     watched = connection.watched

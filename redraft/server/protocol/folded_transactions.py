@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from redraft.accel.scan import scan_args
+from redraft.accel.scan import scan_buffer_args
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.commands.table.all_commands import COMMAND_IDS
@@ -18,13 +18,19 @@ _EXEC: Final = COMMAND_IDS[b"exec"]
 
 
 def _requests(data: bytes) -> Iterator[tuple[int, bytes]]:
-    commands, spans = scan_args(data)
+    commands, spans = scan_buffer_args(data)
+    view = memoryview(data)
     begin = at = 0
     for number, argc in zip(commands[::3], commands[2::3], strict=True):
         at += 2 * argc
         end = spans[at - 1] + 2
-        yield number, data[begin:end]
+        yield number, bytes(view[begin:end])
         begin = end
+
+
+def split_requests(data: bytes) -> list[bytes]:
+    """Return each request by itself, encoded as before.  `data` may be a `bytearray`."""
+    return [request for _number, request in _requests(data)]
 
 
 def _queued(words: list[bytes]) -> bytes:

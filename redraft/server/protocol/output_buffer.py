@@ -7,7 +7,8 @@ send and no queue.  The limits are the caller's.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from itertools import groupby
 
 from redraft.base.limits import CLIENT_SEND_BYTES, CLIENT_SEND_REPLIES, LARGE_REPLY_BYTES
 from redraft.base.long_reply import LongReply
@@ -92,16 +93,13 @@ class OutputBuffer:
                 queue.popleft()
 
 
-def join_small(replies: Iterable[bytes]) -> Iterator[bytes]:
+def join_small(replies: list[bytes]) -> Iterator[bytes]:
     """Yield the bytes of replies: small ones that follow each other together, large ones as they are."""
-    small: list[bytes] = []
-    for reply in replies:
-        if len(reply) <= LARGE_REPLY_BYTES:
-            small.append(reply)
-            continue
-        if small:
-            yield b"".join(small)
-            small = []
-        yield reply
-    if small:
-        yield b"".join(small)
+    if max(map(len, replies)) <= LARGE_REPLY_BYTES:
+        yield b"".join(replies)
+        return
+    for is_large, some in groupby(replies, lambda reply: len(reply) > LARGE_REPLY_BYTES):
+        if is_large:
+            yield from some
+        else:
+            yield b"".join(some)

@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING, Final, Protocol
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.server.clients.connection import Connection
-from redraft.server.clients.pipeline import FanOut
+from redraft.server.clients.pipeline import fan_out, single_commands
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.sessions import authentication, multi, subscriptions, tracking
 from redraft.topology.users import DEFAULT_USER
+from redraft.transactions.transaction import WatchedKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -66,7 +68,7 @@ class Session(Connection):
         self.last_command = -1  # index in the command table
         self.last_subcommand = b""  # as it was sent, if that command has subcommands
         self.has_waited = False  # for woken clients, with the commands that come next
-        self.transaction: multi.Transaction | None = None  # from MULTI to EXEC
+        self.transaction: multi.CommandQueue | None = None  # from MULTI to EXEC
         self.watched: multi.WatchedKeys | None = None
         self.subscriptions: subscriptions.Subscriptions | None = None
         self.subscriber_mode = False  # RESP2 with subscriptions: few commands are allowed
@@ -93,7 +95,7 @@ class Session(Connection):
         authentication.reset(self)
 
     def _forget(self) -> None:
-        multi.forget(self)
+        self.end_transaction()
         subscriptions.forget(self)
         tracking.forget(self)
         self.front.monitors.pop(self, None)
@@ -104,7 +106,7 @@ class Session(Connection):
         self.scanner = self.port.readonly_scanner if on else self.port.scanner
 
     @property
-    def needs_dispatcher(self) -> bool:
+    def needs_planner(self) -> bool:
         """Whether even plain commands have to be taken one by one."""
         return bool(
             self.transaction
@@ -112,6 +114,7 @@ class Session(Connection):
             or self.is_restricted
             or self.tracking
             or self.no_touch
+            or self.database
             or self._withheld
         )
 
@@ -137,12 +140,40 @@ class Session(Connection):
         self, requests: Sequence[tuple[int, bytes]], *, write: bool, then: Callable[[list[bytes]], None]
     ) -> None:
         """Send requests to groups, for the one command that is executed; `then` must reply or fan out."""
-        self.submit(FanOut(requests, self.proto, write, then))
-
-    def submit(self, requests: FanOut) -> None:
-        """Do what `fan_out` does, for one that is made already."""
         self.block(BlockedOn.GROUPS)
-        requests.submit(self.front.node.submit, self.author)
+        fan_out(
+            single_commands(requests, self.proto, write=write, author=self.author),
+            self.front.node.submit,
+            then,
+        )
+
+    def route(self, slot: int, group: int, *, write: bool) -> int | bytes:
+        """Return the group that gets a command with this result of a scan, or the port's error reply."""
+        return self.port.route(RouteQuery(slot, group, write, self.readonly, self.audience))
+
+    # ---- WATCH and MULTI, whose bytes count as client memory ----
+
+    def watch(self, group: int, keys: Sequence[bytes], index: int) -> None:
+        """Watch keys since an index of their group's log.  A key that is watched already keeps its index."""
+        watched = self.watched = self.watched or multi.WatchedKeys()
+        for key in keys:
+            if key not in watched.keys:
+                watched.keys[key] = WatchedKey(key, group, index)
+                watched.size += len(key) + multi.WATCHED_KEY_COST
+                self.memory.buffered_bytes += len(key) + multi.WATCHED_KEY_COST
+
+    def unwatch(self) -> None:
+        """End the watch."""
+        if self.watched is not None:
+            self.memory.buffered_bytes -= self.watched.size
+            self.watched = None
+
+    def end_transaction(self) -> None:
+        """Drop the queued commands and end the watch."""
+        if self.transaction is not None:
+            self.memory.buffered_bytes -= self.transaction.memory
+            self.transaction = None
+        self.unwatch()
 
     # ---- for the connection ----
 

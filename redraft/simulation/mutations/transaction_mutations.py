@@ -18,7 +18,7 @@ from redraft.replica.state import execute as executor
 from redraft.replica.state import group_reads, group_transactions, shared_locks, slot_guard
 from redraft.replica.state.group_transactions import NO, YES
 from redraft.replica.wait_queue import Waiter, WaitQueue
-from redraft.server.execution.dispatch import CommandDispatcher
+from redraft.server.execution.planner import Planner
 from redraft.server.node_commands import backup
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
@@ -373,13 +373,13 @@ def unlocking_wakes_nobody() -> Iterator[None]:
 
 @mutation("a command over several groups is alone in its connection's turn")
 def pipeline_overtakes_transaction() -> Iterator[None]:
-    execute_together = CommandDispatcher._execute_together
+    run_transaction = Planner._run_transaction
 
-    def execute_and_go_on(dispatcher: CommandDispatcher, connection: Any, *command: Any) -> None:
-        execute_together(dispatcher, connection, *command)
-        connection.blocked_on = None
+    def run_and_go_on(planner: Planner) -> None:
+        run_transaction(planner)
+        planner._connection.blocked_on = None
 
-    with replaced(CommandDispatcher, _execute_together=execute_and_go_on):
+    with replaced(Planner, _run_transaction=run_and_go_on):
         yield
 
 

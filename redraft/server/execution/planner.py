@@ -1,0 +1,513 @@
+"""Plans the commands that the fast path has not taken.
+
+If a scan finds a group for every command, and the session has no need to look at each, the bytes become a
+pipeline as they are.  Otherwise a `Planner` takes the commands in order and finds each one's `Way`.
+
+A command that changes what later ones mean, or that sends requests of its own, is executed alone: after the
+replies to all earlier commands, and before any later one starts.  The commands in between form a pipeline.
+With `ordered_pipelines` a pipeline also ends where the group changes.
+
+The keys of a pipeline count as used when it begins, and its writes take its reads into the log.  So OBJECT
+IDLETIME and OBJECT FREQ begin a new pipeline, which ends before the next command that uses a key.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from functools import partial
+from operator import attrgetter
+from typing import Final, cast
+
+from redraft.accel.scan import COMMAND_FIELDS, KIND_SLOW, KIND_WRITE, NO_KEY, SEVERAL, Scanner
+from redraft.accel.usage import count_commands, uses_of
+from redraft.accel.words import split_request
+from redraft.base.databases import MARK
+from redraft.base.limits import LONG_REQUEST_BYTES, MIB, REPLIES_BYTES_MAX
+from redraft.base.resp import CommandError, encode_request, error
+from redraft.commands.blocking.wait_conditions import parse_blocking
+from redraft.commands.command import Merge
+from redraft.commands.errors import SLOT_UNSERVED, wrong_arity
+from redraft.commands.table import version_gate
+from redraft.commands.table.all_commands import (
+    BLOCKING_COMMANDS,
+    COMMANDS,
+    CONTAINERS,
+    MOVABLE_KEY_COMMANDS,
+    OBJECT,
+    ids_of,
+    reads_usage,
+    scan_table,
+)
+from redraft.commands.table.unsupported import missing_command
+from redraft.replica.state.request_slots import reads_other_slots
+from redraft.server.clients.connection import OPEN
+from redraft.server.clients.pipeline import Part, Pipeline
+from redraft.server.clients.waiting import BlockedOn, Postponed
+from redraft.server.diagnostics.command_stats import KEY_RANGES
+from redraft.server.execution import command_checks, long_commands, queued_commands, script_calls
+from redraft.server.execution.queued_commands import Way
+from redraft.server.node_commands import HANDLERS, is_memory_stats
+from redraft.server.ports.client_ports import RouteQuery
+from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
+from redraft.server.sessions import subscriptions
+from redraft.server.sessions.handler import Handler, run
+from redraft.server.sessions.multi import COMMAND_COST, EXEC, ScannedCommand, with_executed
+from redraft.server.sessions.session import Session
+from redraft.transactions.division import ClientCommand
+from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
+
+HTTP_WORDS: Final = frozenset((b"post", b"host:"))
+"""A web page could send commands in an HTTP request.  One of its lines would begin with one of these."""
+TOGETHER_MAX: Final = 64
+"""The most scripts, or commands with keys in several groups, that are executed together."""
+TOGETHER_BYTES_MAX: Final = MIB
+
+_SLOW_IN_SCAN: Final = BLOCKING_COMMANDS | ids_of(lambda command: command.databases) | {OBJECT}
+"""These commands are for groups, but the scanner calls them slow so that they come here."""
+_PLAIN: Final = frozenset(
+    number
+    for number, (_name, kind, *_) in enumerate(scan_table())
+    if kind != KIND_SLOW and not (COMMANDS[number].subcommands or COMMANDS[number].no_multi)
+)
+"""These commands need no decision once a scan has found their group."""
+_USING_NO_KEY: Final = ids_of(lambda command: command.no_touch) | {OBJECT}
+_HIDING_KEYS: Final = MOVABLE_KEY_COMMANDS - script_calls.CALLS
+"""The statistics can't find the keys that these commands use."""
+_SENT: Final = attrgetter("sent")
+_REQUEST: Final = attrgetter("request")
+
+
+def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
+    """Begin the commands in `data` from `offset` on.  The connection's reader gets what is left."""
+    if not isinstance(data, bytes):
+        if _execute_long_write(connection, data):
+            return
+        data = bytes(data)
+    node, scanner = connection.front.node, connection.scanner
+    has_waited, connection.has_waited = connection.has_waited, False
+    consumed, status, needed, count, group, writes, last, cursor, left = scanner.scan(data, offset)
+    if not count:
+        connection.reader.no_command(data, consumed, status, needed, cursor, left)
+        return
+    requests, reservations = data[offset:consumed], node.reservations
+    if (
+        reservations.holds
+        and not has_waited
+        and (
+            holds := reservations.holding(with_executed(requests, connection.transaction, connection.watched))
+        )
+    ):
+        connection.reader.put_back(data, offset)
+        connection.has_waited = True
+        connection.block(BlockedOn.WAKEUP)
+        reservations.after(holds, connection.unblock)
+        return
+    if consumed != len(data):
+        connection.reader.put_back(data, consumed)
+    connection.last_command, connection.active_ms = last, connection.clients.now_ms
+    if last in CONTAINERS:
+        connection.last_subcommand = b"".join(split_request(_scanned(scanner, data, offset)[-1].sent)[1:2])
+    has_newer_names = version_gate.screen(node.semantics)
+    is_suspect = has_newer_names is not None and has_newer_names(requests)
+    if (
+        group < 0
+        or is_suspect
+        or connection.needs_planner
+        or len(requests) >= LONG_REQUEST_BYTES
+        or (group == 0 and connection.clients.config.ordered_pipelines)
+        or (writes and scanner is not connection.port.scanner)
+    ):
+        if scanner is not connection.port.scanner:  # The one for READONLY is right for plain reads only.
+            connection.port.scanner.scan(data, offset)
+        is_unusual = is_suspect or len(requests) >= LONG_REQUEST_BYTES or MARK in requests
+        Planner(connection, _scanned(connection.port.scanner, data, offset), is_suspect, is_unusual).resume()
+    elif group:
+        part = Part((group, requests, count, writes == 1), connection.proto)
+        _submit_plain(connection, requests, [part], [part.replies] * count)
+    else:
+        by_group, positions = scanner.partition(data, offset)
+        parts = [Part(commands, connection.proto) for commands in by_group]
+        _submit_plain(connection, requests, parts, [parts[at].replies for at in positions])
+
+
+def _execute_long_write(connection: Session, data: bytearray) -> bool:
+    """Submit a long write for one group without copying its bytes.  Return False for any other command."""
+    node, scanner = connection.front.node, connection.scanner
+    if connection.readonly or connection.needs_planner or not scanner.scan_buffer(data)[3]:
+        return False
+    end, number, kind, _slot, argc, _group = scanner.commands()[:COMMAND_FIELDS]
+    rest = bytes(memoryview(data)[end:])  # Only the first command is long.
+    del data[end:]
+    group = scanner.scan_buffer(data)[4]
+    request, has_newer_names = cast("bytes", data), version_gate.screen(node.semantics)
+    if (
+        group <= 0
+        or kind != KIND_WRITE
+        or number in CONTAINERS
+        or (has_newer_names and has_newer_names(request))
+    ):
+        data += rest
+        return False
+    connection.last_command, connection.active_ms = number, connection.clients.now_ms
+    if rest:
+        connection.reader.put_back(rest, 0)
+    try:
+        long_commands.check(COMMANDS[number], request, argc, node.request_memory, is_uploaded=True)
+    except CommandError as refused:
+        connection.reply(refused.reply)
+    else:
+        part = Part((group, request, 1, True), connection.proto)
+        _submit_plain(connection, request, [part], [part.replies])
+    return True
+
+
+def _submit_plain(connection: Session, requests: bytes, parts: list[Part], order: list[deque[bytes]]) -> None:
+    front = connection.front
+    connection.calls = front.stats.begin(requests)
+    if type(requests) is not bytes:  # The node frees the buffer of a long write.
+        connection.calls.shorten()
+    if front.monitors:
+        front.monitors.show(requests, 0, connection.address, connection)
+    connection.block(BlockedOn.GROUPS)
+    Pipeline(parts, order, front.node.submit, connection.send_replies).resume()
+
+
+def _scanned(scanner: Scanner, data: bytes, begin: int) -> deque[ScannedCommand]:
+    """Return the commands of the last scan, which was of `data` from `begin` on."""
+    found = scanner.commands()
+    commands: deque[ScannedCommand] = deque()
+    for at in range(0, len(found), COMMAND_FIELDS):
+        end, number, kind, slot, argc, group = found[at : at + COMMAND_FIELDS]
+        request = data[begin:end]
+        commands.append(ScannedCommand(request, request, number, kind, slot, argc, group))
+        begin = end
+    return commands
+
+
+class Planner:
+    """Goes over the commands of one scan.  Each step begins a pipeline, or a command that is alone."""
+
+    __slots__ = (
+        "_answered", "_commands", "_connection", "_executed", "_is_suspect", "_is_unusual", "_slot_map",
+        "_transactions", "_uncounted", "_uses_keys",
+    )  # fmt: skip
+
+    def __init__(
+        self, connection: Session, commands: deque[ScannedCommand], is_suspect: bool, is_unusual: bool
+    ) -> None:
+        self._connection = connection
+        self._commands = commands
+        self._slot_map = connection.port.slot_map
+        self._is_suspect = is_suspect
+        """Whether some commands may be too new for the cluster."""
+        self._is_unusual = is_unusual
+        """Whether some may be too new or too long, or may have reserved names."""
+
+    @property
+    def held_bytes(self) -> int:
+        """The estimated memory of the remaining commands."""
+        return sum(len(command.sent) + COMMAND_COST for command in self._commands)
+
+    def resume(self) -> None:
+        """Take the next step."""
+        connection, port = self._connection, self._connection.port
+        if self._slot_map is not port.slot_map:  # In a pipeline a slot must have one group, or order is lost.
+            data = b"".join([command.sent for command in self._commands])
+            port.scanner.scan(data)
+            self._commands, self._slot_map = _scanned(port.scanner, data, 0), port.slot_map
+        connection.rest_of_scan = None
+        if not self._commands:  # A lower `proto_max_bulk_len` has ended the scan.
+            return
+        # The statistics get these as the fields of `Calls`.
+        self._answered: list[ScannedCommand] = []
+        self._executed: list[ScannedCommand] = []
+        self._transactions: list[tuple[int, list[bytes]]] = []
+        self._uncounted: set[int] = set()
+        self._uses_keys = not connection.no_touch
+        begin = self._plan_step()
+        if self._commands and connection.state is OPEN:
+            connection.rest_of_scan = self
+        if self._answered:
+            self._count()
+        begin()
+        if connection.rest_of_scan and not connection.blocked_on:
+            connection.clients.schedule(connection)
+
+    # ---- steps ----
+
+    def _plan_step(self) -> Callable[[], None]:
+        """Take the commands of the next step, and return what begins them."""
+        connection, commands, front = self._connection, self._commands, self._connection.front
+        if (
+            connection.subscriptions
+            and connection.withholds
+            and commands[0].number not in subscriptions.CONFIRMED
+        ):
+            # The reply would tell the client of subscriptions that other nodes don't serve yet.
+            return partial(front.peer_subscriptions.await_confirmations, connection)
+        is_ordered = connection.clients.config.ordered_pipelines
+        inspects = commands[0].number == OBJECT and self._reads_usage(commands[0])
+        if inspects:
+            front.node.key_usage.flush()  # Another node may answer.
+        checks_all = self._is_unusual or connection.is_restricted or connection.subscriber_mode
+        by_group: defaultdict[int, list[ScannedCommand]] = defaultdict(list)
+        groups: list[int] = []  # of each command; 0 stands for the node itself
+        replies: list[bytes] = []
+        reply_bytes = 0
+        while commands and reply_bytes <= REPLIES_BYTES_MAX:
+            command, queue = commands[0], connection.transaction
+            number = command.number
+            if number not in _USING_NO_KEY if inspects else number == OBJECT and self._reads_usage(command):
+                break
+            way: Way | Postponed
+            if checks_all or command.group <= 0 or number not in _PLAIN or (queue or connection).database:
+                way = self._way(command, follows_request=bool(by_group))
+            else:
+                way = command.group if queue is None else queued_commands.enqueue(connection, queue, command)
+            if isinstance(way, int):
+                if is_ordered and by_group and way not in by_group:
+                    break
+                by_group[way].append(command)
+                groups.append(way)
+            elif isinstance(way, bytes):
+                replies.append(way)
+                groups.append(0)
+                reply_bytes += len(way)
+            elif groups:  # It is the next step.
+                break
+            elif isinstance(way, Postponed):
+                return way.block
+            else:
+                self._take()
+                if commands and way in (self._run_scripts, self._run_transaction):
+                    self._take_similar(command)
+                return way
+            self._take()
+        if not by_group:
+            return partial(connection.send_replies, replies)
+        return partial(self._submit, by_group, groups, replies)
+
+    def _reads_usage(self, command: ScannedCommand) -> bool:
+        return self._connection.transaction is None and reads_usage(command.number, command.sent)
+
+    def _take_similar(self, first: ScannedCommand) -> None:
+        """Take the following commands that can be executed together with a script or a transaction."""
+        connection, size = self._connection, len(first.request)
+        while self._commands and len(self._answered) < TOGETHER_MAX and size < TOGETHER_BYTES_MAX:
+            command = self._commands[0]
+            if first.number in script_calls.CALLS:
+                is_similar = script_calls.is_call(command.number, command.argc)
+            else:
+                is_similar = command.kind == first.kind and _may_join(command) and _may_join(first)
+            if not is_similar or (
+                connection.is_restricted and not command_checks.permits(connection, command.sent)
+            ):
+                return
+            try:
+                self._prepare(command)
+            except CommandError:
+                return
+            size += len(command.request)
+            self._take()
+
+    def _submit(
+        self, by_group: dict[int, list[ScannedCommand]], groups: list[int], replies: list[bytes]
+    ) -> None:
+        connection = self._connection
+        parts, queues = [], {0: deque(replies)}
+        for group, commands in by_group.items():
+            data = b"".join([command.request for command in commands])
+            write = KIND_WRITE in [command.kind for command in commands]
+            parts.append(Part((group, data, len(commands), write), connection.proto, connection.author))
+            queues[group] = parts[-1].replies
+        connection.block(BlockedOn.GROUPS)
+        order = list(map(queues.__getitem__, groups))
+        Pipeline(parts, order, connection.front.node.submit, connection.send_replies).resume()
+
+    def _run_scripts(self) -> None:
+        script_calls.execute_calls(self._connection, [command.request for command in self._answered])
+
+    def _run_transaction(self) -> None:
+        connection = self._connection
+        connection.block(BlockedOn.GROUPS)
+        commands = [ClientCommand(command.request, connection.proto) for command in self._answered]
+        connection.front.coordinator.execute_pipeline(
+            commands, connection.send_replies, lambda: not connection.closed
+        )
+
+    # ---- the way of one command ----
+
+    def _way(self, command: ScannedCommand, *, follows_request: bool) -> Way | Postponed:
+        """Check a command and return its way.  Unless that is a reply, it may be asked for again."""
+        connection, number = self._connection, command.number
+        refusal = self._refusal(command)
+        if refusal is not None:
+            command.is_refused = not isinstance(refusal, Postponed)
+            return refusal
+        if (connection.transaction or number == EXEC) and queued_commands.applies_to(connection, command):
+            return queued_commands.way_of(connection, command)
+        if number < 0:
+            return error(missing_command(split_request(command.sent)))
+        row = COMMANDS[number]
+        if command.kind != KIND_SLOW and not (row.subcommands and is_memory_stats(number, command.sent)):
+            return self._route(command)
+        if not row.accepts(command.argc):
+            return error(wrong_arity(row.name))
+        if number in script_calls.CALLS:
+            return self._run_scripts
+        if row.runs_early or (row.pipelined and not follows_request):
+            return cast("bytes", run(connection, HANDLERS[row.name], split_request(command.request)))
+        return partial(_run_local, connection, HANDLERS[row.name], command.request)
+
+    def _refusal(self, command: ScannedCommand) -> Way | Postponed | None:
+        """Return what happens instead if a command may not be executed now."""
+        connection, sent, number = self._connection, command.sent, command.number
+        if number < 0 and split_request(sent)[0].lower() in HTTP_WORDS:
+            return partial(connection.clients.abort_http, connection)
+        is_checked = connection.is_restricted or number in command_checks.LOGINS
+        if is_checked and (instead := command_checks.check(connection, sent, number)):
+            return instead
+        if number < 0:
+            return None
+        if connection.subscriber_mode and (
+            reply := subscriptions.subscriber_mode_error(split_request(sent), number)
+        ):
+            return reply
+        try:
+            self._prepare(command)
+        except CommandError as refused:
+            if connection.transaction is not None:
+                connection.transaction.failed = True
+            return refused.reply
+        return None
+
+    def _prepare(self, command: ScannedCommand) -> None:
+        """Find out what the scan could not, and add the database to the keys; raises CommandError."""
+        connection, node = self._connection, self._connection.front.node
+        row, sent = COMMANDS[command.number], command.sent
+        if len(sent) >= LONG_REQUEST_BYTES:
+            long_commands.check(
+                row, sent, command.argc, node.request_memory, is_uploaded=not connection.transaction
+            )
+        command.database = database = (connection.transaction or connection).database
+        if command.kind == KIND_SLOW and not row.accepts(command.argc):
+            return
+        if self._is_suspect and (text := version_gate.refusal(row, split_request(sent), node.semantics)):
+            raise CommandError(text)
+        if command.number in _SLOW_IN_SCAN and not row.all_groups:
+            command.kind = row.kind
+        if command.kind != KIND_SLOW and command.number in MOVABLE_KEY_COMMANDS:
+            command.slot, command.group = _locate(connection, command)
+        if (
+            database or MARK in sent or row.name in NAMES_DATABASES
+        ) and command.number not in script_calls.CALLS:
+            command.request = encode_request(
+                stored_words(row, split_request(sent), database, connection.databases)
+            )
+
+    def _route(self, command: ScannedCommand) -> Way:
+        """Return the way of a command that groups execute."""
+        connection, write = self._connection, command.kind == KIND_WRITE
+        may_block = command.number in BLOCKING_COMMANDS and command.slot != NO_KEY
+        if may_block and (parsed := parse_blocking(split_request(command.request))):
+            query = RouteQuery(command.slot, command.group, write, connection.readonly, connection.audience)
+            return partial(connection.front.blocked_clients.begin, connection, *parsed, query)
+        if command.group > 0:
+            return command.group
+        if command.group == SEVERAL and connection.port.splits_commands:
+            if not write or connection.writes_several_groups:
+                return self._run_transaction
+            if COMMANDS[command.number].name in SPLIT_BY_KEY:
+                return partial(_run_split, connection, split_request(command.request))
+        return connection.route(command.slot, command.group, write=write)
+
+    # ---- statistics, monitors, tracking and eviction ----
+
+    def _take(self) -> None:
+        """Make the next command a part of this step.  Queued commands count as executed with their EXEC."""
+        connection, command = self._connection, self._commands.popleft()
+        self._answered.append(command)
+        if command.is_refused or command.is_queued:
+            self._uncounted.add(len(self._answered) - 1)
+            if command.is_refused and connection.tracking is not None:
+                connection.tracking.is_excepted = False
+        elif command.number == EXEC and queued_commands.applies_to(connection, command):
+            self._take_transaction(command)
+        else:
+            self._executed.append(command)
+            if connection.front.monitors or connection.tracking is not None:
+                self._show(command)
+            if command.number in _HIDING_KEYS and self._uses_keys:
+                connection.front.node.keys_used(uses_of(ClientCommand(command.request, 2).keys))
+
+    def _take_transaction(self, command: ScannedCommand) -> None:
+        connection, queue = self._connection, self._connection.transaction
+        executed = [command]
+        command.database = connection.database
+        if queue is not None and not queue.failed:
+            executed = [*queue.commands, command]
+            self._transactions.append((len(self._answered) - 1, [each.sent for each in queue.commands]))
+            self._uses_keys &= not queue.runs_as_script  # Its workspace counts the uses.
+        self._executed += executed
+        if connection.front.monitors or connection.tracking is not None:
+            for each in executed:
+                self._show(each)
+        connection.end_transaction()
+
+    def _show(self, command: ScannedCommand) -> None:
+        connection = self._connection
+        if connection.front.monitors:
+            connection.front.monitors.show(command.sent, command.database, connection.address, connection)
+        if connection.tracking is not None:
+            connection.tracking.on_command(split_request(command.sent))
+
+    def _count(self) -> None:
+        front = self._connection.front
+        sent = b"".join(map(_SENT, self._executed))
+        stored = b"".join(map(_REQUEST, self._executed))
+        calls = self._connection.calls = front.stats.begin(sent, uses_keys=self._uses_keys and stored == sent)
+        calls.transactions, calls.uncounted = self._transactions, self._uncounted
+        if self._transactions or self._uncounted:
+            calls.answered = b"".join(map(_SENT, self._answered))
+        if self._uses_keys and stored != sent:
+            front.node.keys_used(count_commands(stored, KEY_RANGES)[1])
+
+
+def _locate(connection: Session, command: ScannedCommand) -> tuple[int, int]:
+    """Return the slot and group of a command whose keys the scanner can't find."""
+    words, port = split_request(command.sent), connection.port
+    if reads_other_slots(words) and connection.writes_several_groups and len(port.leaders.all_groups) > 1:
+        return SEVERAL, SEVERAL
+    return port.scanner.locate([words[at] for at in COMMANDS[command.number].key_positions(words)])
+
+
+def _may_join(command: ScannedCommand) -> bool:
+    """Whether a command is for several groups, can be divided by key, and has a short reply."""
+    row = COMMANDS[command.number]
+    return (
+        command.group == SEVERAL
+        and row.divides_by_key
+        and row.merge is not Merge.BY_KEY
+        and not (command.argc - 1) % row.keys[2]
+    )
+
+
+def _run_local(connection: Session, handler: Handler, request: bytes) -> None:
+    reply = run(connection, handler, split_request(request))
+    if reply is not None:
+        connection.reply(reply)
+    elif not connection.blocked_on and connection.calls is not None:  # CLIENT REPLY has no reply.
+        calls, connection.calls = connection.calls, None
+        connection.front.stats.end(calls, [], lambda _nth: connection)
+
+
+def _run_split(connection: Session, words: list[bytes]) -> None:
+    """Execute DEL or the like in each group by itself, because nodes of release 0.1 know no transactions."""
+    name, requests = words[0].lower(), split_by_key(words, connection.port.slot_map)
+    if all(group for group, _ in requests):
+        connection.fan_out(
+            requests, write=True, then=lambda each: connection.reply(merge_replies(name, each))
+        )
+    else:
+        connection.reply(error(SLOT_UNSERVED))
