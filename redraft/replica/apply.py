@@ -47,6 +47,7 @@ from redraft.replica.state.splits import Action, apply_step
 from redraft.replica.witness import ENTRY, GROUP_BITS, Suspect
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.budget import UNLIMITED
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.storage.keyspace.observers import ChangeObserver
 from redraft.storage.keyspace.slot_ownership import SplitPoint
@@ -337,7 +338,7 @@ class Applier:
 
     def _apply_expire(self, payload: bytes) -> None:
         self._advance(header := decode_header(payload))
-        self.keyspace.expire_due(self.clock_ms, expired_keys_max(header))
+        expire_due(self.keyspace, self.clock_ms, expired_keys_max(header))
 
     def _has_to_wait(self, entry: Entry) -> bool:
         if entry.kind == EntryKind.SPLIT and (step := decode_split(entry.data)).action is Action.END:

@@ -25,6 +25,7 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.engine.value_record import collection_id, with_id
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Decoder
 from tests.commands.executors import check_counts
@@ -241,7 +242,7 @@ def check_consistent(replica: Replica) -> None:
     assert keys == keyspace.key_count
     assert {(chunk.slot, chunk.id) for chunk in chunks if chunk.id and chunk.keys} <= named
     removed = keyspace.expired_keys + keyspace.volatile_count
-    keyspace.expire_due(1 << 62, 1 << 30)
+    expire_due(keyspace, 1 << 62, 1 << 30)
     assert keyspace.expired_keys == removed
     assert keyspace.next_deadline_ms() is None
     check_counts(keyspace)

@@ -15,6 +15,7 @@ from redraft.replica.state import execute
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts, set_native_limits
@@ -193,7 +194,7 @@ def test_execute_read_of_an_expired_key_raises(ctx: Context) -> None:
             ask(ctx, line)
         assert met.value.deadline_ms == NOW_MS + 100
     assert ctx.keyspace.key_count == 1
-    assert ctx.keyspace.expire_due(NOW_MS + 100, 10) == 1
+    assert expire_due(ctx.keyspace, NOW_MS + 100, 10) == 1
     assert ask(ctx, "GET k") == b"$-1\r\n"
 
 

@@ -16,6 +16,7 @@ from redraft.replica.state.execute import execute_batch
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.cached_disk_engine import open_disk_engine
 from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
@@ -53,7 +54,7 @@ def test_listing_shows_the_keys_of_its_start(ctx: Context, seed: int) -> None:
             count += 1
             for key in rng.sample(KEYS, 20):
                 write(ctx, *rng.choice([(b"SET", key, b"w"), (b"DEL", key), (b"RENAME", key, key + b"1")]))
-            keyspace.expire_due(2000, 3)
+            expire_due(keyspace, 2000, 3)
     except StopIteration as end:
         reply = whole(end.value)
     assert count > 10

@@ -9,6 +9,7 @@ from redraft.storage.engine.expiry_queue import STALE_MAX
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.engine.value_record import string_body, with_deadline
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts
@@ -71,7 +72,7 @@ def test_keyspace_expires_keys_in_order(
         if record[0] == ord("T")
     )
     gone = [entry for entry in due if entry[0] <= cutoff][:limit]
-    assert space.expire_due(cutoff, limit) == len(gone)
+    assert expire_due(space, cutoff, limit) == len(gone)
     left = [entry for entry in due if entry not in gone]
     assert all(space.engine.get(slot, key) is None for _, slot, key in gone)
     assert all(space.engine.get(slot, key) is not None for _, slot, key in left)

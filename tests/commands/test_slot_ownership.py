@@ -19,6 +19,7 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.engine.value_record import string_body, with_deadline
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.storage.keyspace.slot_ownership import (
     IncomingMigration,
@@ -159,11 +160,11 @@ def test_unfreeze_serves_the_slots_again(source: Group) -> None:
     assert source.move("FREEZE", 7, 1).startswith(b":")
     assert source.keyspace.next_deadline_ms() is None, "frozen keys do not expire"
     source.now_ms += 6000
-    assert source.keyspace.expire_due(source.now_ms, 10) == 0
+    assert expire_due(source.keyspace, source.now_ms, 10) == 0
     assert source.move("UNFREEZE", 7) == OK
     assert source.move("UNFREEZE", 7) == OK
     assert source.keyspace.next_deadline_ms() == NOW_MS + 5000
-    assert source.keyspace.expire_due(source.now_ms, 10) == 1
+    assert expire_due(source.keyspace, source.now_ms, 10) == 1
     assert source.ask("EXISTS {a}1 {a}2") == b":1\r\n"
     assert unfit(source.move("BEGIN", 7, A, 2, 1))
 

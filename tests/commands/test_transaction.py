@@ -20,6 +20,7 @@ from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.keyspace import keyspace
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import CheckedKeyspace, check_counts, set_native_limits
@@ -239,7 +240,7 @@ def test_watch_detects_expired_keys(group: Group) -> None:
             with pytest.raises(ExpiredKeyError):
                 group.watch(b"a")
             group.ctx.keyspace.index += 1
-            assert group.ctx.keyspace.expire_due(group.now_ms, 10) == 1
+            assert expire_due(group.ctx.keyspace, group.now_ms, 10) == 1
             assert group.read(*words) == b"*-1\r\n"
         assert group.apply_words([words]) == [b"*-1\r\n"]
         assert group.ctx.keyspace.key_count == 0

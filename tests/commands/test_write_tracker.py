@@ -22,6 +22,7 @@ from redraft.storage.engine.layered_store import SCAN_NAMES_MAX, SORT_NAMES_MAX
 from redraft.storage.engine.ordered_map import UNORDERED_MAX
 from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.engine.value_record import STRING
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.recent_writes import Precision
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
@@ -265,7 +266,7 @@ def test_expired_keys_are_tracked(group: Group) -> None:
     group.now_ms += 10
     assert group.entry([[b"GET", b"{a}1"]]) == [b"$-1\r\n"]
     assert tracker.remaining == 1
-    assert group.keyspace.expire_due(group.now_ms, 10) == 1
+    assert expire_due(group.keyspace, group.now_ms, 10) == 1
     assert sorted(tracker.take(10, 1000)) == [("d", A, b"{a}1"), ("d", A, b"{a}2")]
 
 

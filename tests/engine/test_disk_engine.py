@@ -16,6 +16,7 @@ from redraft.storage.engine.disk_store import DiskStore
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.memtable import SLOT_BYTES
 from redraft.storage.engine.value_record import CollectionHeader, collection_body, string_body, with_deadline
+from redraft.storage.keyspace.expiry import expire_all, expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from tests.campaign import seeds
 
@@ -426,14 +427,14 @@ def test_expiry_queue_on_disk_agrees_with_the_one_in_memory(open_store: OpenStor
             elif what < 0.81:
                 keyspace.clear()
             elif what < 0.87:
-                keyspace.expire_all()
+                expire_all(keyspace)
             if undone:
                 keyspace.undo_command()
             else:
                 keyspace.commit_command()
                 keyspace.free_dropped()
             if what > 0.87:
-                done = keyspace.expire_due(now_ms - 5, 3)
+                done = expire_due(keyspace, now_ms - 5, 3)
             results.append((done, keyspace.next_deadline_ms(), keyspace.counts, keyspace.find(slot, key)))
             keyspace.commit_command()
             keyspace.free_dropped()

@@ -22,6 +22,7 @@ from redraft.storage.engine.disk_store import prefix_end
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.record_heads import HEADED_BYTES_MIN, HEADS, head_of
 from redraft.storage.engine.value_record import string_body, with_deadline
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
@@ -112,7 +113,7 @@ def test_heads_change_no_reply_and_no_count(seed: int) -> None:
         commands = [random_command(rng) for _ in range(rng.choice((1, 4)))]
         assert run(disk, now_ms, *commands) == run(memory, now_ms, *commands)
         if not rng.randrange(20):
-            assert disk.keyspace.expire_due(now_ms, 100) == memory.keyspace.expire_due(now_ms, 100)
+            assert expire_due(disk.keyspace, now_ms, 100) == expire_due(memory.keyspace, now_ms, 100)
         assert disk.keyspace.counts == memory.keyspace.counts
         engine, slot = disk.keyspace.engine, key_slot(rng.choice(KEYS))
         assert engine.scan(slot, 0, 3) == memory.keyspace.engine.scan(slot, 0, 3)

@@ -23,6 +23,7 @@ from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.engine.value_record import body_of, collection_id, string_body, with_deadline
+from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT, ExpiredKeyError, Keyspace
 
 # In a form, K is a key, M a member, V a value, N a number, S a score, B a bound of scores, I the ID of an
@@ -277,7 +278,7 @@ def compare_commands(rng: Random, batches: int) -> None:
         got, expected = execute(native, data, runs), execute(twin, data, runs)
         assert got == expected, (data, got, expected)
         if not rng.randrange(10):
-            assert native.keyspace.expire_due(now_ms, 2) == twin.keyspace.expire_due(now_ms, 2)
+            assert expire_due(native.keyspace, now_ms, 2) == expire_due(twin.keyspace, now_ms, 2)
             engine.lazy_free()
         got, expected = (observations(ctx.keyspace, with_lookups=type(got) is tuple) for ctx in both)
         assert got == expected, data

@@ -40,6 +40,7 @@ from redraft.commands.generic.database_commands import (
 from redraft.commands.generic.key_listing import list_keys
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
 from redraft.storage.engine.interface import POSITION_END, is_durable
+from redraft.storage.keyspace.expiry import expire_all, is_alive
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_slots
 
@@ -109,7 +110,7 @@ def _is_wanted(ctx: Context, slot: int, key: bytes, type_wanted: bytes | None) -
     assert record is not None
     if type_wanted is not None and data_type_of(record).name.lower() != type_wanted:
         return False
-    return ctx.keyspace.is_alive(slot, key, record, ctx.now_ms)
+    return is_alive(ctx.keyspace, slot, key, record, ctx.now_ms)
 
 
 def slots(ctx: Context, args: list[bytes]) -> bytes:
@@ -135,7 +136,7 @@ def slots(ctx: Context, args: list[bytes]) -> bytes:
 def keys(ctx: Context, args: list[bytes]) -> bytes:
     """KEYS pattern."""
     database, args = split_database(args)
-    ctx.keyspace.expire_all()
+    expire_all(ctx.keyspace)
     ctx.keyspace.budget.visit(ctx.keyspace.key_count)
     if ctx.allows_long_reads and (ctx.keyspace.engine.on_disk or ctx.keyspace.key_count > LONG_READ_MEMBERS):
         listed = [slot for slot, _ in slots_with_keys(ctx, database)]
@@ -157,7 +158,7 @@ def _stored_keys(ctx: Context, database: int, slot: int) -> Iterable[bytes]:
 def randomkey(ctx: Context, args: list[bytes]) -> bytes:
     """RANDOMKEY: where the choice is an upload, which is counted, the key that follows it, in a circle."""
     database, args = split_database(args)
-    ctx.keyspace.expire_all()
+    expire_all(ctx.keyspace)
     count = _count(ctx, database)
     if not count:
         return NIL[ctx.proto]

@@ -25,6 +25,7 @@ from redraft.commands.table.all_commands import COMMANDS
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.storage.engine.interface import Bounds, MemberMap
 from redraft.storage.engine.value_record import collection_id, payload
+from redraft.storage.keyspace.expiry import is_alive
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.keyspace import Keyspace
 
@@ -192,7 +193,7 @@ class WholeKeyspace(Query):
 
 def _is_alive(ctx: Context, key: bytes) -> bool:
     record = ctx.keyspace.engine.get(slot := key_slot(key), key)
-    return record is not None and ctx.keyspace.is_alive(slot, key, record, ctx.now_ms)
+    return record is not None and is_alive(ctx.keyspace, slot, key, record, ctx.now_ms)
 
 
 _ON_WHOLE_KEYSPACE: Final[dict[bytes, Callable[[Context, list[bytes]], bytes]]] = {

@@ -154,6 +154,11 @@ def deadline_of(record: bytes) -> int | None:
     return key_ms if (key_ms := times_of(record).key_ms) != NEVER else None
 
 
+def has_expired(record: bytes, now_ms: int) -> bool:
+    """Whether the deadline of a record's key has come."""
+    return (deadline_ms := deadline_of(record)) is not None and deadline_ms <= now_ms
+
+
 def due_of(record: bytes) -> int | None:
     """Return the time that the expiry queue has for a record, or None."""
     return int.from_bytes(record[1:BODY_AT], "big") if record[0] == EXPIRING else None

@@ -1,4 +1,4 @@
-"""The keys of one group on one node, as commands see them: with expiry, undo, counts and slot ownership.
+"""The keys of one group on one node, as commands see them: with undo, counts and slot ownership.
 
 Invariants:
 
@@ -15,13 +15,8 @@ Invariants:
   the first write.  `recent_writes` has the same by key.  Both are replicated state, for `has_changed`.
 - `index` is the entry being applied, or the last one applied.
 
-Keys expire by entries of the log (docs/internals/rules.md, "Time").  While an entry is applied (`writing`), a
-command that meets a key whose deadline is not after the entry's clock removes it.  A read cannot remove it:
-it raises `ExpiredKeyError` and is repeated after an entry has removed the key.  The keyspace reads no clock:
-`now_ms` is set by its caller.
-
-Fields of hashes expire by the same rule.  The entry hides all that have expired, but removes only some; later
-entries remove the rest.  That is no part of the command that has met them, and is not undone with it.
+No command sees an expired key or field (`redraft.storage.keyspace.expiry`).  The keyspace reads no clock: its
+caller sets `now_ms`, and `writing` while an entry is applied.
 """
 
 from __future__ import annotations
@@ -36,21 +31,18 @@ from redraft.base.databases import MARK
 from redraft.base.entry_settings import DEFAULT_SETTINGS
 from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
 from redraft.storage.engine.interface import Engine, MemberMap, is_durable
-from redraft.storage.engine.native_hash_engine import NativeHashEngine
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
     BODY_AT,
     EXPIRING,
     EXPIRING_HASHES,
     HASH,
-    MEMBER_BYTES,
     STRING,
     STRINGS,
     collection_id,
     collection_size,
-    deadline_of,
     due_of,
-    has_expiring_fields,
+    has_expired,
     memory_bytes,
     next_expiry_of,
     with_id,
@@ -77,7 +69,7 @@ DEADLINE_BYTES: Final = 80
 """Memory per deadline besides the bytes in the record: its entry in the expiry queue (measured)."""
 
 NAMED_KEYS_MAX: Final = 1000
-"""FLUSHALL of so many keys records a change of each; of more it counts as one of all keys in their slots."""
+"""Up to this many keys, FLUSHALL records a change of each.  Beyond it, it marks their whole slots."""
 
 NO_SINGLE_SLOT: Final = (-1, -2)
 """What the native scan reports instead of a slot: no keys, or keys in different slots."""
@@ -401,7 +393,7 @@ class Keyspace:
             return record
         if not self.writing:
             raise ExpiredKeyError(deadline_ms)
-        if self._has_expired(record):
+        if has_expired(record, self.now_ms):
             self.remove(slot, key)
             return None
         self.expire_fields(slot, key, record, EXPIRE_FIELDS_PER_COMMAND)
@@ -423,34 +415,12 @@ class Keyspace:
         record = self.engine.get(slot, key)
         return record is not None and next_expiry_of(record) <= now_ms
 
-    def is_alive(self, slot: int, key: bytes, record: bytes, now_ms: int) -> bool:
-        """Whether a stored key lasts beyond a time; for listings, which need no entry to leave one out."""
-        if next_expiry_of(record) > now_ms:
-            return True
-        if (deadline_ms := deadline_of(record)) is not None and deadline_ms <= now_ms:
-            return False
-        return Keyspace.open_expiring_hash(self, slot, key, HASH, record).has_fields_at(now_ms)
-
-    def _has_expired(self, record: bytes) -> bool:
-        return (deadline_ms := deadline_of(record)) is not None and deadline_ms <= self.now_ms
-
     def put(self, slot: int, key: bytes, record: bytes) -> None:
         """Store a record; if its deadline has passed, delete the key."""
-        if record[0] == EXPIRING:
-            if int.from_bytes(record[1:BODY_AT], "big") <= self.now_ms and self._has_expired(record):
-                self.remove(slot, key)
-            else:
-                self.journal.append((slot, key, self._swap(slot, key, record)))
-            return
-        old = self.engine.put(slot, key, record)  # as `_swap`, but for records without a deadline
-        self.journal.append((slot, key, old))
-        if old is None:
-            self.key_count += 1
-            self.count_bytes(slot, len(key) + memory_bytes(record))
-            if key.startswith(MARK):
-                self.databases.add(slot, key, 1, 0)
+        if record[0] == EXPIRING and has_expired(record, self.now_ms):
+            self.remove(slot, key)
         else:
-            self._replaced(slot, key, old, record)
+            self.journal.append((slot, key, self._swap(slot, key, record)))
 
     def note_members(self, slot: int, key: bytes, record: bytes) -> None:
         """Note that members of a collection have changed, and its record has not."""
@@ -461,32 +431,27 @@ class Keyspace:
 
         `old` is the record that it replaces, `grown` the difference in memory.
         """
-        self.engine.replace(slot, key, record)
+        self.engine.put(slot, key, record)
         self.journal.append((slot, key, old))
         self.count_bytes(slot, grown)
 
     def count_bytes(self, slot: int, change: int) -> None:
-        """The keys of a slot take so many bytes more."""
+        """Add to the size of a slot's keys."""
         self.data_bytes += change
         self.weights.sizes[slot] += change
 
     def put_all(self, slots: Iterable[int], keys: Iterable[bytes], records: Iterable[bytes]) -> None:
         """Store strings without deadlines; cheaper than many calls of `put`."""
         put, note = self.engine.put, self.journal.append
-        made = 0
         for slot, key, record in zip(slots, keys, records, strict=True):
             old = put(slot, key, record)
             note((slot, key, old))
             if old is None:
-                made += 1
-                self.count_bytes(slot, len(key) + len(record))
-                if key.startswith(MARK):
-                    self.databases.add(slot, key, 1, 0)
+                self._count_key(slot, key, record, 1)
             elif old[0] == STRING:
                 self.count_bytes(slot, len(record) - len(old))
             else:
                 self._replaced(slot, key, old, record)
-        self.key_count += made
 
     def remove(self, slot: int, key: bytes) -> bool:
         """Delete a key; return whether it was stored, expired or not."""
@@ -550,8 +515,7 @@ class Keyspace:
                 modified[target] = index
                 written.put(key, index)
                 if old and old[0] == EXPIRING and self.counts_expired:
-                    is_due = int.from_bytes(old[1:BODY_AT], "big") <= self.now_ms
-                    self.expired_keys += is_due and self._has_expired(old)
+                    self.expired_keys += has_expired(old, self.now_ms)
         self.journal.clear()
 
     def commit_unseen(self) -> None:
@@ -715,53 +679,11 @@ class Keyspace:
             self.weights.add(slot, len(expiring), 0)
             self.expiry_queue.load(expiring)
 
-    def expire_all(self) -> None:
-        """Remove all expired keys, before a command that looks at many keys."""
-        first = self.expiry_queue.first(self.now_ms)
-        while first is not None and first[0] <= self.now_ms:
-            if not self.writing:
-                raise ExpiredKeyError(first[0])
-            if self._expire_due_fields(first[1], first[2], EXPIRE_FIELDS_PER_COMMAND) is None:
-                self.remove(first[1], first[2])
-            first = self.expiry_queue.first(self.now_ms)
-
-    def expire_due(self, cutoff_ms: int, limit: int) -> int:
-        """Delete keys and fields whose deadline is not after `cutoff_ms`, the earliest first.
-
-        Returns the work done, at most about `limit`: one for each key, and for each hash and field.  Called
-        for an entry of its own, never while a command runs.
-        """
-        assert not self.journal
-        work = 0
-        self.now_ms = cutoff_ms
-        self.open_modified()
-        is_observed = self.tracker is not None or self.changes is not None or self.readers
-        if isinstance(self.engine, NativeHashEngine) and not is_observed:
-            work = self.engine.expire_due(self, cutoff_ms, limit, MEMBER_BYTES)
-            self.expired_keys += work
-        while work < limit:
-            first = self.expiry_queue.first(cutoff_ms)
-            if first is None or first[0] > cutoff_ms:
-                break
-            fields = self._expire_due_fields(first[1], first[2], limit - work)
-            if fields is None:
-                self.discard(first[1], first[2], b"expired")
-                self.expired_keys += 1
-            work += 1 + (fields or 0)
-        self.free_dropped()
-        return work
-
-    def _expire_due_fields(self, slot: int, key: bytes, limit: int) -> int | None:
-        """Do what `expire_fields` does for a key that is due; None: the key itself has expired."""
-        record = self.engine.get(slot, key) if self.databases.with_fields else None
-        if record is None or self._has_expired(record):
-            return None
-        return self.expire_fields(slot, key, record, limit)
-
     def expire_fields(self, slot: int, key: bytes, record: bytes, limit: int) -> int:
         """Hide the expired fields of a hash, which has some, and remove about `limit`; return how many.
 
-        The current command must not have written the key, and has to open the hash again.
+        The current command must not have written the key, and has to open the hash again.  The removal is no
+        part of that command, and is not undone with it.
         """
         of_command = self.journal, self.dropped
         self.journal, self.dropped = [], []
@@ -807,50 +729,47 @@ class Keyspace:
     def _swap(self, slot: int, key: bytes, record: bytes) -> bytes | None:
         old = self.engine.put(slot, key, record)
         if old is None:
-            self.key_count += 1
-            self.count_bytes(slot, len(key) + memory_bytes(record))
-            if key.startswith(MARK):
-                self.databases.add(slot, key, 1, 0)
+            self._count_key(slot, key, record, 1)
         else:
             self._replaced(slot, key, old, record)
         if record[0] == EXPIRING:
-            self.expiring_count += 1
-            self.weights.expiring[slot] += 1
-            if key.startswith(MARK):
-                self.databases.add(slot, key, 0, 1)
-            if record[BODY_AT] in EXPIRING_HASHES:
-                self.databases.add_hash(slot, key, record, 1)
-            self.expiry_queue.add(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
+            self._count_deadline(slot, key, record, 1)
         return old
 
     def _drop(self, slot: int, key: bytes) -> bytes | None:
         old = self.engine.delete(slot, key)
         if old is not None:
-            self.key_count -= 1
-            if key.startswith(MARK):
-                self.databases.add(slot, key, -1, 0)
-            self.count_bytes(slot, -len(key) - memory_bytes(old))
+            self._count_key(slot, key, old, -1)
             if old[0] == EXPIRING:
-                self._forget_deadline(slot, key, old)
+                self._count_deadline(slot, key, old, -1)
             number = collection_id(old)
             if number:
                 self.dropped.append((slot, number))
         return old
 
-    def _forget_deadline(self, slot: int, key: bytes, record: bytes) -> None:
-        self.expiring_count -= 1
-        self.weights.expiring[slot] -= 1
+    def _count_key(self, slot: int, key: bytes, record: bytes, sign: int) -> None:
+        """Add a key to the counts (1), or subtract it (-1)."""
+        self.key_count += sign
+        self.count_bytes(slot, sign * (len(key) + memory_bytes(record)))
         if key.startswith(MARK):
-            self.databases.add(slot, key, 0, -1)
+            self.databases.add(slot, key, sign, 0)
+
+    def _count_deadline(self, slot: int, key: bytes, record: bytes, sign: int) -> None:
+        """Add an expiring record to the counts and the expiry queue (1), or take it out (-1)."""
+        self.expiring_count += sign
+        self.weights.expiring[slot] += sign
+        if key.startswith(MARK):
+            self.databases.add(slot, key, 0, sign)
         if record[BODY_AT] in EXPIRING_HASHES:
-            self.databases.add_hash(slot, key, record, -1)
-        self.expiry_queue.discard(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
+            self.databases.add_hash(slot, key, record, sign)
+        update = self.expiry_queue.add if sign > 0 else self.expiry_queue.discard
+        update(int.from_bytes(record[1:BODY_AT], "big"), slot, key)
 
     def _replaced(self, slot: int, key: bytes, old: bytes, record: bytes) -> None:
         """Update the counts after a record has replaced another one."""
         self.count_bytes(slot, memory_bytes(record) - memory_bytes(old))
         if old[0] == EXPIRING:
-            self._forget_deadline(slot, key, old)
+            self._count_deadline(slot, key, old, -1)
         number = collection_id(old)
         if number and number != collection_id(record):
             self.dropped.append((slot, number))
@@ -863,13 +782,6 @@ class Keyspace:
         self.key_count = self.expiring_count = self.data_bytes = 0
         for slot in self.slots:
             for key, record in self.engine.items(slot):
-                self.key_count += 1
-                self.count_bytes(slot, len(key) + memory_bytes(record))
-                deadline_ms = due_of(record)
-                self.databases.add(slot, key, 1, deadline_ms is not None)
-                if has_expiring_fields(record):
-                    self.databases.add_hash(slot, key, record, 1)
-                if deadline_ms is not None:
-                    self.expiring_count += 1
-                    self.weights.add(slot, 1, 0)
-                    self.expiry_queue.add(deadline_ms, slot, key)
+                self._count_key(slot, key, record, 1)
+                if record[0] == EXPIRING:
+                    self._count_deadline(slot, key, record, 1)

@@ -1,0 +1,72 @@
+"""Finds and removes the keys and hash fields whose time has come.
+
+Only log entries remove them (docs/internals/rules.md, "Time"), in the order of the engine's expiry queue, so
+all replicas remove the same ones.  A read that meets one raises `ExpiredKeyError`, and is repeated after such
+an entry.  `Keyspace.find` applies this rule to the keys that a command names.
+
+An entry hides all expired fields of a hash, but removes only some.  Later entries remove the rest.
+"""
+
+from __future__ import annotations
+
+from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
+from redraft.storage.engine.native_hash_engine import NativeHashEngine
+from redraft.storage.engine.value_record import HASH, MEMBER_BYTES, has_expired, next_expiry_of
+from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
+
+
+def is_alive(keyspace: Keyspace, slot: int, key: bytes, record: bytes, now_ms: int) -> bool:
+    """Whether a stored key lasts beyond a time.  A listing needs no entry to leave out one that doesn't."""
+    if next_expiry_of(record) > now_ms:
+        return True
+    if has_expired(record, now_ms):
+        return False
+    return Keyspace.open_expiring_hash(keyspace, slot, key, HASH, record).has_fields_at(now_ms)
+
+
+def expire_all(keyspace: Keyspace) -> None:
+    """Remove all expired keys, as part of a command that looks at many keys."""
+    while (due := _first_due(keyspace)) is not None:
+        deadline_ms, slot, key = due
+        if not keyspace.writing:
+            raise ExpiredKeyError(deadline_ms)
+        if _expire_fields(keyspace, slot, key, EXPIRE_FIELDS_PER_COMMAND) is None:
+            keyspace.remove(slot, key)
+
+
+def expire_due(keyspace: Keyspace, cutoff_ms: int, limit: int) -> int:
+    """Delete keys and fields whose deadline is not after `cutoff_ms`, the earliest first.
+
+    Returns the work done, at most about `limit`: one for each key, and for each hash and field.  It is called
+    for an entry of its own, never while a command runs.
+    """
+    assert not keyspace.journal
+    work = 0
+    keyspace.now_ms = cutoff_ms
+    keyspace.open_modified()
+    is_observed = keyspace.tracker is not None or keyspace.changes is not None or keyspace.readers
+    if isinstance(keyspace.engine, NativeHashEngine) and not is_observed:
+        work = keyspace.engine.expire_due(keyspace, cutoff_ms, limit, MEMBER_BYTES)
+        keyspace.expired_keys += work
+    while work < limit and (due := _first_due(keyspace)) is not None:
+        _, slot, key = due
+        fields = _expire_fields(keyspace, slot, key, limit - work)
+        if fields is None:
+            keyspace.discard(slot, key, b"expired")
+            keyspace.expired_keys += 1
+        work += 1 + (fields or 0)
+    keyspace.free_dropped()
+    return work
+
+
+def _first_due(keyspace: Keyspace) -> tuple[int, int, bytes] | None:
+    first = keyspace.expiry_queue.first(keyspace.now_ms)
+    return first if first is not None and first[0] <= keyspace.now_ms else None
+
+
+def _expire_fields(keyspace: Keyspace, slot: int, key: bytes, limit: int) -> int | None:
+    """Remove fields of a key that is due and return their number, or None if the key itself has expired."""
+    record = keyspace.engine.get(slot, key) if keyspace.databases.with_fields else None
+    if record is None or has_expired(record, keyspace.now_ms):
+        return None
+    return keyspace.expire_fields(slot, key, record, limit)
