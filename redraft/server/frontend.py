@@ -47,9 +47,8 @@ from redraft.server.node_commands.config import take_changes
 from redraft.server.node_commands.info_memory import resident_bytes
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, set_options
-from redraft.server.sessions import authentication, tracking
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import Session
+from redraft.server.sessions import authentication, subscriptions, tracking
+from redraft.server.sessions.session import Services, Session
 from redraft.transactions.coordinator import Coordinator
 
 log = logging.getLogger("redraft.server")
@@ -80,11 +79,8 @@ class FrontEnd(Services):
             (EVERY_TICK, lambda: self.sentinel_port.tick(self.now_ms) if self.config.sentinel_port else None),
             (CLIENTS_CRON_MS, self.machine_settings.tick),
             # Clients
-            (EVERY_TICK, lambda: self.pause.tick(self.now_ms)),
-            (EVERY_TICK, self.rdb_sync.tick),
-            (EVERY_TICK, lambda: self.clients.wait_timers.tick(self.now_ms)),
             (CLIENTS_CRON_MS, self._sample),
-            (CLIENTS_CRON_MS, lambda: self.listeners.check(self.now_ms)),
+            (CLIENTS_CRON_MS, self.listeners.handshakes.close_stalled),
             (CLIENTS_CRON_MS, self.memory.check),
             (CLIENTS_CRON_MS, self.clients.close_idle),
         ])  # fmt: skip
@@ -185,8 +181,8 @@ class FrontEnd(Services):
         clients.now_ms, clients.paused = self.node.now_ms(), self.node.overloaded
         clients.turn_bytes = 0
         refused_bytes = self.redirects.buffered_bytes
-        if memory.reserve_end or ((memory.buffered_bytes or refused_bytes) and memory.is_over):
-            memory.use_reserve()
+        if clients.reserve_end or ((memory.buffered_bytes or refused_bytes) and memory.is_over):
+            clients.use_reserve()
         if refused_bytes and self.redirects.waiting and self.redirects.retry():
             self.reactor.wake()
         if clients.scheduled and not clients.paused:
@@ -199,7 +195,7 @@ class FrontEnd(Services):
     def is_quiet(self) -> bool:
         """Whether no client waits, and none has sent a command since the last call."""
         before, self._commands_seen = self._commands_seen, self.stats.commands
-        return before == self._commands_seen and not (self.clients.wait_timers or self.clients.scheduled)
+        return before == self._commands_seen and not (self.clients.waiting or self.clients.scheduled)
 
     def tick(self) -> None:
         """Run what is due; to be called every few milliseconds."""
@@ -234,6 +230,9 @@ class FrontEnd(Services):
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Redirect the last commands of a request: their group does not serve their slots."""
         self.redirects.refused(request, replies)
+
+    def _on_new_leaders(self) -> None:
+        subscriptions.end_migrated(self)
 
     def map_changed(self) -> None:
         """Use the node's new map of slots, its users and its settings from now on."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 import pytest
 
 from redraft.base.limits import REPLIES_BYTES_MAX
-from redraft.server.clients import request_reader
+from redraft.server.clients import connection
 from redraft.server.ports import open_files
 from tests.campaign import seeds
 from tests.server.harness import PATIENCE_S, Client, Site, request
@@ -323,7 +323,7 @@ def test_one_turn_reads_a_limited_amount_from_all_clients(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """So the node can say in time that it is overloaded; the others get the next turns."""
-    monkeypatch.setattr(request_reader, "CLIENTS_READ_BYTES_PER_TURN", 50_000)
+    monkeypatch.setattr(connection, "CLIENTS_READ_BYTES_PER_TURN", 50_000)
     clients = [site.client() for _ in range(10)]
     data = request("SET", "k", b"v" * 1_000_000)
     for client in clients:
@@ -345,8 +345,8 @@ def test_a_client_that_a_turn_has_no_room_for_is_first_in_the_next(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It does not wait for the end of another client's long value."""
-    monkeypatch.setattr(request_reader, "CLIENTS_READ_BYTES_PER_TURN", 10_000)
-    monkeypatch.setattr(request_reader, "CLIENT_BULK_READ_BYTES", 10_001)
+    monkeypatch.setattr(connection, "CLIENTS_READ_BYTES_PER_TURN", 10_000)
+    monkeypatch.setattr(connection, "CLIENT_BULK_READ_BYTES", 10_001)
     uploader, other = site.client(), site.client()
     uploader.send(request("SET", "k", b"v" * 1_000_000)[:1000])
     site.node.overloaded = True

@@ -70,12 +70,11 @@ def test_large_command_waits_for_memory_and_outlives_a_hang_up() -> None:
     "end",
     [
         lambda client: client.connection.reply(b"+OK\r\n"),
-        lambda client: client.connection.send_replies([b"+OK\r\n"], None),
         lambda client: client.connection.unblock(),
         lambda client: client.connection.close(),
         lambda client: client.sock.shutdown(socket.SHUT_WR),
     ],
-    ids=["reply", "large reply", "unblock", "close", "hang-up"],
+    ids=["reply", "unblock", "close", "hang-up"],
 )
 def test_every_end_of_a_block_cancels_its_wait(site: Site, end: Callable[[Client], None]) -> None:
     """The cleanup runs once, and neither the deadline nor the condition has an effect afterwards."""
@@ -100,11 +99,11 @@ def test_client_that_is_gone_does_not_begin_to_wait(site: Site, leave: Callable[
     assert (connection.closed, events, site.front.clients.waiting) == (True, ["end"], {})
 
 
-def test_timeouts_come_once_by_deadline_and_rank(site: Site) -> None:
+def test_timeouts_come_once_by_deadline(site: Site) -> None:
     """A connection takes its next command only when it is unblocked."""
     clients, fired, now_ms = [site.client() for _ in range(4)], [], site.front.now_ms
-    for at, (after_ms, rank) in enumerate([(20, 0), (10, 2), (10, 1), (500, 0)]):
-        wait = Wait(partial(fired.append, at), now_ms + after_ms, rank=rank)
+    for at, after_ms in enumerate([30, 20, 10, 500]):
+        wait = Wait(partial(fired.append, at), now_ms + after_ms)
         clients[at].connection.block(BlockedOn.LOGIN, wait)
     clients[0].send(request("PING"))
     site.tick(100)
@@ -112,6 +111,18 @@ def test_timeouts_come_once_by_deadline_and_rank(site: Site) -> None:
     assert (fired, clients[0].read()) == ([2, 1, 0], b"")
     clients[0].connection.unblock()
     clients[0].expect(b"+PONG\r\n")
+
+
+def test_logins_take_turns_in_the_order_in_which_they_came(site: Site) -> None:
+    """A client that guesses passwords without a break keeps nobody else from trying."""
+    guesser, others, guess = site.client(), [site.client(), site.client()], request("AUTH", "nobody", "x")
+    guesser.send(guess * (LOGIN_FAILURES_FREE + 10))
+    for other in others:
+        other.send(guess)
+    before = guesser.read().count(b"WRONGPASS")
+    for _ in range(3):
+        site.tick(5000)
+    assert [each.read().count(b"WRONGPASS") for each in (guesser, *others)] == [before + 1, 1, 1]
 
 
 def test_every_reason_is_documented() -> None:

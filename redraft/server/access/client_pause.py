@@ -1,4 +1,4 @@
-"""CLIENT PAUSE: holds back the commands of this node's clients, or their writes, for a while.
+"""CLIENT PAUSE: delays the commands of this node's clients, or their writes, for a while.
 
 Meanwhile all connections are restricted, so each command passes `command_checks`.
 """
@@ -7,41 +7,41 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.server.clients.connection_set import ConnectionSet
+from redraft.server.clients.connection import ConnectionSet
 from redraft.server.clients.waiting import BlockedOn
 
 
 class ClientPause:
-    """One node's; `changed` is called when `is_on` may have.  `all_until_ms` is 0 unless reads wait, too."""
+    """The pause of a node's clients.  `changed` is called when `is_on` may have changed."""
 
     def __init__(self, clients: ConnectionSet, changed: Callable[[], None]) -> None:
         self._clients, self._changed = clients, changed
-        self.is_on = False
-        self._writes_until_ms = self.all_until_ms = 0.0
+        self.is_on = self.includes_reads = False
+        self._writes_until_ms = self._reads_until_ms = 0.0
+        self._timer = 0
 
     def begin(self, duration_ms: int, *, writes_only: bool) -> None:
-        """Pause; a longer or stricter pause goes on."""
+        """Pause the clients.  A longer or stricter pause goes on."""
         until_ms = self._clients.node.now_ms() + duration_ms
         self._writes_until_ms = max(self._writes_until_ms, until_ms)
         if not writes_only:
-            self.all_until_ms = max(self.all_until_ms, until_ms)
-        self.is_on = True
-        self._changed()
+            self._reads_until_ms = max(self._reads_until_ms, until_ms)
+        self._update()
 
     def end(self) -> None:
         """Let all clients go on."""
-        self.is_on, self._writes_until_ms = False, 0.0
-        self._changed()
-        self._release()
+        self._writes_until_ms = self._reads_until_ms = 0.0
+        self._update()
 
-    def _release(self) -> None:
-        self.all_until_ms = 0.0
+    def _update(self) -> None:
+        """Work out who is paused now, and have the waiting commands checked again."""
+        scheduler, now_ms = self._clients.node.scheduler, self._clients.node.now_ms()
+        self.is_on = now_ms < self._writes_until_ms
+        self.includes_reads = now_ms < self._reads_until_ms
+        scheduler.cancel_timer(self._timer)
+        if self.is_on:
+            next_ms = self._reads_until_ms if self.includes_reads else self._writes_until_ms
+            self._timer = scheduler.call_later(self._update, next_ms - now_ms)
+        self._changed()
         for connection in self._clients.blocked(BlockedOn.PAUSE):
             connection.unblock()
-
-    def tick(self, now_ms: float) -> None:
-        """End what is over."""
-        if self.is_on and now_ms >= self._writes_until_ms:
-            self.end()
-        elif 0 < self.all_until_ms <= now_ms:
-            self._release()

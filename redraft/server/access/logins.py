@@ -10,7 +10,7 @@ import itertools
 import logging
 import math
 import re
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, Protocol
 
 from redraft.base.limits import (
@@ -29,7 +29,7 @@ from redraft.commands.acl.throttle import LoginThrottle
 from redraft.commands.errors import NOT_CURRENT
 from redraft.node.node_api import NodeApi
 from redraft.server.clients.connection import Connection
-from redraft.server.clients.waiting import BlockedOn, Postponed
+from redraft.server.clients.waiting import BlockedOn, Postponed, Wait
 from redraft.topology.users import DEFAULT_USER, EVERYTHING, UserRecord
 
 LOGIN_FAILED: Final = "WRONGPASS invalid username-password pair or user is disabled."
@@ -59,7 +59,7 @@ class Endpoints(Protocol):
 
 
 class Logins:
-    """One node's."""
+    """A node's copy of the users, and its record of failed logins."""
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node
@@ -68,7 +68,9 @@ class Logins:
         self.users = {record.name: User(record) for record in self._cluster.acl.users}
         self.denials = DenialLog()
         self._throttle = LoginThrottle()
-        self.ranks = itertools.count(1)  # of the logins that wait for their turn
+        self._ranks = itertools.count(1)
+        self._waiting: dict[float, dict[int, Connection]] = {}
+        """The logins that wait for their turn, by its time and their rank."""
         self._unconfirmed_ms = -math.inf
         password = self._cluster.local_password
         hashes = (hash_password(password),) if password else ()
@@ -156,6 +158,27 @@ class Logins:
             self._cluster.confirm(name, then)
 
         return Postponed(block)
+
+    def wait_for_turn(self, connection: Connection, name: bytes) -> Postponed | None:
+        """Return None if a password may be checked now.  A login keeps its rank until it has had its turn."""
+        due_ms = self.next_try_ms(connection, name)
+        if due_ms <= connection.clients.now_ms:
+            connection.login_rank = 0
+            return None
+        rank = connection.login_rank = connection.login_rank or next(self._ranks)
+
+        def block() -> None:
+            if due_ms not in self._waiting:
+                self._node.scheduler.call_later(partial(self._wake, due_ms), due_ms - self._node.now_ms())
+            waiting = self._waiting.setdefault(due_ms, {})
+            waiting[rank] = connection
+            connection.block(BlockedOn.LOGIN, Wait(end=partial(waiting.__delitem__, rank)))
+
+        return Postponed(block)
+
+    def _wake(self, due_ms: float) -> None:
+        for _rank, connection in sorted(self._waiting.pop(due_ms).items()):
+            connection.unblock()
 
     def next_try_ms(self, connection: Endpoints, name: bytes) -> float:
         """Return from when on a password may be checked; the local user's can't be guessed."""

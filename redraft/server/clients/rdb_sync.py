@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.limits import CLIENT_BULK_READ_BYTES, KIB, MIB, PUBLISHED_BYTES_MAX
 from redraft.base.resp import CommandError, error
 from redraft.node.runtime.measurements import LongOperation
+from redraft.node.runtime.scheduler import sleep
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.protocol.resp_encoder import Value
 
@@ -31,11 +32,13 @@ if TYPE_CHECKING:
 IN_MEMORY_BYTES_MAX: Final = 256 * MIB
 """With more data in the node, the child unpacks the keys on disk."""
 UNREAD_MS_MAX: Final = 60_000
-"""A client that neither reads nor sends for so long is disconnected, as by Redis's `repl-timeout`."""
+"""A client that neither reads nor sends for this long is disconnected, as by Redis's `repl-timeout`."""
 COMPLAINT_BYTES_MAX: Final = 16 * KIB
 """Of what a process writes to its standard error, which the node logs."""
 REPLICAS_MAX: Final = 3
 """Of one node; the process of each has a copy of all keys on disk."""
+CHECK_MS: Final = 250
+"""How often the node looks whether a client or its process has ended."""
 MESSAGE_BYTES: Final = 200
 """The memory of a waiting message, besides its channel and text."""
 
@@ -98,9 +101,15 @@ class RdbSync:
         numbers = set(range(1, REPLICAS_MAX + 1)) if mode in _FOR_REPLICAS else {0}
 
         def begin() -> None:
-            self._begin(connection, mode, min(numbers.difference(self._relays)), server)
+            number = min(numbers.difference(self._relays))
+            connection.clients.node.scheduler.spawn(self._serve, connection, mode, number, server)
 
-        connection.block(BlockedOn.SYNC, Wait(begin, until=lambda: not numbers.issubset(self._relays)))
+        def forget_if_closed() -> None:
+            if connection.closed:
+                self.replicas.discard(connection)
+
+        wait = Wait(begin, until=lambda: not numbers.issubset(self._relays), end=forget_if_closed)
+        connection.block(BlockedOn.SYNC, wait)
 
     def published(self, message: Published) -> None:
         """Pass a message on to the replicas."""
@@ -111,20 +120,13 @@ class RdbSync:
         """Return the messages for a replica's process; other clients have none."""
         return self.messages.get(connection, WaitingMessages())
 
-    def tick(self) -> None:
-        """End the processes of clients that are gone."""
-        if not (self._relays or self.replicas):
-            return
-        self._relays = {number: relay for number, relay in self._relays.items() if not relay.has_ended()}
-        self.replicas = {each for each in self.replicas if not each.closed}
-        self.messages = {each: messages for each, messages in self.messages.items() if not each.closed}
-
     def close(self) -> None:
         """End the processes."""
         for relay in self._relays.values():
             relay.end()
 
-    def _begin(self, connection: Connection, mode: str, number: int, server: Sequence[str]) -> None:
+    def _serve(self, connection: Connection, mode: str, number: int, server: Sequence[str]) -> None:
+        """Start a process, and watch it and the client until both have ended."""
         with ExitStack() as stack:
             try:
                 requests, stdin = map(stack.enter_context, socket.socketpair())
@@ -147,9 +149,13 @@ class RdbSync:
             if child is not None and mode in _FOR_REPLICAS:
                 self.messages[child] = WaitingMessages()
             output, errors = (socket.socket(fileno=each.detach()) for each in (reply, complaints))
-            self._relays[number] = _Relay(
-                connection, process, output, errors, is_replica=mode in _FOR_REPLICAS
-            )
+        self._relays[number] = _Relay(connection, process, output, errors, is_replica=mode in _FOR_REPLICAS)
+        while not self._relays[number].has_ended():
+            sleep(CHECK_MS)
+        del self._relays[number]
+        self.replicas.discard(connection)
+        if child is not None:
+            self.messages.pop(child, None)
 
 
 class _Relay:

@@ -17,8 +17,6 @@ from collections.abc import Callable
 from enum import Enum
 from typing import NamedTuple
 
-from sortedcontainers import SortedSet
-
 
 class BlockedOn(Enum):
     """Why a connection takes no command; the values are those of `blocked-on` in CLIENT LIST."""
@@ -64,60 +62,9 @@ class Wait(NamedTuple):
     """Called when the client stops sending during the block.  None: it is disconnected, as it may be gone."""
     end: Callable[[], None] | None = None
     """Called when the block ends, before the reply if there is one."""
-    rank: int = 0
-    """Of equal deadlines the lower rank comes first."""
 
 
 class Postponed(NamedTuple):
     """A command must not begin yet.  `block` is called when the commands before it are answered."""
 
     block: Callable[[], None]
-
-
-class WaitTimers:
-    """The deadlines and conditions of a node's blocked connections, by their numbers."""
-
-    __slots__ = ("_deadlines", "_new", "_polled", "_waits")
-
-    def __init__(self) -> None:
-        self._waits: dict[int, Wait] = {}
-        self._polled: dict[int, Callable[[], bool]] = {}
-        self._deadlines: SortedSet = SortedSet()
-        self._new: dict[int, tuple[float, int, int]] = {}  # sorted in at the next tick: most end before that
-
-    def __len__(self) -> int:
-        return len(self._waits)
-
-    def add(self, number: int, wait: Wait) -> None:
-        """Call `wait.then` when it is due."""
-        assert number not in self._waits
-        self._waits[number] = wait
-        if wait.until is not None:
-            self._polled[number] = wait.until
-        if wait.deadline_ms != math.inf:
-            self._new[number] = (wait.deadline_ms, wait.rank, number)
-
-    def remove(self, number: int) -> None:
-        """Don't call it, if that has not happened yet."""
-        if (wait := self._waits.pop(number, None)) is not None:
-            self._polled.pop(number, None)
-            if self._new.pop(number, None) is None and wait.deadline_ms != math.inf:
-                self._deadlines.discard((wait.deadline_ms, wait.rank, number))
-
-    def tick(self, now_ms: float) -> None:
-        """Call what is due."""
-        for number, until in list(self._polled.items()):
-            if self._polled.get(number) is until and until():
-                self._fire(number)
-        while True:
-            if self._new:
-                self._deadlines.update(self._new.values())
-                self._new.clear()
-            if not self._deadlines or self._deadlines[0][0] > now_ms:
-                return
-            self._fire(self._deadlines[0][2])
-
-    def _fire(self, number: int) -> None:
-        wait = self._waits[number]
-        self.remove(number)
-        wait.then()

@@ -119,28 +119,16 @@ def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconn
     if connection.user is None:
         if logins.shuts_out(connection):
             return partial(connection.reply_and_close, logins.denial)
-        authentication.reset(connection)
+        connection.set_user(logins.without_login(connection))
     if connection.user is None and "no_auth" not in command.flags:
         raise CommandError(NO_LOGIN)
-    return None if name is None else _wait_for_turn(connection, name)
-
-
-def _wait_for_turn(connection: Session, name: bytes) -> Postponed | None:
-    """Return None if a password may be checked now.  A login keeps its rank until it has had its turn."""
-    logins = connection.front.logins
-    due_ms = logins.next_try_ms(connection, name)
-    if due_ms <= connection.front.now_ms:
-        connection.login_rank = 0
-        return None
-    connection.login_rank = connection.login_rank or next(logins.ranks)
-    wait = Wait(connection.unblock, due_ms, rank=connection.login_rank)
-    return Postponed(partial(connection.block, BlockedOn.LOGIN, wait))
+    return None if name is None else logins.wait_for_turn(connection, name)
 
 
 def _is_paused(connection: Session, words: list[bytes]) -> bool:
     """Whether a command has to wait during a pause; raises CommandError if it is malformed."""
     row = command_of(words)
-    if connection.front.pause.all_until_ms:
+    if connection.front.pause.includes_reads:
         return not (
             row.name == b"client|unpause" or row.name.startswith(b"redraft|") or "no_auth" in row.flags
         )

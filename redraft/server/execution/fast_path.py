@@ -45,8 +45,7 @@ from redraft.server.execution.script_calls import make_call
 from redraft.server.ports.client_sockets import EVENTS
 from redraft.server.protocol.folded_transactions import split_requests, with_keys_named
 from redraft.server.scripts.calls import Call, Job
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import Session
+from redraft.server.sessions.session import Services, Session
 from redraft.transactions.outcomes import Outcome
 
 

@@ -86,9 +86,10 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
         data = bytes(data)
     node, scanner = connection.front.node, connection.scanner
     has_waited, connection.has_waited = connection.has_waited, False
-    consumed, status, needed, count, group, writes, last, cursor, left = scanner.scan(data, offset)
+    scanned = scanner.scan(data, offset)
+    consumed, _, _, count, group, writes, last, _, _ = scanned
     if not count:
-        connection.reader.no_command(data, consumed, status, needed, cursor, left)
+        connection.keep_unscanned(data, scanned)
         return
     requests, reservations = data[offset:consumed], node.reservations
     if (
@@ -231,8 +232,6 @@ class Planner:
         if self._answered:
             self._count()
         begin()
-        if connection.rest_of_scan and not connection.blocked_on:
-            connection.clients.schedule(connection)
 
     # ---- steps ----
 
@@ -460,7 +459,7 @@ class Planner:
         if connection.front.monitors:
             connection.front.monitors.show(command.sent, command.database, connection.address, connection)
         if connection.tracking is not None:
-            connection.tracking.on_command(split_request(command.sent))
+            connection.tracking.on_command(split_request(command.sent), in_multi=bool(connection.transaction))
 
     def _count(self) -> None:
         front = self._connection.front

@@ -54,6 +54,8 @@ class Port:
     def __init__(self, leaders: KnownLeaders, bulk_max: int) -> None:
         self.leaders = leaders
         self.scanner = self.readonly_scanner = self._new_scanner(bulk_max)
+        if self.role == "slave":  # Without READONLY it serves no slot, so the table of `scanner` stays empty.
+            self.readonly_scanner = self._new_scanner(bulk_max)
         self._scanned: tuple[int, ...] = ()  # the groups in the scanner's table
         self.slot_map: Sequence[int] = ()
         """The group of each slot, as the scanner knows it; another object once slots have migrated."""
@@ -71,30 +73,34 @@ class Port:
         """The role in the replies to ROLE, INFO and HELLO."""
         return self.role
 
-    def fast_groups(self) -> Collection[int]:
-        """The groups whose commands the scanner routes on this port."""
-        raise NotImplementedError
-
     def scope(self) -> Collection[int]:
         """The groups whose slots are the whole keyspace to clients of this port, in order."""
         raise NotImplementedError
 
     def refresh(self) -> None:
         """Update the scanner's table to what the node knows now."""
-        groups, group_of_slot = tuple(self.fast_groups()), self.leaders.group_of_slot
+        groups, group_of_slot = tuple(self.scope()), self.leaders.group_of_slot
         if groups != self._scanned or group_of_slot is not self.slot_map:
             self._scanned, self.slot_map = groups, group_of_slot
-            self.scanner.set_groups(self.leaders.slot_table(groups))
+            self.readonly_scanner.set_groups(self.leaders.slot_table(groups))
 
-    def route(self, query: RouteQuery) -> int | bytes:
-        """Return the group that a command goes to, or an error reply."""
+    def _serves(self, group: int, query: RouteQuery, /) -> bool:
         raise NotImplementedError
 
-    def _redirect(self, query: RouteQuery) -> int | bytes:
-        """Return a MOVED error; or the group, while it has no leader: the command waits here for one."""
+    def route(self, query: RouteQuery) -> int | bytes:
+        """Return the group that a command goes to, or an error reply.
+
+        A command for a group without a leader is not redirected, but waits here for the election.
+        """
+        if query.slot == SEVERAL:
+            return error(CROSSSLOT)
+        if query.slot == NO_KEY:
+            return self.leaders.all_groups[0]
         group = self.leaders.group_of_slot[query.slot]
         if not group:
             return error(SLOT_UNSERVED)
+        if self._serves(group, query):
+            return group
         leader = self.leaders.acting_leader(group)
         if leader is None or (self.role == "master" and self.leaders.is_electing(group)):
             return group
@@ -113,9 +119,6 @@ class ClientPort(Port):
     cluster_enabled = False
     splits_commands = True
 
-    def fast_groups(self) -> Collection[int]:
-        return self.leaders.all_groups
-
     def scope(self) -> Collection[int]:
         return self.leaders.all_groups
 
@@ -132,19 +135,11 @@ class PrimaryPort(Port):
 
     name = "primary"
 
-    def fast_groups(self) -> Collection[int]:
-        return self.leaders.led
-
     def scope(self) -> Collection[int]:
         return self.leaders.led
 
-    def route(self, query: RouteQuery) -> int | bytes:
-        if query.slot == SEVERAL:
-            return error(CROSSSLOT)
-        if query.slot == NO_KEY:
-            return next(iter(self.leaders.all_groups))
-        group = self.leaders.group_of_slot[query.slot]
-        return group if group and self.leaders.leads(group) else self._redirect(query)
+    def _serves(self, group: int, _query: RouteQuery, /) -> bool:
+        return self.leaders.leads(group)
 
 
 class ReplicaPort(Port):
@@ -153,34 +148,8 @@ class ReplicaPort(Port):
     name = "replica"
     role = "slave"
 
-    def __init__(self, leaders: KnownLeaders, bulk_max: int) -> None:
-        super().__init__(leaders, bulk_max)
-        self.readonly_scanner = self._new_scanner(bulk_max)
-        self._readable: tuple[int, ...] = ()  # the groups in the table of the readonly_scanner
-        self._readable_map: Sequence[int] = ()
-        self.refresh()
-
-    def refresh(self) -> None:
-        super().refresh()
-        if self.readonly_scanner is self.scanner:
-            return  # called by __init__ of the parent
-        groups, group_of_slot = self.leaders.followed, self.leaders.group_of_slot
-        if groups != self._readable or group_of_slot is not self._readable_map:
-            self._readable, self._readable_map = groups, group_of_slot
-            self.readonly_scanner.set_groups(self.leaders.slot_table(groups))
-
-    def fast_groups(self) -> Collection[int]:
-        return ()
-
     def scope(self) -> Collection[int]:
         return self.leaders.followed
 
-    def route(self, query: RouteQuery) -> int | bytes:
-        if query.slot == SEVERAL:
-            return error(CROSSSLOT)
-        if query.slot == NO_KEY:
-            return next(iter(self.leaders.all_groups))
-        group = self.leaders.group_of_slot[query.slot]
-        if query.readonly and not query.write and group in self.leaders.followed:
-            return group
-        return self._redirect(query)
+    def _serves(self, group: int, query: RouteQuery, /) -> bool:
+        return query.readonly and not query.write and group in self.leaders.followed

@@ -42,25 +42,6 @@ def choose_acting_leader(leader: int, voters: Sequence[int], answers: Callable[[
 class KnownLeaders:
     """The node's cluster map with its leaders; `refresh` says whether anything has changed."""
 
-    __slots__ = (
-        "_changed_for",
-        "_groups",
-        "_last_leaders",
-        "_led",
-        "_member_by_id",
-        "_members",
-        "_node",
-        "_slot_table",
-        "_unchecked",
-        "_voted",
-        "all_groups",
-        "followed",
-        "group_of_slot",
-        "groups",
-        "led",
-        "tls_ports",
-    )
-
     def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._last_leaders: dict[int, int] = {}

@@ -9,10 +9,11 @@ import select
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from redraft.base.errors import AddressError
-from redraft.base.limits import ACCEPTS_PER_TURN, FILES_WARNING_MS
+from redraft.base.limits import ACCEPTS_PER_TURN, CLIENTS_CRON_MS, FILES_WARNING_MS
 from redraft.base.resp import error
 from redraft.commands.errors import MAX_CLIENTS
 from redraft.node.transport.listening import bind_all, close_listener
@@ -50,10 +51,9 @@ class Listeners:
         serve: Callable[[AnySocket, str, Port], object],
     ) -> None:
         self.node, self.reactor, self.counters, self.serve = node, reactor, counters, serve
-        self.handshakes = TlsHandshakes(self, security)
+        self.handshakes = TlsHandshakes(node, reactor, security, counters, serve, self.is_out_of_files)
         self.descriptor_end = open_files.descriptor_end()  # clients' descriptors are below it
         self._listeners: list[_Listener] = []
-        self._suspended: list[_Listener] = []  # until the next `check`
         self._warned_ms = -math.inf
 
     def bind(self, port: Port, number: int, *, tls: bool) -> None:
@@ -80,11 +80,9 @@ class Listeners:
 
         An `inherited` one is the supervisor's, and other processes take turns on it.
         """
-        self._listeners.append(_Listener(sock, port, tls, inherited))
-        self._register(self._listeners[-1])
-
-    def _register(self, listener: _Listener) -> None:
-        self.reactor.register(listener.sock.fileno(), lambda _mask: self._accept(listener), select.EPOLLIN)
+        listener = _Listener(sock, port, tls, inherited)
+        self._listeners.append(listener)
+        self.reactor.register(sock.fileno(), lambda _mask: self._accept(listener), select.EPOLLIN)
 
     def _accept(self, listener: _Listener) -> None:
         take = self.handshakes.begin if listener.tls else self.serve
@@ -97,11 +95,15 @@ class Listeners:
                 continue
             except OSError as failure:  # out of descriptors or memory: try again when some may be free
                 log.warning("can't accept client connections, will retry: %s", failure.strerror)
-                self.reactor.unregister(listener.sock.fileno())
-                self._suspended.append(listener)
+                self.reactor.modify(listener.sock.fileno(), 0)
+                self.node.scheduler.call_later(partial(self._accept_again, listener), CLIENTS_CRON_MS)
                 return
             shown = format_address(address if isinstance(address, tuple) else sock.getsockname())
             take(sock, shown, listener.port)
+
+    def _accept_again(self, listener: _Listener) -> None:
+        if listener in self._listeners:
+            self.reactor.modify(listener.sock.fileno(), select.EPOLLIN)
 
     def admit(self, sock: AnySocket, connected: int) -> bool:
         """Return whether there is room for one more client; if not, tell it so and close its socket."""
@@ -127,21 +129,13 @@ class Listeners:
             )
         return True
 
-    def check(self, now_ms: float) -> None:
-        """Accept again where that has failed, and end stalled handshakes."""
-        suspended, self._suspended = self._suspended, []
-        for listener in suspended:
-            self._register(listener)
-        self.handshakes.close_stalled(now_ms)
-
     def close(self) -> None:
         """Stop listening."""
         for listener in self._listeners:
-            if listener not in self._suspended:
-                self.reactor.unregister(listener.sock.fileno())
+            self.reactor.unregister(listener.sock.fileno())
             if listener.inherited:
                 listener.sock.close()
             else:
                 close_listener(listener.sock)
-        self._listeners, self._suspended = [], []
+        self._listeners = []
         self.handshakes.close()

@@ -24,9 +24,13 @@ from redraft.node.transport.tls_socket import TlsSocket
 from redraft.server.ports.client_sockets import EVENTS
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from redraft.node.node_api import NodeApi
+    from redraft.node.transport.reactor import Reactor
     from redraft.node.transport.security import Security
+    from redraft.server.diagnostics.client_counters import ClientCounters
     from redraft.server.ports.client_ports import Port
-    from redraft.server.ports.listeners import Listeners
 
 log = logging.getLogger("redraft.server")
 
@@ -40,9 +44,17 @@ class _Client(NamedTuple):
 class TlsHandshakes:
     """The handshakes in progress at a node."""
 
-    def __init__(self, listeners: Listeners, security: Security) -> None:
-        self._listeners, self._security = listeners, security
-        self._node, self._reactor = listeners.node, listeners.reactor
+    def __init__(
+        self,
+        node: NodeApi,
+        reactor: Reactor,
+        security: Security,
+        counters: ClientCounters,
+        serve: Callable[[TlsSocket, str, Port], object],
+        is_out_of_files: Callable[[socket.socket], bool],
+    ) -> None:
+        self._node, self._reactor, self._security = node, reactor, security
+        self._counters, self._serve, self._is_out_of_files = counters, serve, is_out_of_files
         self._clients: dict[TlsSocket, _Client] = {}  # oldest first
         self._ready: dict[TlsSocket, None] = {}  # have had an event, and wait for their turn
         self._scheduled = False
@@ -53,11 +65,11 @@ class TlsHandshakes:
 
     def begin(self, sock: socket.socket, address: str, port: Port) -> None:
         """Take over an accepted socket."""
-        out_of_files = self._listeners.is_out_of_files(sock)
+        out_of_files = self._is_out_of_files(sock)
         if self._clients and (out_of_files or len(self._clients) >= self._node.share.maxclients):
             self._refuse(next(iter(self._clients)), "Too many handshakes are in progress.")
         if out_of_files:
-            self._listeners.counters.rejected += 1
+            self._counters.rejected += 1
             sock.close()
             return
         context = self._security.contexts.clients
@@ -71,10 +83,10 @@ class TlsHandshakes:
             return
         self._clients[tls] = _Client(address, port, self._node.now_ms())
 
-    def close_stalled(self, now_ms: float) -> None:
+    def close_stalled(self) -> None:
         """Close the connections whose time is over."""
         for tls, client in list(self._clients.items()):
-            if now_ms - client.connected_ms > TLS_HANDSHAKE_TIMEOUT_MS:
+            if self._node.now_ms() - client.connected_ms > TLS_HANDSHAKE_TIMEOUT_MS:
                 self._refuse(tls, "The handshake was not completed in time.")
 
     def close(self) -> None:
@@ -111,12 +123,12 @@ class TlsHandshakes:
             tls.close()
         else:
             client = self._forget(tls)
-            self._listeners.serve(tls, client.address, client.port)
+            self._serve(tls, client.address, client.port)
 
     def _refuse(self, tls: TlsSocket, reason: str) -> None:
         now_ms, client = self._node.now_ms(), self._forget(tls)
         tls.close()
-        self._listeners.counters.failed_handshakes += 1
+        self._counters.failed_handshakes += 1
         level = logging.DEBUG
         if now_ms - self._warned_ms >= TLS_WARNING_MS:
             self._warned_ms, level = now_ms, logging.WARNING

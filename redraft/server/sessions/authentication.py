@@ -19,13 +19,7 @@ from redraft.server.sessions.client_list import describe
 
 if TYPE_CHECKING:
     from redraft.commands.acl.permissions import User
-    from redraft.server.sessions.services import Services
-    from redraft.server.sessions.session import Session
-
-
-def reset(connection: Session) -> None:
-    """Make a session the default user's if that takes nothing, else nobody's."""
-    _set_user(connection, connection.front.logins.without_login(connection))
+    from redraft.server.sessions.session import Services, Session
 
 
 def log_in(connection: Session, name: bytes, password: bytes, command: bytes) -> None:
@@ -34,7 +28,7 @@ def log_in(connection: Session, name: bytes, password: bytes, command: bytes) ->
     if user is None:
         record(connection, "auth", command, name)
         raise CommandError(LOGIN_FAILED)
-    _set_user(connection, user)
+    connection.set_user(user)
     if not _may_stay_subscribed(connection, user):
         connection.close_after_reply()
 
@@ -56,12 +50,6 @@ def record(connection: Session, reason: str, subject: bytes, name: bytes, contex
     connection.front.logins.record(client, reason, subject, name, context)
 
 
-def update_restrictions(front: Services) -> None:
-    """A pause or a long script has begun or ended: meanwhile everybody's commands are checked."""
-    for connection in list(front.connections.values()):
-        _set_user(connection, connection.user)
-
-
 def update_users(front: Services) -> None:
     """Put the node's newest users in force, also for those who are logged in."""
     logins = front.logins
@@ -77,28 +65,17 @@ def _update(connection: Session, old: User, user: User | None) -> None:
         or user.record.created != old.record.created
         or not _may_stay_subscribed(connection, user)
     ):
-        _set_user(connection, None)
+        connection.set_user(None)
         if connection.blocked_on is BlockedOn.USERS:  # it gets the reply to its own change
             connection.close_after_reply()
         else:
             connection.close()
         return
-    _set_user(connection, user)
+    connection.set_user(user)
     blocked = connection.front.blocked_clients.of(connection)
     if blocked is not None and (denial := user.check(client_words(blocked.command.words))):
         record(connection, denial.reason.name.lower(), denial.subject, user.name)
         blocked.end(error(denial.error(user.name)))
-
-
-def _set_user(connection: Session, user: User | None) -> None:
-    front = connection.front
-    is_checked = (
-        front.scripts.long_scripts.is_busy or front.pause.is_on or connection.port is front.sentinel_port
-    )
-    if is_checked or user is not connection.user:
-        connection.leave_fast_path()
-    connection.user, connection.is_checked = user, user is None or is_checked
-    connection.is_restricted = user is None or not user.may_do_everything or is_checked
 
 
 def _may_stay_subscribed(connection: Session, user: User) -> bool:

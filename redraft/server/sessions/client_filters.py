@@ -14,8 +14,7 @@ from redraft.commands.errors import PREVIEW_BYTES_MAX, SYNTAX
 from redraft.server.sessions.client_list import age_s, flags_of, idle_s
 
 if TYPE_CHECKING:
-    from redraft.server.sessions.services import Services
-    from redraft.server.sessions.session import Session
+    from redraft.server.sessions.session import Services, Session
 
 Test = Callable[["Session"], bool]
 _MakeTest = Callable[["Services", bytes, bytes], Test]

@@ -2,26 +2,51 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol
 
+from redraft.base.config import Config
+from redraft.base.settings import SETTING_BY_NAME
+from redraft.commands.acl.permissions import User
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.server.clients.connection import Connection
+from redraft.node.transport.node_messages import Published
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.security import Security
+from redraft.node.transport.tls_socket import AnySocket
+from redraft.server.access.client_pause import ClientPause
+from redraft.server.access.logins import Logins
+from redraft.server.clients.blocked_clients import BlockedClients
+from redraft.server.clients.client_memory import Holder
+from redraft.server.clients.connection import Connection, ConnectionSet
 from redraft.server.clients.pipeline import fan_out, single_commands
+from redraft.server.clients.rdb_sync import RdbSync
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.ports.client_ports import RouteQuery
+from redraft.server.cluster.machine_settings import MachineSettings
+from redraft.server.cluster.migration_history import MigrationHistory
+from redraft.server.cluster.peer_clients import PeerClients
+from redraft.server.cluster.reply_cache import ReplyCache
+from redraft.server.cluster.sentinel import SentinelPort, SentinelReplicaPort
+from redraft.server.cluster.siblings import Siblings
+from redraft.server.diagnostics.command_log import CommandLogs
+from redraft.server.diagnostics.command_stats import CommandStats
+from redraft.server.diagnostics.latency import LatencyEvents
+from redraft.server.diagnostics.monitor import Monitors
+from redraft.server.ports.client_ports import ClientPort, Port, PrimaryPort, ReplicaPort, RouteQuery
+from redraft.server.ports.known_leaders import KnownLeaders
+from redraft.server.ports.listeners import Listeners
 from redraft.server.protocol.selected_database import Databases
-from redraft.server.sessions import authentication, multi, subscriptions, tracking
+from redraft.server.pubsub.channels import ChannelKind, Channels
+from redraft.server.pubsub.key_events import KeyEvents
+from redraft.server.pubsub.peer_subscriptions import PeerSubscriptions
+from redraft.server.pubsub.tracking import TrackingTable
+from redraft.server.scripts.runner import ScriptRunner
+from redraft.server.sessions import multi
+from redraft.server.sessions.tracking import Tracking
 from redraft.topology.users import DEFAULT_USER
+from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.transaction import WatchedKey
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from redraft.commands.acl.permissions import User
-    from redraft.node.transport.tls_socket import AnySocket
-    from redraft.server.ports.client_ports import Port
-    from redraft.server.sessions.services import Services
 
 # CLIENT REPLY
 REPLIES_ON: Final = 0
@@ -40,13 +65,24 @@ class FastPath(Protocol):
         """Bring a connection up to date; return whether its socket was read for the event that follows."""
 
 
+class Subscriptions:
+    """A session's channels and patterns.  A shard channel has its group, or 0 on the client port."""
+
+    __slots__ = ("end", "names", "size")
+
+    def __init__(self, end: Callable[[Session], None]) -> None:
+        self.names: dict[ChannelKind, dict[bytes, int]] = {kind: {} for kind in ChannelKind}
+        self.size = 0
+        self.end = end
+
+
 class Session(Connection):
     """Whoever changes what `_attach` uses of another client's session calls its `leave_fast_path` first."""
 
     __slots__ = (
         "_fast_path", "author", "capabilities", "connected_ms", "database", "dialect", "front", "has_waited",
         "is_checked", "is_restricted", "last_command", "last_subcommand", "lib_name", "lib_version",
-        "login_rank", "name", "no_evict", "no_touch", "readonly", "reply_mode", "scanner", "subscriber_mode",
+        "name", "no_evict", "no_touch", "readonly", "reply_mode", "scanner",
         "subscriptions", "tracking", "transaction", "user", "wants_functions_only", "wants_rdb_only",
         "watched",
     )  # fmt: skip
@@ -70,13 +106,11 @@ class Session(Connection):
         self.has_waited = False  # for woken clients, with the commands that come next
         self.transaction: multi.CommandQueue | None = None  # from MULTI to EXEC
         self.watched: multi.WatchedKeys | None = None
-        self.subscriptions: subscriptions.Subscriptions | None = None
-        self.subscriber_mode = False  # RESP2 with subscriptions: few commands are allowed
-        self.tracking: tracking.Tracking | None = None
+        self.subscriptions: Subscriptions | None = None
+        self.tracking: Tracking | None = None
         self.author = 0  # of its requests
         self.capabilities = ""  # the letters of what CLIENT CAPA has announced; RESET keeps them
         self.user: User | None = None  # until it has logged in
-        self.login_rank = 0  # among the logins that wait after failed ones
         self.is_restricted = True  # each command is checked
         self.is_checked = True  # for more than its user's permissions
         self.reset()
@@ -92,13 +126,31 @@ class Session(Connection):
         self.dialect: Dialect | None = None  # of a server that is about to become a replica
         self.set_readonly(on=False)
         self._forget()
-        authentication.reset(self)
+        self.set_user(self.front.logins.without_login(self))
 
     def _forget(self) -> None:
         self.end_transaction()
-        subscriptions.forget(self)
-        tracking.forget(self)
+        if self.subscriptions is not None:
+            self.subscriptions.end(self)
+        self.stop_tracking()
         self.front.monitors.pop(self, None)
+
+    def stop_tracking(self) -> None:
+        """Turn CLIENT TRACKING off."""
+        if self.tracking is not None:
+            self.front.tracking.remove(self.tracking.client)
+            self.tracking, self.author = None, 0
+
+    def set_user(self, user: User | None) -> None:
+        """Set the user, and work out whether each command has to be checked."""
+        front = self.front
+        is_checked = (
+            front.scripts.long_scripts.is_busy or front.pause.is_on or self.port is front.sentinel_port
+        )
+        if is_checked or user is not self.user:
+            self.leave_fast_path()
+        self.user, self.is_checked = user, user is None or is_checked
+        self.is_restricted = user is None or not user.may_do_everything or is_checked
 
     def set_readonly(self, *, on: bool) -> None:
         """Let replicas answer reads from now on (READONLY), or not (READWRITE)."""
@@ -223,3 +275,116 @@ class Session(Connection):
         self._forget()
         del self.front.connections[self.number]
         self.front.peer_clients.forget(self)
+
+
+class Services:
+    """The sessions of a node, and the parts that their commands use.  `FrontEnd` drives them."""
+
+    startup_bytes: int
+    stop_node: Callable[[], None]
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        reactor: Reactor,
+        security: Security,
+        refused: Holder,
+        adopt: Callable[[AnySocket, str, Port], Session | None],
+    ) -> None:
+        node = coordinator.node
+        self.node, self.coordinator, self.reactor, self.security = node, coordinator, reactor, security
+        self.started_ms, self.started_s = node.now_ms(), time.time()
+        self.connections: dict[int, Session] = {}
+        self.clients = clients = ConnectionSet(node, reactor, self.connections, refused)
+        self.counters, self.memory = clients.counters, clients.memory
+        self.listeners = Listeners(node, reactor, security, self.counters, adopt)
+
+        self.leaders, bulk_max = KnownLeaders(node), node.config.proto_max_bulk_len
+        self.client_port = ClientPort(self.leaders, bulk_max)
+        self.primary_port = PrimaryPort(self.leaders, bulk_max)
+        self.replica_port = ReplicaPort(self.leaders, bulk_max)
+        self.sentinel_port = SentinelPort(node, self.leaders)
+        self.sentinel_replica_port = SentinelReplicaPort(self.leaders, bulk_max)
+        self.ports: tuple[Port, ...] = (self.client_port, self.primary_port, self.replica_port)
+        if node.config.sentinel_port:
+            self.ports += (self.sentinel_replica_port,)
+        self.migrations = MigrationHistory(node)
+        self.reply_cache = ReplyCache(clients, self.leaders)
+        self.peer_clients = PeerClients(node.questions, reactor)
+
+        self.channels = Channels()
+        self.peer_subscriptions = PeerSubscriptions(
+            self.channels, node.questions, node.publisher, reactor, lambda: bool(self.rdb_sync.replicas)
+        )
+        self.tracking = TrackingTable(lambda: clients.config.tracking_table_max_keys)
+        self.key_events = KeyEvents(node, self.channels, self.tracking, self.publish)
+
+        self.command_logs = CommandLogs(node)
+        self.latency_events, self.monitors = LatencyEvents(node), Monitors(node)
+        self.stats = CommandStats(node, self.command_logs, self.latency_events, self.key_events.missed)
+        coordinator.count_workspace = self.stats.count_workspace
+        coordinator.count_lookups = self.stats.count_lookups
+        node.controller.take_traffic = self.stats.traffic.take
+
+        self.logins = Logins(node)
+        self.pause = ClientPause(clients, self._update_restrictions)
+        self.scripts = ScriptRunner(coordinator, self._update_restrictions)
+        self.blocked_clients = BlockedClients(coordinator)
+        self.rdb_sync = RdbSync(lambda sock: adopt(sock, "127.0.0.1:0", self.client_port))
+
+        self.ignored_settings: dict[str, str] = {}  # of Redis, as CONFIG SET got them
+        self.siblings = Siblings(node, reactor)
+        self.machine_settings = MachineSettings(node, self.siblings, self._setting_as_text)
+        self.overview: Callable[[Session, list[bytes]], Any] = lambda _connection, _args: None
+        """The handler of REDRAFT OVERVIEW, which `redraft.server.monitoring` sets."""
+
+    @property
+    def config(self) -> Config:
+        """The settings in force."""
+        return self.clients.config
+
+    @property
+    def now_ms(self) -> float:
+        """The node's clock as of this cycle."""
+        return self.clients.now_ms
+
+    def reconfigure(self, config: Config) -> None:
+        """Apply changed settings, here and in the node."""
+        self.clients.config = config
+        self.node.reconfigure(config)
+        self.tracking.trim()
+        for port in self.ports:
+            port.limit_bulk(config.proto_max_bulk_len)
+
+    def _setting_as_text(self, name: str) -> str:
+        if name in self.ignored_settings:
+            return self.ignored_settings[name]
+        return SETTING_BY_NAME[name].show(getattr(self.config, name))
+
+    def _update_restrictions(self) -> None:
+        """Have everybody's commands checked for as long as a pause or a long script lasts."""
+        for connection in list(self.connections.values()):
+            connection.set_user(connection.user)
+
+    def refresh(self) -> None:
+        """Use what the node knows now of groups and their leaders; cheap when nothing has changed."""
+        if self.leaders.refresh():
+            for port in self.ports:
+                port.refresh()
+            self._on_new_leaders()
+
+    def _on_new_leaders(self) -> None:
+        raise NotImplementedError
+
+    def publish(self, message: Published) -> int:
+        """Send a client's message to the subscribers of all nodes; return how many there are here."""
+        peers = self.peer_subscriptions.peers_for(message.channel, shard=message.shard)
+        self.node.publisher.publish(message, peers)
+        return self.published(message)
+
+    def published(self, message: Published) -> int:
+        """Send a message to the subscribers of this node; return how many there are."""
+        if self.rdb_sync.messages:
+            self.rdb_sync.published(message)
+        publish = self.channels.publish_shard if message.shard else self.channels.publish
+        return publish(message.channel, message.message)

@@ -23,36 +23,21 @@ from redraft.replica.state.execute import find_command
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.resp_encoder import Push, encode
 from redraft.server.pubsub.channels import ChannelKind, Channels
+from redraft.server.sessions.session import Subscriptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
-    from redraft.server.sessions.services import Services
-    from redraft.server.sessions.session import Session
+    from redraft.server.sessions.session import Services, Session
 
 SUBSCRIPTION_COST = 128
 """Bytes that a subscription counts for, besides its name."""
 SLICE_NAMES = 4096
-"""A connection's subscriptions change by so many names in one tick, which takes about 10 ms."""
+"""A connection's subscriptions change by this many names in one tick, which takes about 10 ms."""
 ALLOWED = ids_of(lambda command: command.while_subscribed)
 """The commands that are allowed in subscriber mode."""
 CONFIRMED = ids_of(lambda command: command.while_subscribed and command.group == "pubsub")
 """Those whose replies are confirmations, which keep their place behind withheld ones."""
-
-
-class Subscriptions:
-    """The names by kind; a shard channel's with the group that serves it, or 0 on the client port."""
-
-    __slots__ = ("names", "size")
-
-    def __init__(self) -> None:
-        self.names: dict[ChannelKind, dict[bytes, int]] = {kind: {} for kind in ChannelKind}
-        self.size = 0
-
-    @property
-    def any(self) -> bool:
-        """Whether there are any."""
-        return any(self.names.values())
 
 
 def names(connection: Session, kind: ChannelKind) -> Sequence[bytes]:
@@ -92,7 +77,7 @@ def _confirmation(connection: Session, verb: bytes) -> bytes:
 
 def add(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[bytes], group: int = 0) -> None:
     """Subscribe to names and confirm each to the client; doing so twice has no further effect."""
-    subscriptions = connection.subscriptions or Subscriptions()
+    subscriptions = connection.subscriptions or Subscriptions(forget)
     confirmation, before = _confirmation(connection, verb), count(connection, kind)
     held, added, confirmations = subscriptions.names[kind], [], []
     for name in names:
@@ -107,7 +92,7 @@ def add(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[byt
 
 def remove(connection: Session, verb: bytes, kind: ChannelKind, names: Sequence[bytes]) -> None:
     """Unsubscribe from names, if there are such subscriptions, and confirm each to the client."""
-    subscriptions = connection.subscriptions or Subscriptions()
+    subscriptions = connection.subscriptions or Subscriptions(forget)
     confirmation, before = _confirmation(connection, verb), count(connection, kind)
     held, removed, confirmations = subscriptions.names[kind], [], []
     for name in names:
@@ -149,7 +134,7 @@ def _cost(names: Collection[bytes]) -> int:
 def _update(connection: Session, subscriptions: Subscriptions, grown_bytes: int) -> None:
     subscriptions.size += grown_bytes
     connection.memory.buffered_bytes += grown_bytes
-    connection.subscriptions = subscriptions if subscriptions.any else None
+    connection.subscriptions = subscriptions if any(subscriptions.names.values()) else None
     update_subscriber_mode(connection)
 
 

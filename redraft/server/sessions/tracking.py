@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from redraft.commands.command import CommandKind
 from redraft.commands.table.all_commands import find_row
@@ -10,7 +10,7 @@ from redraft.server.protocol.resp_encoder import Push, encode
 from redraft.server.pubsub.tracking import Invalidation, TrackingClient
 
 if TYPE_CHECKING:
-    from redraft.server.sessions.session import Session
+    from redraft.server.clients.connection import Connection
 
 CHANNEL: Final = b"__redis__:invalidate"
 
@@ -18,9 +18,10 @@ CHANNEL: Final = b"__redis__:invalidate"
 class Tracking:
     """The options of a connection; implements `redraft.server.pubsub.tracking.Receiver`."""
 
-    def __init__(self, connection: Session) -> None:
+    def __init__(self, connection: Any) -> None:
+        table, peer_clients = connection.front.tracking, connection.front.peer_clients
         self._connection = connection
-        self._table = table = connection.front.tracking
+        self._table, self._peer_clients = table, peer_clients
         self.client = table.clients[connection.number] = TrackingClient(table, connection.number, self)
         self.modes: set[bytes] = set()
         self.redirect = 0
@@ -31,7 +32,7 @@ class Tracking:
         """Whether CLIENT CACHING has made an exception of the next command."""
         self._tracks_scripts = False
 
-    def on_command(self, words: list[bytes], *, in_script: bool = False) -> None:
+    def on_command(self, words: list[bytes], *, in_multi: bool = False, in_script: bool = False) -> None:
         """A command is about to be executed, or a script has executed it."""
         self.client.begin()
         row = find_row(words)
@@ -46,9 +47,9 @@ class Tracking:
             self.client.write(keys)
         elif row.kind is CommandKind.READ and (self._tracks_scripts if in_script else is_tracked):
             self.client.read(keys, may_be_written=in_script)
-        if row.name == b"client|caching" and self._connection.transaction is not None:
+        if row.name == b"client|caching" and in_multi:
             self.is_excepted |= b"optin" in self.modes  # it is executed after the reads that it is about
-        elif row.name == b"exec" or not (row.name.startswith(b"client|") or self._connection.transaction):
+        elif row.name == b"exec" or not (row.name.startswith(b"client|") or in_multi):
             self.is_excepted = False
 
     def answered(self, *, is_complete: bool) -> bytes:
@@ -65,24 +66,24 @@ class Tracking:
 
     @property
     def is_busy(self) -> bool:
-        """See `Receiver.is_busy`."""
+        """Whether invalidations have to follow the replies that the client waits for."""
         return self._connection.calls is not None and not self.redirect
 
     def send(self, invalidations: list[Invalidation]) -> None:
-        """See `Receiver.send`: at once, and so before the writer gets its reply."""
+        """Send invalidations at once, and so before the writer gets its reply."""
         target, data = self._messages(invalidations)
         if data:
             target.push(data)
             target.send_pushed()
 
-    def _messages(self, invalidations: list[Invalidation]) -> tuple[Session, bytes]:
+    def _messages(self, invalidations: list[Invalidation]) -> tuple[Connection, bytes]:
         """Return a client of this node, and the messages for it."""
-        own, front = self._connection, self._connection.front
-        target = front.connections.get(self.redirect) if self.redirect else own
+        own = self._connection
+        target = own.clients.by_number.get(self.redirect) if self.redirect else own
         if target is not None:
             return target, messages(target, invalidations, is_redirected=bool(self.redirect))
         if self.is_remote and not self.is_broken:
-            front.peer_clients.invalidate(self.redirect, invalidations, self._lose_target)
+            self._peer_clients.invalidate(self.redirect, invalidations, self._lose_target)
             return own, b""
         return own, self._broken_message()
 
@@ -97,16 +98,14 @@ class Tracking:
             self._connection.push(data)
 
 
-def messages(target: Session, invalidations: list[Invalidation], *, is_redirected: bool) -> bytes:
+def forget(connection: Any) -> None:
+    """Transitional."""
+    connection.stop_tracking()
+
+
+def messages(target: Connection, invalidations: list[Invalidation], *, is_redirected: bool) -> bytes:
     """Return invalidations as a client gets them; nothing if it can't get messages."""
     if target.proto == 2 and not (is_redirected and target.subscriber_mode):
         return b""
     head = (b"invalidate",) if target.proto == 3 else (b"message", CHANNEL)
     return b"".join([encode(Push((*head, keys)), target.proto) for keys in invalidations])
-
-
-def forget(connection: Session) -> None:
-    """Turn tracking off."""
-    if connection.tracking is not None:
-        connection.front.tracking.remove(connection.tracking.client)
-        connection.tracking, connection.author = None, 0
