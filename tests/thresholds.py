@@ -14,7 +14,6 @@ import pytest
 from tests.commands.executors import set_native_limits
 
 SCALED_DOWN: dict[str, dict[str, object]] = {
-    "accel.replies": {"NATIVE_MIN": 2},
     "base.limits": {
         "APPLY_SLICE_BYTES": 100, "BATCH_REPLIES_BYTES_MAX": 60, "BUNDLE_BYTES": 100,
         "CLIENT_SEND_REPLIES": 2, "ENTRY_REPLIES_BYTES_MAX": 60, "EXPIRE_FIELDS_PER_COMMAND": 1,

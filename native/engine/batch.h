@@ -129,8 +129,6 @@ slice client_key(slice key);
 
 /* string_commands.c */
 slice string_of(const value *v);
-/* Return the deadline of EX, PX, EXAT or PXAT with its argument; 0 for anything else. */
-uint64_t parse_deadline(const batch *b, slice option, slice time);
 /* Make the record of a key's string that was edited in place in `b->record`; the caller fills its `size` bytes. */
 char *begin_edit(batch *b, const value *v, size_t size);
 

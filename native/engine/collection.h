@@ -116,11 +116,4 @@ bool put_member(collection *c, slice name, slice bytes);
 /* Returns whether the name existed. */
 bool delete_member(collection *c, slice name);
 
-/* ---- hash_commands.c ---- */
-
-/* Returns whether the field is new. */
-bool set_field(collection *c, slice field, slice text);
-/* Whether `set_field` would leave a packed hash packed. */
-bool stays_packed(const collection *c, slice field, slice text);
-
 #endif

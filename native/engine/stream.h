@@ -61,7 +61,6 @@ void append_nodes(buffer *out, const stream *s);
 bool first_node_from(const stream *s, stream_id id, stream_node *found);
 bool last_node_before(const stream *s, stream_id id, stream_node *found);
 void add_to_node(stream *s, stream_id id, const slice *words, int count);
-void drop_node(stream *s, const stream_node *n);
 /* After the oldest entries were deleted. */
 void drop_trimmed_nodes(stream *s);
 

@@ -91,7 +91,7 @@ bool add_entries(const stream *s, entries found, bool is_reverse) {
     return true;
 }
 
-/* ---- deleting: it visits one entry, so commands make sure beforehand that they may ---- */
+/* ---- trimming: it visits one entry, so commands make sure beforehand that they may ---- */
 
 static bool may_visit_one(const batch *b) { return b->steps_left + b->changes.steps_left > 0; }
 
@@ -99,29 +99,6 @@ static void update_first_id(stream *s) {
     entries found = find_entries(s, MIN_ID, MAX_ID, least(s->length, 1), false);
     visit(s->c.batch, found.count);
     s->first_id = found.count ? id_at(s, found.first) : MIN_ID;
-}
-
-COMMAND(xdel) {
-    stream_id ids[WORDS_MAX];
-    for (int i = 0; i < count; i++) {
-        if (!parse_id(args[i], 0, &ids[i])) return DECLINED;
-    }
-    if (!may_visit_one(b)) return DECLINED;
-    stream s = open_stream(b, v);
-    uint64_t before = s.length;
-    bool has_first = true;
-    for (int i = 0; i < count; i++) {
-        if (!delete_member(&s.c, entry_name(&s, ids[i]))) continue;
-        s.length--;
-        has_first &= !is_same(ids[i], s.first_id);
-        if (is_before(s.max_deleted_id, ids[i])) s.max_deleted_id = ids[i];
-        stream_node n;
-        if (!first_node_from(&s, ids[i], &n)) continue;
-        if (!find_entries(&s, n.first_id, n.last_id, 1, false).count) drop_node(&s, &n);
-    }
-    if (!has_first) update_first_id(&s);
-    save_stream(&s);
-    return integer_reply(b, (int64_t)(before - s.length));
 }
 
 typedef struct {

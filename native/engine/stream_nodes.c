@@ -58,18 +58,10 @@ bool last_node_before(const stream *s, stream_id id, stream_node *found) {
     return node_at(s, member_rank(s->c.members, node_name(s, id)) - 1, found);
 }
 
-void drop_node(stream *s, const stream_node *n) {
-    stream_id last_id = n->last_id;
-    if (is_same(last_id, s->newest.last_id) && node_at(s, member_rank(s->c.members, LITERAL("o")) - 1, &s->newest)) {
-        last_id = s->newest.last_id;
-    }
-    if (--s->nodes) delete_member(&s->c, node_name(s, last_id));
-}
-
 void drop_trimmed_nodes(stream *s) {
     stream_node oldest;
     while (first_node_from(s, MIN_ID, &oldest) && (!s->length || is_before(oldest.last_id, s->first_id))) {
-        drop_node(s, &oldest);
+        if (--s->nodes) delete_member(&s->c, node_name(s, oldest.last_id)); /* The newest is in the record. */
     }
 }
 

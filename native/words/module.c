@@ -1,8 +1,9 @@
 /*
- * The module redraft.accel._words: the words of requests as Python objects, for commands with many keys.
- * redraft/accel/words.py is the specification.
+ * The module redraft.accel._words: the words of requests as Python objects, and the words of replies.
+ * redraft/accel/words.py and doubles.py are the specification.
  */
 #include "../engine/bytes.c" /* compiled into this module too: extension modules can't link to each other */
+#include "../engine/doubles.h"
 
 static bool as_slice(PyObject *object, slice *bytes) {
     if (!(bytes->data = PyBytes_AsString(object))) return false;
@@ -130,7 +131,33 @@ static PyObject *divide_by_key(PyObject *Py_UNUSED(module), PyObject *args) {
     return shares;
 }
 
+static PyObject *encode_bulks(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *values, *skips;
+    if (!PyArg_ParseTuple(args, "OO!", &values, &PyTuple_Type, &skips)) return NULL;
+    if (!(values = PySequence_Tuple(values))) return NULL;
+    buffer out = {0};
+    slice value;
+    for (Py_ssize_t i = 0; i < Py_SIZE(values) && as_slice(PyTuple_GetItem(values, i), &value); i++) {
+        size_t skipped = Py_SIZE(skips) ? PyLong_AsSize_t(PyTuple_GetItem(skips, i % Py_SIZE(skips))) : 0;
+        append_bulk(&out, skip(value, least(skipped, value.size)));
+    }
+    PyObject *encoded = PyErr_Occurred() ? NULL : new_bytes(contents(&out));
+    PyMem_Free(out.data);
+    Py_DECREF(values);
+    return encoded;
+}
+
+static PyObject *double_text(PyObject *Py_UNUSED(module), PyObject *args) {
+    char room[DOUBLE_BYTES_MAX];
+    double number;
+    int shortest = true;
+    if (!PyArg_ParseTuple(args, "d|p", &number, &shortest)) return NULL;
+    return new_bytes(format_double(room, number, shortest));
+}
+
 static PyMethodDef functions[] = {
+    {"encode_bulks", encode_bulks, METH_VARARGS, NULL},
+    {"double_text", double_text, METH_VARARGS, NULL},
     {"split_single", split_single, METH_O, NULL},
     {"key_slot", key_slot, METH_O, NULL},
     {"slots_of_keys", slots_of_keys, METH_O, NULL},

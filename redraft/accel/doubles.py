@@ -1,9 +1,8 @@
-"""Doubles in replies, in C or in Python; the `_python` functions specify `native/doubles/`."""
+"""Doubles in replies, in C or in Python; `double_text_python` specifies `native/engine/doubles.h`."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
@@ -30,26 +29,9 @@ def double_text_python(number: float, shortest: bool = True, /) -> bytes:
     return format(decimal, "f" if is_plain else "e").encode()
 
 
-def encode_scored_python(
-    members: Sequence[bytes], scores: Sequence[float], skip: int, proto: int, shortest: bool, /
-) -> bytes:
-    """Return the members without their first `skip` bytes, each followed by its score.
-
-    These are bulk strings in RESP2, and arrays of a bulk string and a double in RESP3.
-    """
-    parts = []
-    for member, score in zip(members, scores, strict=True):
-        name, text = member[skip:], double_text_python(score, shortest)
-        if proto == 3:
-            parts.append(b"*2\r\n$%d\r\n%b\r\n,%b\r\n" % (len(name), name, text))
-        else:
-            parts.append(b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(text), text))
-    return b"".join(parts)
-
-
 if TYPE_CHECKING or NATIVE is None:
-    double_text, encode_scored = double_text_python, encode_scored_python
+    double_text = double_text_python
 else:
-    from redraft.accel._doubles import double_text, encode_scored
+    from redraft.accel._words import double_text
 
-__all__ = ["double_text", "encode_scored"]
+__all__ = ["double_text"]

@@ -1,8 +1,9 @@
-"""The words of requests, in C or in Python; the `_python` functions specify `native/words/`."""
+"""The words of requests and replies, in C or in Python; the `_python` functions specify `native/words/`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from redraft.accel.native import NATIVE
@@ -42,15 +43,25 @@ def divide_by_key_python(words: list[bytes], step: int, slot_map: Sequence[int])
     return {group: [slots, keys, [encode_request(own)]] for group, (slots, keys, own) in shares.items()}
 
 
+def encode_bulks_python(values: Sequence[bytes], skips: tuple[int, ...], /) -> bytes:
+    """Return the values as bulk strings.
+
+    The beginning of each value is left out: `skips` has the numbers of bytes, and starts again at its end.
+    """
+    strings = (value[skip:] for value, skip in zip(values, cycle(skips), strict=False))
+    return b"".join([b"$%d\r\n%b\r\n" % (len(string), string) for string in strings])
+
+
 if TYPE_CHECKING or NATIVE is None:
+    encode_bulks = encode_bulks_python
     split_request, slots_of_keys, encode_each = split_request_python, slots_of_keys_python, encode_each_python
     divide_by_key = divide_by_key_python
 else:
-    from redraft.accel._words import divide_by_key, encode_each, slots_of_keys, split_single
+    from redraft.accel._words import divide_by_key, encode_bulks, encode_each, slots_of_keys, split_single
 
     def split_request(data: bytes) -> list[bytes]:
         """See `split_request_python`, to which C leaves all but a single request."""
         return split_single(data) or split_request_python(data)
 
 
-__all__ = ["divide_by_key", "encode_each", "slots_of_keys", "split_request"]
+__all__ = ["divide_by_key", "encode_bulks", "encode_each", "slots_of_keys", "split_request"]

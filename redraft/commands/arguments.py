@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from redraft.base.resp import CommandError
@@ -23,25 +24,16 @@ INT64_MIN: Final = -(2**63)
 UINT64_MAX: Final = 2**64 - 1
 INT32_MAX: Final = 2**31 - 1
 INT32_MIN: Final = -(2**31)
-_DIGITS_MAX: Final = 20
+_INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _CURSOR_DIGITS_MAX: Final = 4300  # with leading zeros; `int` refuses more
-_SAFE_DIGITS: Final = 18
-_ZERO: Final = ord("0")
 
 
 def parse_integer(text: bytes) -> int | None:
     """Return a 64-bit integer; None unless `text` is its canonical form."""
-    if len(text) <= _SAFE_DIGITS and text.isdigit():
-        return int(text) if text[0] != _ZERO or len(text) == 1 else None
-    if len(text) > _DIGITS_MAX:
+    if not _INTEGER.fullmatch(text):
         return None
-    try:
-        number = int(text)
-    except ValueError:
-        return None
-    if b"%d" % number != text or not INT64_MIN <= number <= INT64_MAX:
-        return None
-    return number
+    number = int(text)
+    return number if INT64_MIN <= number <= INT64_MAX else None
 
 
 def integer(text: bytes) -> int:

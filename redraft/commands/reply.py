@@ -6,10 +6,12 @@ Functions that take `proto` (2 or 3) differ between the two.  Errors are in `red
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import cycle
 from typing import Final
 
 from redraft.accel.doubles import double_text
-from redraft.accel.replies import encode_bulks
+from redraft.accel.words import encode_bulks
+from redraft.base.limits import UNCOPIED_BYTES
 
 OK: Final = b"+OK\r\n"
 ZERO: Final = b":0\r\n"
@@ -74,21 +76,56 @@ def array(items: Sequence[bytes]) -> bytes:
     return b"".join((b"*%d\r\n" % len(items), *items))
 
 
+def encode_pieces(values: Sequence[bytes], skips: tuple[int, ...] = (0,)) -> list[bytes]:
+    """Return what `encode_bulks` does, without copying long values: they are pieces of their own."""
+    if max(map(len, values), default=0) < UNCOPIED_BYTES:
+        return [encode_bulks(values, skips)]
+    pieces: list[bytes] = []
+    short: list[bytes] = []
+    for value, skip in zip(values, cycle(skips), strict=False):
+        short.append(b"$%d\r\n" % (len(value) - skip))
+        if skip or len(value) < UNCOPIED_BYTES:
+            short.append(value[skip:])
+        else:
+            pieces += (b"".join(short), value)
+            short.clear()
+        short.append(b"\r\n")
+    pieces.append(b"".join(short))
+    return pieces
+
+
+def encode_scored(
+    members: Sequence[bytes], scores: Sequence[float], skip: int, proto: int, shortest: bool, /
+) -> bytes:
+    """Return the members without their first `skip` bytes, each followed by its score.
+
+    These are bulk strings in RESP2, and arrays of a bulk string and a double in RESP3.
+    """
+    parts = []
+    for member, score in zip(members, scores, strict=True):
+        name, text = member[skip:], double_text(score, shortest)
+        if proto == 3:
+            parts.append(b"*2\r\n$%d\r\n%b\r\n,%b\r\n" % (len(name), name, text))
+        else:
+            parts.append(b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(text), text))
+    return b"".join(parts)
+
+
 def bulk_array(values: Sequence[bytes], skip: int = 0) -> bytes:
     """Return an array of bulk strings, faster than `array` of `bulk`; the first `skip` bytes are left out."""
-    return encode_bulks(b"*%d\r\n" % len(values), values, (skip,))
+    return b"*%d\r\n" % len(values) + encode_bulks(values, (skip,))
 
 
 def bulk_members(proto: int, values: Sequence[bytes], skip: int = 0) -> bytes:
     """Return a set of bulk strings in RESP3, an array in RESP2; the first `skip` bytes are left out."""
-    return encode_bulks(set_head(proto, len(values)), values, (skip,))
+    return set_head(proto, len(values)) + encode_bulks(values, (skip,))
 
 
 def bulk_mapping(proto: int, names: Sequence[bytes], values: Sequence[bytes], skip: int = 0) -> bytes:
     """Return a map of bulk strings in RESP3, a flat array in RESP2; `skip` bytes of names are left out."""
     parts = [b""] * (2 * len(names))
     parts[::2], parts[1::2] = names, values
-    return encode_bulks(mapping_head(proto, len(names)), parts, (skip, 0))
+    return mapping_head(proto, len(names)) + encode_bulks(parts, (skip, 0))
 
 
 def mapping(proto: int, pairs: Iterable[tuple[bytes, bytes]]) -> bytes:

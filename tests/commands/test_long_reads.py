@@ -37,7 +37,7 @@ def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.commands.collections.member_reader.SLICE_BYTES", 200)
     monkeypatch.setattr("redraft.commands.collections.long_read.SLICE_MEMBERS", SLICE)
     monkeypatch.setattr("redraft.commands.collections.long_read.LARGE_REPLY_BYTES", 100)
-    monkeypatch.setattr("redraft.accel.replies.UNCOPIED_BYTES", 50)
+    monkeypatch.setattr("redraft.commands.reply.UNCOPIED_BYTES", 50)
     set_native_limits(monkeypatch, read_members=LONG, read_bytes=1000)
     monkeypatch.setattr("redraft.commands.strings.long_string_reads.LONG_READ_BYTES", LONG)
     monkeypatch.setattr("redraft.commands.strings.comparisons.LONG_READ_BYTES", LONG)

@@ -9,14 +9,12 @@ from typing import Any
 import hiredis
 import pytest
 
-from redraft.accel.payload import encode_string
 from redraft.base.entry_settings import EntrySettings
-from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer
+from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer, encode_string
 from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3
 from redraft.commands.streams import consumer_group, idempotence
 from redraft.commands.streams.stream import Stream
 from redraft.replica.request_batch import decode_header, encode_payload
-from redraft.storage.engine.native_hash_engine import NativeHashEngine
 from tests.campaign import seeds
 from tests.commands.executors import executed, new_context
 from tests.commands.newer_servers import drawn_requests
@@ -120,14 +118,10 @@ def test_nothing_is_left_of_deleted_entries_and_groups(seed: int) -> None:
     assert (state.members()["i"], state.info("radix-tree-keys")) == (1, [0])
 
 
-def test_frequent_commands_stay_in_c() -> None:
-    """Also in a group that has a queue; a handler would open the collection."""
+def test_queue_has_each_pending_entry() -> None:
     state = State(stream_node_max_entries=3)
     state.do("XGROUP CREATE a g 0 MKSTREAM|XREADGROUP GROUP g x CLAIM 0 STREAMS a >")
-    opened = state.ctx.keyspace.open_collections
-    opened.clear()
     state.do("XADD a MAXLEN ~ 4 * f v|" * 20 + "XREADGROUP GROUP g x STREAMS a >|XACK a g 1000000-19")
-    assert isinstance(state.ctx.keyspace.engine, NativeHashEngine) == (not opened)
     assert state.members() == {"e": 5, "n": 1, "g": 1, "c": 1, "p": 4, "q": 4, "t": 4}
 
 

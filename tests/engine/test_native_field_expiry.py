@@ -13,7 +13,6 @@ from tests.commands.newer_servers import drawn_requests
 from tests.commands.oracle import requests_of
 from tests.commands.replicated import contents
 from tests.commands.test_expiring_fields import FIELDS, LONG
-from tests.engine.test_native_hash_engine import names_in_c
 
 
 @pytest.mark.parametrize("seed", seeds(4, 200))
@@ -62,13 +61,7 @@ def test_hsetex_with_a_time_in_the_past_stores_no_members() -> None:
 
 
 @pytest.mark.parametrize("value", ["v", LONG])
-def test_c_takes_the_newer_commands_only_for_a_hash_with_deadlines(value: str) -> None:
-    """No older release has such a hash, so its entries never reach them."""
-    writes = requests_of("""
-        HSETEX a EX 9 FIELDS 1 g 1 | HGETEX a PX 9 FIELDS 1 g | HEXPIRE a 9 FIELDS 1 g
-        HPEXPIRE a 9 FIELDS 1 g | HEXPIREAT a 9 FIELDS 1 g | HPEXPIREAT a 9 FIELDS 1 g
-    """)
-    assert {words[0].lower().decode() for words in writes} == names_in_c(of_expiring_hashes=True)
+def test_c_only_reads_a_hash_with_deadlines(value: str) -> None:
     ctx = new_context()
     ctx.begin(now_ms=1, write=True)
 
@@ -78,9 +71,6 @@ def test_c_takes_the_newer_commands_only_for_a_hash_with_deadlines(value: str) -
         replies, _ = execute_native(ctx, ctx.keyspace.engine, data, runs, *handlers, checks_slots=False)
         return [reply == b"declined" for reply in replies]
 
-    for request in requests_of(f"SET other 1 | HSET a f {value}"):
-        executed(ctx, [request], 2)
-        assert all(declined(writes))
-    executed(ctx, requests_of("HEXPIRE a 9 FIELDS 1 f"), 2)
-    assert not any(declined(writes + requests_of("HGET a f | HGETALL a | HLEN a")))
+    executed(ctx, requests_of(f"HSET a f {value} | HEXPIRE a 9 FIELDS 1 f"), 2)
+    assert not any(declined(requests_of("HGET a f | HGETALL a | HLEN a")))
     assert all(declined(requests_of("HSET a f 1 | HDEL a f | DEL a | SET a 1 | TTL a | PERSIST a")))

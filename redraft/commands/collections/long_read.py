@@ -12,13 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from typing import Final
 
-from redraft.accel.replies import encode_pieces
 from redraft.base.limits import LARGE_REPLY_BYTES, SLICE_MEMBERS
 from redraft.base.long_reply import LongReply, Piece
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
-from redraft.commands.reply import POSTPONED
+from redraft.commands.reply import POSTPONED, encode_pieces
 from redraft.storage.engine.interface import Bounds, is_durable
 
 Slices = Generator[None, None, bytes]

@@ -11,13 +11,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from redraft.accel.glob import matching_texts
-from redraft.accel.replies import encode_pieces
 from redraft.base.databases import PREFIX_BYTES
 from redraft.base.limits import SLICE_BYTES, SLICE_MEMBERS
 from redraft.commands.collections.long_read import Slices, reply_of
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.generic.database_commands import keys_in
-from redraft.commands.reply import array_head
+from redraft.commands.reply import array_head, encode_pieces
 from redraft.storage.engine.interface import POSITION_END, is_durable
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal

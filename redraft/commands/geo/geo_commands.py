@@ -9,7 +9,11 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from redraft.accel.geohash import (
+from redraft.base.resp import CommandError
+from redraft.commands import arguments, semantics
+from redraft.commands.context import Context
+from redraft.commands.errors import COUNT_NOT_ABOVE_ZERO, SYNTAX
+from redraft.commands.geo.geohash import (
     LATITUDE_MAX,
     LONGITUDE_MAX,
     SIZE_MAX_M,
@@ -23,10 +27,6 @@ from redraft.accel.geohash import (
     geohash_text,
     position_of,
 )
-from redraft.base.resp import CommandError
-from redraft.commands import arguments, semantics
-from redraft.commands.context import Context
-from redraft.commands.errors import COUNT_NOT_ABOVE_ZERO, SYNTAX
 from redraft.commands.geo.polygon import VERTICES_MAX, Polygon
 from redraft.commands.reply import NIL, array, bulk, bulk_array, integer
 from redraft.commands.sorted_sets.scores import score_argument as parsed_number

@@ -17,7 +17,7 @@ When an entry finds expired fields in a large hash, it raises the *horizon* in t
 deadline up to it are *hidden* from then on, and are removed bit by bit.  So what commands see depends on the
 record, not on their clock.  Invariant: a stored hash has a field that is not hidden.
 
-C has the frequent commands, while no field has expired (`native/engine/field_expiry_commands.c`).
+C executes the frequent reads while no field has expired (`native/engine/collection.c`).
 """
 
 from __future__ import annotations

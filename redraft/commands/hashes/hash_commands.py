@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from redraft.accel.replies import encode_pieces
 from redraft.base.limits import LONG_READ_MEMBERS
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, long_double
@@ -34,6 +33,7 @@ from redraft.commands.reply import (
     bulk,
     bulk_array,
     bulk_mapping,
+    encode_pieces,
     integer,
     mapping_head,
 )

@@ -15,8 +15,14 @@ import string
 import struct
 from typing import Final
 
-from redraft.accel.payload import encode_length, encode_string
-from redraft.commands.rdb.payload import MODULE_VALUE, FormatError, PayloadReader, SparseString
+from redraft.commands.rdb.payload import (
+    MODULE_VALUE,
+    FormatError,
+    PayloadReader,
+    SparseString,
+    encode_length,
+    encode_string,
+)
 
 _ALPHABET: Final = (string.ascii_uppercase + string.ascii_lowercase + string.digits + "-_").encode()
 _VERSION_BITS: Final = 10

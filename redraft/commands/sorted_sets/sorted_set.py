@@ -17,7 +17,6 @@ from itertools import chain
 from typing import Final, cast
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
-from redraft.accel.sorted_sets import score_names
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,
     TOGETHER_MIN,
@@ -171,7 +170,7 @@ class SortedSet(Collection):
         ]
         if changed:
             before = [encoded for _, encoded in changed]
-            in_order = score_names([name for name, _ in changed], before, self.name_at)
+            in_order = score_names([name for name, _ in changed], before)
             self.delete_many(in_order, cast("list[bytes]", self.members.get_many(in_order)))
             self._put_scores({name: scores[name] for name, _ in changed}, before)
         new = {name: scores[name] for name, encoded in zip(names, old, strict=True) if encoded is None}
@@ -184,7 +183,7 @@ class SortedSet(Collection):
             self.put_new_many(names, encoded)
         else:
             self.put_known_many(names, encoded, old)
-        in_order = score_names(names, encoded, self.name_at)
+        in_order = score_names(names, encoded)
         self.put_new_many(in_order, _values_of(names, encoded, in_order))
 
     def remove(self, member: bytes) -> bool:
@@ -206,7 +205,7 @@ class SortedSet(Collection):
         if len(members) < TOGETHER_MIN:
             return sum([self.remove(member) for member in members])
         names, encoded = self.find_many(member_names(members))
-        in_order = score_names(names, encoded, self.name_at)
+        in_order = score_names(names, encoded)
         self.delete_many(in_order, cast("list[bytes]", self.members.get_many(in_order)))
         self.delete_many(names, encoded)
         return len(names)
@@ -338,6 +337,12 @@ def member_names(members: Iterable[bytes]) -> list[bytes]:
     return [MEMBER_PREFIX + hashed_name(member) for member in members]
 
 
+def score_names(names: Sequence[bytes], encoded: Sequence[bytes]) -> list[bytes]:
+    """Return the sorted names with scores, given the members' names for lookup and the values of these."""
+    scored = zip(names, unpack_many(encoded), strict=True)
+    return sorted([SCORE_PREFIX + sortable(score) + name[SortedSet.name_at :] for name, score in scored])
+
+
 def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[float]) -> None:
     """Replace a key's value by a sorted set of distinct members, given by their names for lookup."""
     zset = SortedSet.new(ctx, key, ZSET)
@@ -352,7 +357,7 @@ def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[flo
     encoded = pack_many(scores)
     if _NEGATIVE_ZERO in encoded and not zset.flags & LARGE:
         encoded = pack_many([score + 0.0 for score in scores])  # -0 becomes 0
-    in_order = score_names(names, encoded, SortedSet.name_at)
+    in_order = score_names(names, encoded)
     if zset.packed:
         entries = [_entry(name[len(SCORE_PREFIX) : MEMBER_AT], name[MEMBER_AT:]) for name in in_order]
         zset.pack(PACKED_ZSET, len(entries), b"".join(entries))

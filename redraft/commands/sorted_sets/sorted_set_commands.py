@@ -13,7 +13,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from redraft.accel.doubles import encode_scored
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
@@ -30,7 +29,17 @@ from redraft.commands.errors import (
     SYNTAX,
     wrong_arity,
 )
-from redraft.commands.reply import NIL, NULL_ARRAY, ZERO, array, bulk, bulk_array, double, integer
+from redraft.commands.reply import (
+    NIL,
+    NULL_ARRAY,
+    ZERO,
+    array,
+    bulk,
+    bulk_array,
+    double,
+    encode_scored,
+    integer,
+)
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import score_argument as parsed_score
 from redraft.commands.sorted_sets.scores import unpack, unpack_many

@@ -1,7 +1,6 @@
 -- The library `bit`: operations on 32 bits, with signed results.  Lua 5.1 has only arithmetic for them.
 
 local shared = ...
-if shared.native.bit then return shared.native.bit end
 
 local number, floor = shared.import("sandbox").number, math.floor
 

@@ -1,8 +1,6 @@
 -- The library `struct`: values as the bytes of C structs, by default little-endian and not aligned.
 
 local shared = ...
-local native = shared.native
-if native.struct_pack then return { pack = native.struct_pack, unpack = native.struct_unpack, size = native.struct_size } end
 
 local sandbox, binary = shared.import("sandbox"), shared.import("binary")
 local bad_argument, rep, sub = sandbox.bad_argument, string.rep, string.sub

@@ -3,18 +3,13 @@
 A cell is (bits, step), with `step` bits of each coordinate.  The score of a position is its cell of 26 steps.
 All positions of a larger cell have scores in one range, so a search reads a few ranges.  The earth is a
 sphere with Redis's radius, so that distances equal Redis's to the last digit.
-
-C decodes many scores and computes their distances (`native/geo.c`); this file is its specification.
 """
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Sequence
 from math import asin, cos, degrees, radians, sin, sqrt
 from typing import Final, NamedTuple
-
-from redraft.accel.native import NATIVE
 
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878
@@ -100,12 +95,14 @@ def area_of(cell: Cell) -> Area:
 
 def position_of(score: int) -> tuple[float, float]:
     """Return (longitude, latitude) of the center of a score's cell."""
-    area = area_of(Cell(score, STEPS))
-    longitude, latitude = (area.west + area.east) / 2, (area.south + area.north) / 2
-    return (
-        max(-LONGITUDE_MAX, min(LONGITUDE_MAX, longitude)),
-        max(-LATITUDE_MAX, min(LATITUDE_MAX, latitude)),
-    )
+    return _center(_gather(score >> 1), LONGITUDE_MAX), _center(_gather(score), LATITUDE_MAX)
+
+
+def _center(index: int, bound: float) -> float:
+    """Return the middle of one of the smallest intervals of a coordinate, rounded as `area_of` does."""
+    low = -bound + index / (1 << STEPS) * (2 * bound)
+    high = -bound + (index + 1) / (1 << STEPS) * (2 * bound)
+    return min(bound, (low + high) / 2)
 
 
 def bits_of(score: float) -> int:
@@ -150,48 +147,28 @@ class Shape(NamedTuple):
 
     def distance(self, longitude: float, latitude: float) -> float | None:
         """Return the distance of a position from the center in meters, None if it is outside."""
-        if not self.width and not self.height:
+        is_box = self.width or self.height
+        if is_box and _latitude_distance(latitude, self.latitude) > self.height / 2:
+            return None
+        if is_box and distance(longitude, latitude, self.longitude, latitude) > self.width / 2:
+            return None
+        try:
             found = distance(self.longitude, self.latitude, longitude, latitude)
-            return found if found <= self.radius else None
-        if _latitude_distance(latitude, self.latitude) > self.height / 2:
+        except ValueError:  # At the antipode a rounded sine can exceed 1.  Older releases leave it out too.
             return None
-        if distance(longitude, latitude, self.longitude, latitude) > self.width / 2:
-            return None
-        return distance(self.longitude, self.latitude, longitude, latitude)
+        return found if is_box or found <= self.radius else None
 
 
-def distances_python(shape: Shape, scores: Sequence[float]) -> list[float]:
-    """Return the distance of each score's position from the center, -1 if it is outside; in Python."""
+def distances(shape: Shape, scores: Sequence[float]) -> list[float]:
+    """Return the distance of each score's position from the center, -1 if it is outside."""
     found = [shape.distance(*position_of(int(score))) for score in scores]
     return [meters if meters is not None else -1.0 for meters in found]
 
 
-def distances(shape: Shape, scores: Sequence[float]) -> Sequence[float]:
-    """Do what `distances_python` does."""
-    if NATIVE is None:
-        return distances_python(shape, scores)
-    found = array("d", scores)
-    ffi = NATIVE.ffi
-    with ffi.from_buffer("double[]", found) as held:
-        NATIVE.lib.redraft_geo_distances(ffi.new("redraft_shape *", shape), held, len(found))
-    return found
-
-
-def positions_python(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
-    """Return the longitudes and the latitudes of scores; in Python."""
+def positions(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
+    """Return the longitudes and the latitudes of scores."""
     found = [position_of(int(score)) for score in scores]
     return [longitude for longitude, _ in found], [latitude for _, latitude in found]
-
-
-def positions(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
-    """Do what `positions_python` does."""
-    if NATIVE is None:
-        return positions_python(scores)
-    longitudes, latitudes = array("d", scores), array("d", scores)
-    ffi = NATIVE.ffi
-    with ffi.from_buffer("double[]", longitudes) as first, ffi.from_buffer("double[]", latitudes) as second:
-        NATIVE.lib.redraft_geo_positions(first, second, len(scores))
-    return longitudes.tolist(), latitudes.tolist()
 
 
 def cells_covering(area: Area) -> list[Cell]:
