@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from redraft.node.blocking.reservations import RESTATE_MS
+from redraft.node.memory import heap_feedback
 from redraft.node.runtime.periodic import EVERY_TICK, Periodic
 from redraft.node.startup.topology_cache import SAVE_MS
 
@@ -35,10 +36,19 @@ def chores_of(node: Node) -> Periodic:
         (SELDOM_MS, node.health.measure_lag),
         (SECOND_MS, node.steady_wall_clock.compare),
         # Storage
-        (EVERY_TICK, node.reloads.tick),
-        (EVERY_TICK, lambda: node.snapshots.tick(now_ms())),
-        (EVERY_TICK, lambda: node.weigher.tick(now_ms())),
-        (EVERY_TICK, lambda: node.memory.tick(now_ms())),
+        (EVERY_TICK, node.snapshots.sender.review_followers),
+        (SECOND_MS, node.snapshots.sender.announce_floor),
+        (EVERY_TICK, node.snapshots.sources.renew_slice),
+        (SELDOM_MS, node.snapshots.checkpoints.find_garbage),
+        (SELDOM_MS, node.snapshots.free_logs),
+        (SELDOM_MS, node.snapshots.writing_due.start),
+        (SECOND_MS, node.weigher.weighing.start),
+        # Memory.  Its checkpoints come last, or the work above would wait for ever under many writes.
+        (10 * SECOND_MS, node.memory.read_system),
+        (heap_feedback.CHECK_MS, node.memory.check_heap),
+        (SECOND_MS, node.memory.review),
+        (EVERY_TICK, node.memory.enforce),
+        (EVERY_TICK, node.snapshots.checkpoints.begin_due),
         # Blocked clients
         (EVERY_TICK, node.blocked_keys.reservations.expire_holds),
         (EVERY_TICK, node.blocked_keys.follow_leaders),

@@ -157,8 +157,8 @@ class Node:
         )
         self.hosted.before_release = self.snapshots.cancel
         self.hosted.before_log_loss = self.archiver.before_log_loss
-        self.weigher = Weigher(context, replicas, self.snapshots.checkpoints)
         self.reloads = Reloads(self.hosted, self.snapshots)
+        self.weigher = Weigher(context, self.snapshots.checkpoints)
         self.steady_wall_clock = SteadyWallClock(
             startup.metadata, context.now_ms, heartbeat.wall_ms, lambda: self.ready
         )
@@ -481,6 +481,5 @@ class Node:
         return self.leader_balance.hand_over()
 
     def close(self) -> None:
-        """Close files, and drop the tasks."""
-        self.snapshots.close()
+        """Drop the tasks."""
         self.context.scheduler.close()

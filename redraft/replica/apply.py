@@ -18,7 +18,7 @@ from math import inf
 import msgspec
 
 from redraft.accel.scan import scan_args
-from redraft.base.limits import ENTRY_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX
+from redraft.base.limits import APPLY_SLICE_BYTES, ENTRY_REPLIES_BYTES_MAX, REPLIES_BYTES_MAX
 from redraft.base.plurals import counted
 from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
@@ -45,12 +45,13 @@ from redraft.replica.state.eviction import evict
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.splits import Action, apply_step
 from redraft.replica.witness import ENTRY, GROUP_BITS, Suspect
+from redraft.storage.engine.interface import is_durable
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.storage.keyspace.observers import ChangeObserver
-from redraft.storage.keyspace.slot_ownership import SplitPoint
+from redraft.storage.keyspace.slot_ownership import SlotOwnership, SplitPoint
 
 log = logging.getLogger("redraft.replica")
 
@@ -78,6 +79,7 @@ class Applier:
         "clock_ms",
         "clock_offset_ms",
         "cluster_semantics",
+        "disk",
         "evicted_keys",
         "guard",
         "is_waiting",
@@ -88,12 +90,15 @@ class Applier:
         "semantics",
         "sessions",
         "usage",
+        "wants_digest",
         "writes",
     )
 
     def __init__(self, keyspace: Keyspace, log: LogView | None) -> None:
         self._log = log
         self.keyspace = keyspace
+        self.disk = keyspace.engine if is_durable(keyspace.engine) else None
+        """The engine, if it keeps the state on disk."""
         self.sessions = Sessions()
         keyspace.transactions.has_ended = self.sessions.has_ended
         self.applied_index = 0
@@ -108,6 +113,8 @@ class Applier:
         """Whether the slots of a new group may be deleted: this state is not needed to make that group's."""
         self.is_waiting = False
         """Whether the next entry waits for that, or is set aside.  Whoever ends the wait resets this."""
+        self.wants_digest = False
+        """Whether the last applied entry requests a digest.  Whoever makes the digest resets this."""
         self.guard = UNGUARDED
         self.evicted_keys = 0
         self.usage: Usage | None = None
@@ -171,11 +178,29 @@ class Applier:
             self.applied_index = entry.index
             self.keyspace.engine.commit(entry.index)
             if self.keyspace.digest_requested:
+                self.keyspace.digest_requested, self.wants_digest = False, True
                 break
         notes[ENTRY] = 0
         if notes[guard.applied_word] < self.applied_index:  # noqa: PLR1730 - saves a call
             notes[guard.applied_word] = self.applied_index
         return results
+
+    def replay(self, entries: Iterable[Entry]) -> SlotOwnership | None:
+        """Apply entries outside of a node, and return the group's slots and migrations after them."""
+        for entry in entries:
+            self.apply_entries([entry])
+            self.keyspace.lazy_free()
+        return self.keyspace.ownership
+
+    def take_over(self, old: Applier) -> None:
+        """Catch up with the state that this one was reloaded for, and continue its statistics."""
+        self.guard = old.guard
+        while self.applied_index < old.applied_index:
+            self.apply_slice(old.applied_index, APPLY_SLICE_BYTES)
+        self.wants_digest = False
+        self.reads, self.writes, self.evicted_keys = old.reads, old.writes, old.evicted_keys
+        self.keyspace.hits, self.keyspace.misses = old.keyspace.hits, old.keyspace.misses
+        self.keyspace.transactions.releases = old.keyspace.transactions.releases
 
     def _apply_rare(self, entry: Entry, results: list[BatchResult]) -> None:
         if entry.kind == _BATCHES:

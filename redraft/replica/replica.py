@@ -30,13 +30,15 @@ from redraft.replica.request_batch import (
     encode_payload,
     encode_split,
 )
+from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint
 from redraft.replica.state.migration.slot_copy import Progress, SlotCopy
 from redraft.replica.state.migration.write_history import WriteHistory, observe
 from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
 from redraft.replica.wait_queue import WaitQueue
-from redraft.storage.engine.interface import DurableEngine, is_durable
+from redraft.storage.engine.interface import DurableEngine
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
+from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.cluster_map import Group
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import slots_in
@@ -178,8 +180,7 @@ class Replica:
     @property
     def disk(self) -> DurableEngine | None:
         """The engine, if it keeps the state on disk.  It is replaced with the state."""
-        engine = self.applier.keyspace.engine
-        return engine if is_durable(engine) else None
+        return self.applier.disk
 
     @property
     def stored_bytes(self) -> int:
@@ -232,6 +233,53 @@ class Replica:
     def has_ended(self, migration: int) -> bool:
         """Whether the group has applied the last entry of a migration or split."""
         return is_over(self.applier.keyspace, migration)
+
+    # ---- storing the state ----
+
+    @property
+    def data_bytes(self) -> int:
+        """The size of the keys and values, as they would be in memory."""
+        return self.applier.keyspace.data_bytes
+
+    @property
+    def weights(self) -> SlotWeights:
+        """The size of each slot."""
+        return self.applier.keyspace.weights
+
+    @property
+    def watch_bytes(self) -> int:
+        """The memory that remembers recent writes for WATCH."""
+        return self.applier.keyspace.recent_writes.memory_bytes
+
+    @property
+    def has_readers(self) -> bool:
+        """Whether a long read or a migration depends on this very state."""
+        return bool(self.applier.keyspace.readers) or self.applier.keyspace.tracker is not None
+
+    @property
+    def is_checkpointing(self) -> bool:
+        """Whether a checkpoint has begun and is not finished."""
+        return self.disk is not None and self.disk.checkpointing
+
+    def begin_snapshot(self) -> SnapshotBuilder:
+        """Open the read view for a snapshot as of now, or as of the newest checkpoint."""
+        return SnapshotBuilder(self.applier, *self._position())
+
+    def begin_checkpoint(self, disk: DurableEngine) -> None:
+        """Let the replica's engine begin a checkpoint as of the last applied entry."""
+        disk.shrinkage.note(self.data_bytes)
+        disk.begin_checkpoint(encode_checkpoint(self.applier, *self._position()))
+        self.applier.keyspace.open_collections.clear()  # They would keep in memory what is on disk soon.
+
+    def finish_checkpoint(self, disk: DurableEngine) -> None:
+        """Tell the replica's engine that its checkpoint is durable."""
+        disk.finish_checkpoint()
+        self.applier.keyspace.open_collections.clear()
+
+    def _position(self) -> tuple[int, int, bytes]:
+        """Return the group, and the term and configuration as of the last applied entry."""
+        index = self.applier.applied_index
+        return self.group.group_id, self.raft.log.term(index), self.raft.configuration_at(index).encode()
 
     # ---- leading ----
 

@@ -46,18 +46,16 @@ class SnapshotBuilder:
 
     __slots__ = ("_blocks", "_encoder", "_engine", "_is_open", "_view", "finished", "header", "keys_read")
 
-    def __init__(
-        self, applier: Applier, group: int, term: int, configuration: bytes, encoder: Encoder | None = None
-    ) -> None:
+    def __init__(self, applier: Applier, group: int, term: int, configuration: bytes) -> None:
         """Begin a snapshot as of the last applied entry, whose term is given.
 
         With an engine on disk it is of the newest checkpoint, which has to be written just before.
         """
         engine = applier.keyspace.engine
         if is_durable(engine):
-            self._begin(engine, _checkpoint_items(engine), encoder)
+            self._begin(engine, _checkpoint_items(engine))
         else:
-            self._begin(engine, _state_without_keys(applier, group, term, configuration), encoder)
+            self._begin(engine, _state_without_keys(applier, group, term, configuration))
 
     @classmethod
     def of_checkpoint(cls, engine: DurableEngine) -> SnapshotBuilder:
@@ -66,7 +64,7 @@ class SnapshotBuilder:
         builder._begin(engine, _checkpoint_items(engine))
         return builder
 
-    def _begin(self, engine: Engine, items: list[Item], encoder: Encoder | None = None) -> None:
+    def _begin(self, engine: Engine, items: list[Item]) -> None:
         header = items[0]
         assert isinstance(header, Header)
         self.header = header
@@ -76,7 +74,7 @@ class SnapshotBuilder:
         self._engine = engine
         self._view = engine.open_read_view()
         self._is_open = True
-        self._encoder = encoder or Encoder()
+        self._encoder = Encoder()
         self._blocks = self._encoder.items(items)
 
     def step(self, keys_max: int, bytes_max: int) -> list[bytes]:
@@ -171,6 +169,15 @@ class SnapshotLoader:
         return False
 
 
+def load_snapshot(applier: Applier, items: Iterable[Item]) -> Header | None:
+    """Fill an empty applier with a whole snapshot, and return its header."""
+    loader = SnapshotLoader(applier)
+    for item in items:
+        loader.take(item)
+    applier.keyspace.engine.finish_load()
+    return loader.header
+
+
 def _state_without_keys(applier: Applier, group: int, term: int, configuration: bytes) -> list[Item]:
     """Return the items of a state except the keys, the header first."""
     header = Header(
@@ -247,7 +254,7 @@ def checkpoint_has_weights(checkpoint: bytes) -> bool:
 
 
 def checkpoint_ownership(checkpoint: bytes) -> SlotOwnership | None:
-    """See `stored_ownership`."""
+    """Return a checkpoint's slots and migrations, if it has taken part in one."""
     return stored_ownership(_decode(checkpoint))
 
 

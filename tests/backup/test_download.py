@@ -151,7 +151,7 @@ def test_an_interrupted_backup_keeps_its_complete_groups(filled):
 def test_groups_are_copied_anew_when_the_node_has_let_go(filled, monkeypatch, caplog):
     calls = interrupt(filled)
     with monkeypatch.context() as patch:
-        patch.setattr(backup_pins, "HOLD_MS", 100)
+        patch.setattr(backup_pins, "PIN_MS", 100)
         filled.client().call("SET", "b", 2)
         filled.run(700)
     filled.ship()

@@ -201,7 +201,7 @@ def test_a_replica_gets_the_types_of_the_modules_that_it_has(site):
 
 def test_the_logs_are_kept_however_long_the_file_takes(site, monkeypatch):
     """The nodes compact their logs meanwhile, and would have given up on a silent backup."""
-    monkeypatch.setattr(backup_pins, "HOLD_MS", 500)
+    monkeypatch.setattr(backup_pins, "PIN_MS", 500)
     monkeypatch.setattr(replication_stream, "RENEW_S", 0.001)
     client, numbers, has_lasted = site.client(), iter(range(20)), threading.Event()
 

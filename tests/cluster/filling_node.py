@@ -22,13 +22,18 @@ from typing import Any
 from redraft.cli.main import main
 from redraft.node.control import divisions
 from redraft.node.hosting import checkpoints
-from redraft.node.snapshots import snapshot_receiver, snapshot_sender
-from redraft.node.snapshots.copy_check import CopyCheck
-from redraft.node.snapshots.snapshot_sinks import FilesSink
+from redraft.node.snapshots import (
+    copy_check,
+    outgoing_snapshot,
+    received_files,
+    snapshot_receiver,
+    snapshot_sender,
+)
 from redraft.storage.engine.btree import BTreeStore
 from redraft.storage.engine.rocksdb import RocksDBStore
 from redraft.storage.engine.rocksdb_compaction import Compactions
 from redraft.storage.snapshot.file_tree import OsFileTree
+from redraft.storage.snapshot.file_writer import FileWriter
 from tests.cluster.small_disk import BYTES_MAX, SmallDisk
 
 STORE_CALLS = ("__init__", "write", "copy_to", "delete_ranges", "bulk_load", "finish_bulk_load")
@@ -37,8 +42,9 @@ CALLS = {
     BTreeStore: STORE_CALLS,
     Compactions: ("_compact",),
     OsFileTree: ("make_tree",),
-    FilesSink: ("_prepare", "_write"),
-    CopyCheck: ("_read",),
+    received_files: ("_prepare",),
+    FileWriter: ("_write",),
+    copy_check: ("_read",),
 }
 SINGLE_STEPS = 16
 """From so much room on it doubles: the rest of a large file is like its beginning."""
@@ -52,8 +58,6 @@ def order_of(disk: SmallDisk) -> Path:
 def step_of(call: str, owner: Any, arguments: tuple[Any, ...]) -> str:
     """Return a name like `worker write rocksdb/2/divided`; all numbers but the group's are N."""
     path = next((each for each in arguments if isinstance(each, Path)), None) or owner._path
-    if call == "_write":
-        path /= arguments[0]
     thread = "loop" if threading.current_thread() is threading.main_thread() else "worker"
     place = re.sub(r"(?<!^rocksdb/)(?<!^btree/)\d+", "N", str(path).rpartition("/engine/")[2])
     return f"{thread} {call.strip('_')} {place}"
@@ -75,7 +79,7 @@ class Filler:
         def wrapped(owner: Any, *arguments: Any, **options: Any) -> Any:
             step = step_of(call.__name__, owner, arguments)
             run = functools.partial(call, owner, *arguments, **options)
-            if step in self._passed or not order_of(self._disk).exists():
+            if step in self._passed or step.endswith(".snap") or not order_of(self._disk).exists():
                 return run()
             with self._lock:
                 return run() if self._is_in_step else self._attempt(step, run)
@@ -115,6 +119,6 @@ if __name__ == "__main__":
             setattr(kind, name, filler.wrap(getattr(kind, name)))
     for module in (divisions, checkpoints, snapshot_receiver):
         module.RETRY_MS = RETRY_MS
-    snapshot_sender.SILENCE_MS = 1.5 * RETRY_MS
+    outgoing_snapshot.SILENCE_MS = snapshot_sender.RETRY_MS = 1.5 * RETRY_MS
     del sys.argv[1 : sys.argv.index("server")]
     main()

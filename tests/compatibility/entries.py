@@ -73,7 +73,6 @@ def apply_today(log: RecordedLog, engine: str, directory: Path) -> Iterator[Appl
     for index, recorded in enumerate(log.entries, start=1):
         view.append([Entry(1, index, recorded.kind, recorded.data)])
         answers = list(map(msgspec.structs.astuple, applier.apply_slice(index, 1)))
-        applier.keyspace.digest_requested = False
         state = state_of(applier) if recorded.state else b""
         yield Applied(recorded.kind, recorded.data, answers, state)
     applier.keyspace.engine.close()

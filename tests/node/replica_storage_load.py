@@ -17,6 +17,7 @@ import sys
 from pathlib import Path
 
 from redraft.node.hosting.replica_storage import DiskStorage
+from redraft.node.runtime.scheduler import Scheduler
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import encode_checkpoint
@@ -121,6 +122,7 @@ def opened(kind: str, directory: Path) -> tuple[DiskStorage, Worker, Applier, in
     """Open the storage.  Also returns the worker, the state of the group and the index of its checkpoint."""
     worker = Worker(threaded=False)
     states = DiskStorage(directory / "engine" / kind, registry.opener(kind), worker, memory_bytes=1 << 20)
+    states.start(Scheduler(lambda: 0.0))
     applier, header = states.open(GROUP, NoLog())  # type: ignore[arg-type]
     return states, worker, applier, header.index if header is not None else None
 

@@ -33,15 +33,16 @@ def test_defrag_keeps_the_replica_equal(
         cluster.call(1, [b"SET", b"before", b"1"], write=True)
         node, held = cluster.nodes[2], []
         defrag, engine = node.snapshots.defrag, node.replicas[1].applier.keyspace.engine
-        submit = Worker.submit
+        submit, run_next, copies = Worker.submit, node.snapshots.checkpoints.run_next, []
+        node.snapshots.checkpoints.run_next = lambda job, done: copies.append(job) or run_next(job, done)
 
-        def hold_end_of_copy(worker, job, done, *lane) -> None:
-            is_first_copy = job == engine.store.write_copy and not held
+        def hold_end_of_copy(worker, job, done, **lane) -> None:
+            is_first_copy = job in copies and not held
             submit(
                 worker,
                 job,
                 (lambda error: held.append(partial(done, error))) if is_first_copy else done,
-                *lane,
+                **lane,
             )
 
         monkeypatch.setattr(Worker, "submit", hold_end_of_copy)

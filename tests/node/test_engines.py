@@ -15,6 +15,7 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.node.hosting.engine_conversion import SUFFIX_DAMAGED, convert_engines
 from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.node import Node
+from redraft.node.runtime.scheduler import Scheduler
 from redraft.node.snapshots.digest_scheduler import BUSY
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
@@ -296,6 +297,7 @@ def test_dropped_state_is_not_opened_during_its_removal(engine: str, tmp_path: P
     """Before the worker has removed the old state, an empty one is created beside it."""
     worker = Worker(threaded=False)
     states = DiskStorage(tmp_path / "engine", OPEN[engine], worker, memory_bytes=1 << 20)
+    states.start(Scheduler(lambda: 0.0))
     group, view = Group(1, ((0, 16383),), (1,)), NoLog()
     applier, _header = states.open(group, view)
     applier.keyspace.engine.put(1, b"k", b"v")
@@ -312,6 +314,7 @@ def test_dropped_state_is_not_opened_during_its_removal(engine: str, tmp_path: P
     assert len(list((tmp_path / "engine" / "1").iterdir())) == 1
     states.close()
     states = DiskStorage(tmp_path / "engine", OPEN[engine], worker, memory_bytes=1 << 20)
+    states.start(Scheduler(lambda: 0.0))
     applier, header = states.open(group, view)
     assert header is not None
     assert applier.keyspace.engine.get(1, b"new") == b"v"

@@ -16,8 +16,14 @@ import pytest
 from redraft.base.limits import KIB
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.hosting import transfer_directories
-from redraft.node.snapshots import snapshot_receiver, snapshot_sender, snapshot_sinks, snapshot_sources
-from redraft.node.snapshots.snapshot_sinks import check_file_list
+from redraft.node.snapshots import (
+    outgoing_snapshot,
+    received_files,
+    snapshot_receiver,
+    snapshot_sender,
+    snapshot_sources,
+)
+from redraft.node.snapshots.received_files import check_file_list
 from redraft.node.transport.snapshot_messages import SnapshotOffer, StoreFileList
 from redraft.raft.messages import InstallSnapshot
 from redraft.storage.engine.disk_store import StoreCorruptionError, damage_note
@@ -106,9 +112,9 @@ Begin = Callable[..., Transfer]
 
 @pytest.fixture
 def begin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Begin]:
-    monkeypatch.setattr(snapshot_sender, "CHUNK_BYTES", 5000)
+    monkeypatch.setattr(outgoing_snapshot, "CHUNK_BYTES", 5000)
     monkeypatch.setattr(snapshot_sources, "READ_BYTES", 16 * KIB)
-    monkeypatch.setattr(snapshot_sinks, "WRITE_BYTES", 12 * KIB)
+    monkeypatch.setattr(received_files, "WRITE_BYTES", 12 * KIB)
     with ExitStack() as stack:
 
         def make(*engines: str) -> Transfer:
@@ -151,7 +157,7 @@ def test_receiver_keeps_its_complete_files_across_a_restart(begin: Begin, is_giv
     transfer.run_until(0.8)
     cluster.crash(2)
     if is_given_up:
-        cluster.nodes[1].snapshots.sender.give_up(cluster.nodes[1].replicas[1], 2)
+        cluster.nodes[1].snapshots.sender.give_up(1, 1 << 60, "the log is cut")
         cluster.call(1, [b"SET", b"0", b"new"], write=True)
     before = transfer.sent_bytes
     cluster.start(2)
@@ -346,8 +352,8 @@ def test_sender_that_cannot_use_its_files_sends_the_common_format(
 
 
 def test_files_that_are_mostly_garbage_are_not_sent(begin: Begin, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_sender, "GARBAGE_BYTES", 0)
-    monkeypatch.setattr(snapshot_sender, "GARBAGE_FACTOR", 0.5)
+    monkeypatch.setattr(outgoing_snapshot, "GARBAGE_BYTES", 0)
+    monkeypatch.setattr(outgoing_snapshot, "GARBAGE_FACTOR", 0.5)
     transfer = begin()
     transfer.finish()
     assert (transfer.formats, restarts(transfer.cluster)) == (["stream"], 0)
@@ -408,7 +414,7 @@ def test_groups_are_sent_at_once_within_the_limits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     monkeypatch.setattr(snapshot_sender if "SENDS" in limit else snapshot_receiver, limit, 2)
-    monkeypatch.setattr(snapshot_sender, "CHUNK_BYTES", 5000)
+    monkeypatch.setattr(outgoing_snapshot, "CHUNK_BYTES", 5000)
     settings = SETTINGS | {"snapshot_log_bytes": 64 * KIB}
     with closing(Mixed(groups=5, path=tmp_path, engines=("hash",), settings=settings)) as cluster:
         cluster.elect()
@@ -436,7 +442,7 @@ def test_stream_that_nobody_reads_gives_its_view_to_the_next(begin: Begin) -> No
     transfer = begin("btree")
     node = transfer.cluster.nodes[1]
     transfer.finish()
-    unread, waiting = (node.snapshots.sources.open_stream(node.replicas[1], 0) for _ in range(2))
+    unread, waiting = (node.snapshots.sources.open(node.replicas[1], 0) for _ in range(2))
     transfer.cluster.run(snapshot_sources.GIVE_WAY_MS / 2)
     assert (bool(unread.header), unread.error, waiting.header) == (True, "", None)
     transfer.cluster.run(snapshot_sources.GIVE_WAY_MS)

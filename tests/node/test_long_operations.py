@@ -12,8 +12,7 @@ from redraft.accel.scan import key_slot
 from redraft.node.control import migration_driver
 from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.snapshots import follower_pins, snapshot_sources
-from redraft.node.snapshots.slice_size import SliceSize
+from redraft.node.snapshots import snapshot_sender, snapshot_sources
 from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot
 from redraft.replica.state.migration import slot_copier, write_history
 from redraft.storage.engine import btree, disk_engine
@@ -203,20 +202,8 @@ def test_no_snapshot_is_made_for_a_leader_that_has_died(filled: Make) -> None:
     assert cluster.run(5000, until=lambda: cluster.nodes[1].hosted.installed_count)
 
 
-def test_slices_shrink_while_keys_are_slow_to_read() -> None:
-    """But not to nothing, and a busy node still gives them half of its time."""
-    now_ms = 0.0
-    size = SliceSize(lambda: now_ms, 3000)
-    for key_ms, between_ms, expected in ((0.02, 10, 500), (0.02, 40, 2000), (50, 10, 187), (0.001, 10, 3000)):
-        for _ in range(15):
-            now_ms += between_ms
-            with size.measured() as keys:
-                now_ms += keys * key_ms
-        assert keys == expected
-
-
 def test_log_is_not_held_for_a_dead_follower(filled: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(follower_pins, "ABSENCE_MS", LONG_MS)
+    monkeypatch.setattr(snapshot_sender, "ABSENCE_MS", LONG_MS)
     cluster = filled("hash")
     lose_chunks(cluster, 1, lambda _message: True)
     new, sender = add_replica(cluster), cluster.nodes[1].snapshots.sender
@@ -228,7 +215,7 @@ def test_log_is_not_held_for_a_dead_follower(filled: Make, monkeypatch: pytest.M
 
 def test_held_log_is_freed_on_a_full_disk(filled: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """The checkpoint that is tried again and again needs that room."""
-    monkeypatch.setattr(follower_pins, "ABSENCE_MS", LONG_MS)
+    monkeypatch.setattr(snapshot_sender, "ABSENCE_MS", LONG_MS)
     cluster = filled("btree")
     lose_chunks(cluster, 1, lambda _message: True)
     new, leader = add_replica(cluster), cluster.nodes[1]

@@ -240,18 +240,18 @@ def test_growth_of_the_heap_beyond_the_budget_is_withheld() -> None:
     heap, times = FakeHeap(), count(0, CHECK_MS)
     feedback, limit = HeapFeedback(heap), BUDGET + INTERPRETER_BYTES
     heap.size, heap.free = limit, 8 * MIB
-    assert not feedback.tick(next(times), BUDGET)
+    assert not feedback.check(next(times), BUDGET)
     heap.size += 2 * MIB
-    assert feedback.tick(next(times), BUDGET)
+    assert feedback.check(next(times), BUDGET)
     assert feedback.withheld_bytes == 2 * MIB
-    assert not any(feedback.tick(next(times), BUDGET) for _ in range(10))
+    assert not any(feedback.check(next(times), BUDGET) for _ in range(10))
     assert MIB < feedback.withheld_bytes < 2 * MIB
     heap.size += BUDGET
-    feedback.tick(next(times), BUDGET)
+    feedback.check(next(times), BUDGET)
     assert feedback.withheld_bytes == BUDGET // 2
     heap.size = INTERPRETER_BYTES
     for _ in range(4):
-        feedback.tick(next(times), BUDGET)
+        feedback.check(next(times), BUDGET)
     assert not feedback.withheld_bytes
 
 

@@ -52,10 +52,10 @@ def test_replica_can_be_dropped_while_its_snapshot_is_stored() -> None:
     node = cluster.start(late)
     worker, cluster.workers[late] = cluster.workers[late], Stuck()  # type: ignore[assignment]
     receiving = node.snapshots.receiver
-    assert cluster.run(20_000, until=lambda: 1 in receiving._installing)
+    assert cluster.run(20_000, until=lambda: 1 in receiving.incoming and receiving.incoming[1].is_installing)
     node.hosted._remove(node.replicas[1])
     cluster.workers[late] = worker
-    assert cluster.run(2000, until=lambda: not receiving._installing)
+    assert cluster.run(2000, until=lambda: not receiving.incoming)
     assert 1 not in node.snapshots._store.newest
 
 

@@ -81,7 +81,7 @@ def write(store: SnapshotStore, worker: Worker, index: int, keys: int = 5) -> li
         if error is None:
             store.add(header, writing.path, writing.size)
 
-    writing.finish(finished)
+    writing.submit(writing.finish, finished)
     run_jobs(worker)
     return ended
 
@@ -183,7 +183,7 @@ def test_store_writes_in_a_thread(tmp_path: Path) -> None:
     for piece in parts:
         writing.write(piece)
     ended: list[OSError | None] = []
-    writing.finish(ended.append)
+    writing.submit(writing.finish, ended.append)
 
     ready = select.poll()
     ready.register(worker.fileno(), select.POLLIN)

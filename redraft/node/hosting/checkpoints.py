@@ -11,13 +11,16 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import TICK_MS
+from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.hosting.memtables import Memtables
 from redraft.node.runtime.awake import ALWAYS, NEVER
-from redraft.replica.snapshot_conversion import encode_checkpoint
-from redraft.storage.engine.interface import DurableEngine, is_durable
+from redraft.node.runtime.scheduler import Action, Event, sleep, wait_until
+from redraft.storage.engine.interface import DurableEngine
+from redraft.storage.snapshot.worker import ignore
 
 if TYPE_CHECKING:
     from redraft.node.requests.pending_work import PendingWork
@@ -29,40 +32,14 @@ RETRY_MS: Final = 2000.0
 """How long after a failure (a full disk) a checkpoint is tried again."""
 GARBAGE_MS: Final = 50.0
 """Between two runs that delete what was dropped: the log's syncs come first."""
-SURVEY_MS: Final = 500.0
-"""How often the engines are asked whether they have garbage."""
 LOG_FACTOR_MAX: Final = 4
-"""For a large memtable a log grows by up to so many times `snapshot_log_bytes`, which a start replays."""
+"""For a large memtable a log grows by up to this many times `snapshot_log_bytes`, which a start replays."""
 
 log = logging.getLogger("redraft.node")
 
-Then = Callable[["Replica"], None]
-
 
 class Checkpoints:
-    """One node's; `written` or `failed` is called after every attempt, if its replica is still here."""
-
-    __slots__ = (
-        "_context",
-        "_due",
-        "_engine",
-        "_failed",
-        "_failure",
-        "_garbage",
-        "_is_held",
-        "_jobs",
-        "_next_collection_ms",
-        "_next_survey_ms",
-        "_queue",
-        "_replica",
-        "_replicas",
-        "_retry_ms",
-        "_then",
-        "_work",
-        "_worker",
-        "_written",
-        "memtables",
-    )  # fmt: skip
+    """Writes a node's checkpoints, and runs the other jobs that must not overlap with them."""
 
     def __init__(
         self,
@@ -71,223 +48,180 @@ class Checkpoints:
         worker: Worker,
         work: PendingWork,
         *,
-        written: Then,
-        failed: Then,
+        on_written: Callable[[Replica], None],
+        on_failure: Callable[[Replica], None],
     ) -> None:
+        """One of the callbacks follows every attempt, if its replica still has the same state."""
         self._context = context
         self._replicas = replicas
-        self._worker = worker
+        self.worker = worker
         self._work = work
-        self._written = written
-        self._failed = failed
+        self._on_written = on_written
+        self._on_failure = on_failure
         self.memtables = Memtables(replicas, context.awake, work)
-        self._replica: Replica | None = None
-        """Whose checkpoint is being written, by `_engine`."""
-        self._engine: DurableEngine | None = None
-        self._then: Then | None = None
-        self._queue: deque[tuple[Replica, DurableEngine, Then | None]] = deque()
-        """Checkpoints that have begun and wait for the worker."""
-        self._jobs: deque[tuple[Job, Done]] = deque()
-        """Those of `run_next`."""
-        self._retry_ms = 0.0
-        self._failure = ""
+        self.written: Event[None] = Event()
+        """Wakes tasks after each checkpoint, before the next one can begin."""
+        self._turns: deque[Action] = deque()
+        """The work that waits for the worker.  One task runs it all, because every group may have some."""
+        self._writing = SingleTask(context.scheduler, self._take_turns)
+        self._collecting = SingleTask(context.scheduler, self._collect_garbage)
         self._due: set[int] = set()
-        self._garbage: set[int] = set()
-        """Groups whose engine may have something to delete."""
-        self._is_held = False
-        self._next_collection_ms = self._next_survey_ms = 0.0
-        context.awake.ask(self._due_ms)
+        context.awake.ask(_due_ms)
 
-    def _due_ms(self, replica: Replica) -> float:
-        engine = replica.applier.keyspace.engine
-        is_busy = is_durable(engine) and (
-            engine.checkpointing or engine.has_garbage or engine.shrinkage.is_due
-        )
-        return ALWAYS if is_busy else NEVER
-
-    @property
     def may_begin(self) -> bool:
-        """Whether the worker has time for one."""
-        return self._engine is None and not self._is_held and not self._queue
+        """Whether the worker has time for a checkpoint."""
+        return not self._writing.is_running
 
     @property
     def idle(self) -> bool:
         """Whether there is nothing to do."""
-        return self.may_begin and not (self._garbage or self._due or self.memtables.due())
+        return self.may_begin() and not (self._collecting.is_running or self._due or self.memtables.due())
 
-    def applied(self, replica: Replica) -> None:
-        """A replica on disk has applied entries."""
-        group, dirty_bytes = replica.group.group_id, replica.applier.keyspace.engine.dirty_bytes
+    def is_current(self, replica: Replica, engine: DurableEngine) -> bool:
+        """Whether a replica is still on this node, with the same engine."""
+        return self._replicas.get(replica.group.group_id) is replica and replica.disk is engine
+
+    # ---- when a checkpoint is due ----
+
+    def applied(self, group: int, dirty_bytes: int) -> None:
+        """Note the size of a group's memtable after it has applied entries."""
         self.memtables.applied(group, dirty_bytes)
         if dirty_bytes > self._context.config.engine_memory_bytes > 0:
             self._due.add(group)
 
-    def log_bytes_allowed(self, replica: Replica) -> int:
+    def log_bytes_allowed(self, engine: DurableEngine) -> int:
         """Return how far a log may grow beyond `snapshot_log_bytes`: while its memtable grows with it.
 
         Fewer and larger checkpoints write less.  Those of a few keys that change often are cheap anyway.
         """
         config = self._context.config
         factor = 1 if config.engine_memory_bytes else LOG_FACTOR_MAX
-        return min(2 * replica.applier.keyspace.engine.dirty_bytes, factor * config.snapshot_log_bytes)
+        return min(2 * engine.dirty_bytes, factor * config.snapshot_log_bytes)
 
     def request(self, group: int) -> None:
-        """Write a checkpoint of a group soon: its engine has much in memory."""
+        """Write a checkpoint of a group soon."""
         self._due.add(group)
 
-    def tick(self, now_ms: float) -> None:
-        """Try again what failed, or delete garbage."""
-        if now_ms >= self._next_survey_ms:
-            self._next_survey_ms = now_ms + SURVEY_MS
-            self._find_garbage()
-        if self._engine is not None:
-            if self._retry_ms and (now_ms >= self._retry_ms or not self._is_current):
-                self._retry_ms = 0.0
-                self._submit(self._engine)
-            return
-        if self._garbage and self.may_begin and now_ms >= self._next_collection_ms:
-            self._collect_garbage(self._garbage.pop())
-
-    def _find_garbage(self) -> None:
-        """Whatever brought an engine here, and even if its group is idle, deleted data leaves the disk."""
-        for group, replica in self._context.awake.replicas.items():
-            keyspace = replica.applier.keyspace
-            if is_durable(engine := keyspace.engine) and not replica.raft.is_uninitialized:
-                is_stored = engine.durable_index == replica.applier.applied_index
-                engine.shrinkage.note(keyspace.data_bytes, is_stored=is_stored)
-                if engine.shrinkage.is_due:
-                    self._due.add(group)
-                if engine.has_garbage:
-                    self._garbage.add(group)
-
     def begin_due(self) -> None:
-        """Begin the checkpoints that free memory, if the worker has time."""
-        if self.may_begin:
+        """Begin the checkpoints that free memory or were requested, if the worker has time."""
+        if self.may_begin():
             for group in self.memtables.due():
                 self._begin_if_possible(group)
-        while self._due and self.may_begin:
+        while self._due and self.may_begin():
             self._begin_if_possible(self._due.pop())
 
     def _begin_if_possible(self, group: int) -> None:
         replica = self._replicas.get(group)
-        if replica is not None and not replica.raft.is_uninitialized:
-            engine = replica.applier.keyspace.engine
-            if is_durable(engine) and not engine.checkpointing:
-                self.begin(replica)
-
-    def begin(self, replica: Replica, then: Then | None = None) -> None:
-        """Write a checkpoint of a replica; `then` is called when it is on disk, if the replica still is.
-
-        The engine must not be `checkpointing`.
-        """
-        keyspace = replica.applier.keyspace
-        engine = keyspace.engine
-        assert is_durable(engine)
-        self._context.awake.wake(replica)
-        raft, index = replica.raft, replica.applier.applied_index
-        configuration = raft.configuration_at(index).encode()
-        checkpoint = encode_checkpoint(
-            replica.applier, replica.group.group_id, raft.log.term(index), configuration
-        )
-        self._due.discard(replica.group.group_id)
-        self.memtables.checkpoint_begins(replica.group.group_id, engine.dirty_bytes)
-        engine.shrinkage.note(keyspace.data_bytes)
-        engine.begin_checkpoint(checkpoint)
-        keyspace.open_collections.clear()  # they would keep in memory what is on disk soon
-        self._queue.append((replica, engine, then))
-        self._write_next()
-
-    def _write_next(self) -> None:
-        if self._engine is not None or self._is_held:
-            return
-        if self._jobs:
-            self._run(*self._jobs.popleft())
-        elif self._queue:
-            self._replica, self._engine, self._then = self._queue.popleft()
-            self._submit(self._engine)
-
-    @property
-    def _is_current(self) -> bool:
-        """Whether the engine under way is still its replica's."""
-        replica = self._replica
-        return (
+        if (
             replica is not None
-            and replica.applier.keyspace.engine is self._engine
-            and self._replicas.get(replica.group.group_id) is replica
-        )
+            and replica.disk is not None
+            and not (replica.raft.is_uninitialized or replica.is_checkpointing)
+        ):
+            self.begin(replica)
 
-    def _submit(self, engine: DurableEngine) -> None:
-        if self._is_current:
-            engine.recover()  # an earlier write may have failed, or this one needs more room
-            self._worker.submit(engine.write_checkpoint, self._finished)
-        else:
-            self._finished(None)
+    # ---- writing ----
 
-    def _finished(self, error: OSError | None) -> None:
-        replica, engine, then, current = self._replica, self._engine, self._then, self._is_current
-        assert replica is not None
+    def begin(self, replica: Replica, then: Callable[[bool], None] = ignore) -> None:
+        """Write a checkpoint of a replica that is not writing one.
+
+        `then` gets True when it is on disk, or False when the state was replaced or dropped before that.
+        """
+        group, engine = replica.group.group_id, replica.disk
         assert engine is not None
-        group = replica.group.group_id
-        if error is not None and current:
-            why = error.strerror or str(error)
-            if why != self._failure:
-                log.error("group %d: a checkpoint could not be written, will retry: %s", group, why)
-            # The first failure is no full disk yet: a B+ tree may only need a larger map.
-            self._context.checkpoints_fail = failed_before = bool(self._failure)
-            self._context.measurements.snapshots_failed += failed_before
-            self._failure = why
-            self._retry_ms = self._context.now_ms() + (RETRY_MS if failed_before else TICK_MS)
-            self._failed(replica)
-            return
-        self._failure, self._context.checkpoints_fail = "", False
-        self._replica = self._engine = self._then = None
-        if current:  # its state was not replaced or dropped meanwhile
-            engine.finish_checkpoint()
-            self.memtables.checkpoint_ended(group)
-            replica.applier.keyspace.open_collections.clear()
-            if engine.has_garbage:
-                self._garbage.add(group)
-            self._work.has_garbage(replica)
-            self._work.stepped(replica)  # apply may have waited
-            if then is not None:
-                then(replica)
-            self._written(replica)
-        self._write_next()
-
-    def _collect_garbage(self, group: int) -> None:
-        replica = self._replicas.get(group)
-        engine = replica.applier.keyspace.engine if replica is not None else None
-        if engine is None or not is_durable(engine):
-            return
-        more = False
-
-        def collect() -> None:
-            nonlocal more
-            more = engine.collect_garbage()
-
-        def collected(error: OSError | None) -> None:
-            self._next_collection_ms = self._context.now_ms() + (GARBAGE_MS if error is None else RETRY_MS)
-            if more or error is not None:
-                self._garbage.add(group)
-
-        engine.recover()
-        self.run_between(collect, collected)
-
-    def run_between(self, job: Job, done: Done) -> None:
-        """Give the worker a job; nothing else is written to an engine until `done` has returned."""
-        assert self.may_begin
-        self._run(job, done)
+        self._context.awake.wake(replica)
+        self._due.discard(group)
+        self.memtables.checkpoint_begins(group, engine.dirty_bytes)
+        replica.begin_checkpoint(engine)
+        self._turns.append(partial(self._write, replica, engine, then))
+        self._writing.start()
 
     def run_next(self, job: Job, done: Done) -> None:
-        """Do what `run_between` does, as soon as the write under way has ended."""
-        self._jobs.append((job, done))
-        self._write_next()
+        """Submit a job after the write under way.  No engine is written to until `done` has returned."""
 
-    def _run(self, job: Job, done: Done) -> None:
-        def ended(error: OSError | None) -> None:
-            self._is_held = False
-            done(error)
-            self._write_next()
+        def run() -> None:
+            ended: Event[OSError | None] = Event()
+            self.worker.submit(job, ended.set)
+            done(ended.result())
 
-        self._is_held = True
-        self._worker.submit(job, ended)
+        self._turns.appendleft(run)
+        self._writing.start()
+
+    def _take_turns(self) -> None:
+        while self._turns:
+            self._turns.popleft()()
+
+    def _write(self, replica: Replica, engine: DurableEngine, then: Callable[[bool], None]) -> None:
+        self._try_until_written(replica, engine)
+        self._context.checkpoints_fail = False
+        if not self.is_current(replica, engine):
+            then(False)
+            return
+        replica.finish_checkpoint(engine)
+        self.memtables.checkpoint_ended(replica.group.group_id)
+        self._work.has_garbage(replica)
+        self._work.stepped(replica)  # Apply may have waited.
+        then(True)
+        self._on_written(replica)
+        self.written.notify()
+        if engine.has_garbage:
+            self._collecting.start()
+
+    def _try_until_written(self, replica: Replica, engine: DurableEngine) -> None:
+        failure = ""
+        while self.is_current(replica, engine):
+            engine.recover()  # An earlier write may have failed, or this one needs more room.
+            try:
+                run_job(self.worker.submit, engine.write_checkpoint)
+                return
+            except OSError as error:
+                why = error.strerror or str(error)
+            if not self.is_current(replica, engine):
+                return
+            if why != failure:
+                log.error(
+                    "group %d: a checkpoint could not be written, will retry: %s", replica.group.group_id, why
+                )
+            if failure:  # The first failure is no full disk yet: a B+ tree may only need a larger map.
+                self._context.checkpoints_fail = True
+                self._context.measurements.snapshots_failed += 1
+            self._on_failure(replica)
+            wait_until(lambda: not self.is_current(replica, engine), RETRY_MS if failure else TICK_MS)
+            failure = why
+
+    # ---- deleted data ----
+
+    def find_garbage(self) -> None:
+        """Let deleted data leave the disk, whatever brought an engine here, and even if its group is idle."""
+        for replica, engine in self._awake_engines():
+            engine.shrinkage.note(
+                replica.data_bytes, is_stored=engine.durable_index == replica.applier.applied_index
+            )
+            if engine.shrinkage.is_due:
+                self._due.add(replica.group.group_id)
+        self._collecting.start()
+
+    def _awake_engines(self) -> list[tuple[Replica, DurableEngine]]:
+        replicas = self._context.awake.replicas.values()
+        return [
+            (each, each.disk) for each in replicas if each.disk is not None and not each.raft.is_uninitialized
+        ]
+
+    def _collect_garbage(self) -> None:
+        while littered := [
+            (replica, engine) for replica, engine in self._awake_engines() if engine.has_garbage
+        ]:
+            for replica, engine in littered:
+                wait_until(self.may_begin)
+                if self.is_current(replica, engine):
+                    engine.recover()
+                    try:
+                        run_job(self.run_next, engine.collect_garbage)
+                    except OSError:
+                        sleep(RETRY_MS)
+                    sleep(GARBAGE_MS)
+
+
+def _due_ms(replica: Replica) -> float:
+    engine = replica.disk
+    is_busy = engine is not None and (engine.checkpointing or engine.has_garbage or engine.shrinkage.is_due)
+    return ALWAYS if is_busy else NEVER

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from redraft.node.hosting.jobs import run_job
 from redraft.node.runtime.measurements import LongOperation
+from redraft.node.runtime.scheduler import sleep, wait_until
 from redraft.storage.engine.btree import BTreeStore
 from redraft.storage.engine.disk_engine import DiskEngine
 
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from redraft.node.hosting.checkpoints import Checkpoints
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
-    from redraft.storage.snapshot.worker import Worker
 
 log = logging.getLogger("redraft.node")
 
@@ -41,19 +41,14 @@ class DefragProgress(msgspec.Struct):
 
 
 class Defrag:
-    """One node's."""
+    """Runs REDRAFT DEFRAG on a node."""
 
     def __init__(
-        self, context: NodeContext, replicas: Mapping[int, Replica], checkpoints: Checkpoints, worker: Worker
+        self, context: NodeContext, replicas: Mapping[int, Replica], checkpoints: Checkpoints
     ) -> None:
         self._context = context
         self._replicas = replicas
         self._checkpoints = checkpoints
-        self._worker = worker
-        self._bytes_before = 0
-        """Of the first waiting group; 0 until its checkpoint is begun."""
-        self._tombstones: tuple[DiskEngine, int] | None = None
-        """Its engine, and how many tombstones that had written at the end of the checkpoint."""
         self.progress = DefragProgress()
 
     def begin(self) -> None:
@@ -62,64 +57,58 @@ class Defrag:
             self.progress = DefragProgress(
                 is_begun=True, waiting=sorted(filter(self._tree_of, self._replicas))
             )
+            self._context.scheduler.spawn(self._shrink_all)
 
-    def tick(self) -> None:
-        """Take the next step, if the worker has time."""
-        if not self.progress.waiting:
-            return
-        group, checkpoints = self.progress.waiting[0], self._checkpoints
+    def _shrink_all(self) -> None:
+        for group in list(self.progress.waiting):
+            try:
+                self._wait_for_worker()
+                while (tree := self._tree_of(group)) is not None and not self._shrink(group, *tree):
+                    why = "the replica was replaced, or is being read for a snapshot or a digest"
+                    self._context.measurements.started_over(LongOperation.DEFRAG, f"group {group}", why)
+                    self._wait_for_worker()
+            except OSError as error:
+                self.progress.failures[group] = error.strerror or str(error)
+                log.warning("group %d is not defragmented: %s", group, self.progress.failures[group])
+            self.progress.waiting.remove(group)
+
+    def _shrink(self, group: int, engine: DiskEngine, store: BTreeStore) -> bool:
+        """Return False if the state was replaced meanwhile, or is being read when the copy is done."""
+        checkpoints, replica = self._checkpoints, self._replicas[group]
+        bytes_before = store.file_bytes
+        checkpoints.begin(replica)
+        self._wait_for_worker()
+        tombstones = engine.written_tombstones
+        while checkpoints.is_current(replica, engine) and (
+            engine.collected_tombstones < tombstones or engine.has_read_view
+        ):
+            self._wait_for_worker()
+        if not checkpoints.is_current(replica, engine):
+            return False
+        try:
+            run_job(checkpoints.run_next, store.write_copy)
+            if not checkpoints.is_current(replica, engine) or engine.has_read_view:
+                return False
+            checkpoints.worker.submit(store.switch_to_copy().close, _log_leftover)
+        finally:  # This only queues a job, which the worker of a dead process never runs.
+            checkpoints.worker.submit(store.discard_copy, _log_leftover)
+        self.progress.sizes[group] = bytes_before, store.file_bytes
+        log.info("group %d: defragmented from %d to %d bytes", group, *self.progress.sizes[group])
+        return True
+
+    def _wait_for_worker(self) -> None:
+        """Wait for the next tick at which the worker has time.  Raises OSError while checkpoints fail."""
+        sleep()
+        wait_until(lambda: self._checkpoints.may_begin() or self._context.checkpoints_fail)
         if self._context.checkpoints_fail:
-            self._fail(group, "the engine can't write: free some space first")
-        elif checkpoints.may_begin:
-            if (tree := self._tree_of(group)) is None:
-                self._next()  # the replica was dropped
-            else:
-                self._step(group, *tree)
-
-    def _step(self, group: int, engine: DiskEngine, store: BTreeStore) -> None:
-        if not self._bytes_before:
-            self._bytes_before = store.file_bytes
-            self._checkpoints.begin(self._replicas[group])
-        elif self._tombstones is None or self._tombstones[0] is not engine:
-            self._tombstones = engine, engine.written_tombstones
-        elif engine.collected_tombstones >= self._tombstones[1] and not engine.has_read_view:
-            self._checkpoints.run_between(store.write_copy, partial(self._copied, group, engine, store))
+            raise OSError("the engine can't write: free some space first")
 
     def _tree_of(self, group: int) -> tuple[DiskEngine, BTreeStore] | None:
         replica = self._replicas.get(group)
-        if replica is None or replica.raft.is_uninitialized:
-            return None
-        engine = replica.applier.keyspace.engine
+        engine = None if replica is None or replica.raft.is_uninitialized else replica.disk
         if isinstance(engine, DiskEngine) and isinstance(engine.store, BTreeStore):
             return engine, engine.store
         return None
-
-    def _copied(self, group: int, engine: DiskEngine, store: BTreeStore, error: OSError | None) -> None:
-        """Switch to the copy.  If the state was replaced or is being read by now, another copy follows."""
-        if error is None and self._tree_of(group) == (engine, store) and not engine.has_read_view:
-            try:
-                self._worker.submit(store.switch_to_copy().close, _log_leftover)
-            except OSError as failure:
-                error = failure
-            else:
-                self.progress.sizes[group] = self._bytes_before, store.file_bytes
-                log.info("group %d: defragmented from %d to %d bytes", group, *self.progress.sizes[group])
-                self._next()
-        elif error is None:
-            why = "the replica was replaced, or is being read for a snapshot or a digest"
-            self._context.measurements.started_over(LongOperation.DEFRAG, f"group {group}", why)
-        self._worker.submit(store.discard_copy, _log_leftover)
-        if error is not None:
-            self._fail(group, error.strerror or str(error))
-
-    def _fail(self, group: int, why: str) -> None:
-        log.warning("group %d is not defragmented: %s", group, why)
-        self.progress.failures[group] = why
-        self._next()
-
-    def _next(self) -> None:
-        del self.progress.waiting[0]
-        self._bytes_before, self._tombstones = 0, None
 
 
 def _log_leftover(error: OSError | None) -> None:

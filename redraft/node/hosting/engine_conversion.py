@@ -138,29 +138,24 @@ def _write_snapshot(
 ) -> bool:
     builder = SnapshotBuilder.of_checkpoint(engine)
     writing = store.create(group, builder.header.index)
-    failed: list[OSError | None] = []
     progress = ProgressLog(f"group {group}: converting", sum(engine.sizes.nonzero().values()), "keys")
     try:
-        while not builder.finished and not is_stopped() and writing.error is None:
-            for block in builder.step(STEP_KEYS, STEP_BYTES):
-                writing.write(block)
+        while not builder.finished:
+            if is_stopped():
+                return False
+            writing.write(*builder.step(STEP_KEYS, STEP_BYTES))
             _do_work(store)
+            if writing.error is not None:
+                raise writing.error
             progress.update(builder.keys_read)
-        if builder.finished:
-            writing.finish(failed.append)
-            _do_work(store)
+        writing.finish()
+        store.add(builder.header, writing.path, writing.size)
     finally:
         builder.close()
-        if not failed:
-            writing.abort()
-            _do_work(store)
-    if writing.error is not None:
-        raise writing.error
-    if failed:
-        store.add(builder.header, writing.path, writing.size)
+        writing.abort()
         _do_work(store)
-        log.info("group %d: snapshot complete, %d MB", group, writing.size >> 20)
-    return bool(failed)
+    log.info("group %d: snapshot complete, %d MB", group, writing.size >> 20)
+    return True
 
 
 def _do_work(store: SnapshotStore) -> None:

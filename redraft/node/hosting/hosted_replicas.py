@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError, DirectoryError
@@ -33,13 +32,7 @@ log = logging.getLogger("redraft.node")
 
 
 class HostedReplicas:
-    """One node's; `replicas` has them by group."""
-
-    __slots__ = (
-        "_awake", "_failure", "_gateways", "_leaders", "_loader", "_log", "_metadata", "_witness", "_work",
-        "before_log_loss", "before_release", "installed_count", "lends", "may_end_split", "replicas",
-        "topology_installed",
-    )  # fmt: skip
+    """Keeps a node's `replicas`, by group."""
 
     def __init__(
         self,
@@ -67,11 +60,11 @@ class HostedReplicas:
         self._failure = ""
         self.installed_count = 0
         """How many snapshots took the place of a replica's state."""
-        self.before_release: Callable[[Replica], None] = _ignore
+        self.before_release: Callable[[Replica], None] = lambda _replica: None
         """Called with a replica whose state is about to be replaced or dropped: let go of it."""
-        self.before_log_loss: Callable[[Replica], None] = _ignore
+        self.before_log_loss: Callable[[Replica], None] = lambda _replica: None
         """Called too if its log goes with that state."""
-        self.topology_installed: Callable[[], None] = _nothing
+        self.topology_installed: Callable[[], None] = lambda: None
         """Called when a snapshot took the place of the topology group's state."""
         self.lends: Callable[[int], bool] = lambda _group: False
         """Whether a group's snapshot and log have to stay as they are (`divisions`)."""
@@ -84,6 +77,10 @@ class HostedReplicas:
                 del self._witness.incidents[group, index]
         if (last := self._witness.take_last_death()) is not None:
             log.warning("group %d: the last process ended while it applied entry %d", last.group, last.index)
+
+    def has(self, replica: Replica) -> bool:
+        """Whether a replica still runs here."""
+        return self.replicas.get(replica.group.group_id) is replica
 
     def group(self, number: int) -> Group:
         """Return a group as the node's map has it."""
@@ -98,10 +95,7 @@ class HostedReplicas:
                 # A crash has interrupted the installation of a snapshot.  This node does not know how the
                 # entry was applied, so no backup may get it from here.
                 replica.raft.log.compact(index)
-        replica.applier.may_end_split = partial(self._may_end_split, replica.group.group_id)
-
-    def _may_end_split(self, parent: int, child: int) -> bool:
-        return self.may_end_split(parent, child)
+        replica.applier.may_end_split = lambda child: self.may_end_split(guard.group, child)
 
     # ---- begin ----
 
@@ -183,7 +177,7 @@ class HostedReplicas:
         Raises OSError, with nothing changed, while the disk is full.
         """
         group, index = replica.group.group_id, applier.applied_index
-        if self.replicas.get(group) is not replica or not replica.raft.may_restore(index, configuration):
+        if not self.has(replica) or not replica.raft.may_restore(index, configuration):
             return False
         self._metadata.clear_dropped(group)  # from now on the replica answers for what it says
         replica.raft.restore(index, term, configuration)
@@ -196,7 +190,7 @@ class HostedReplicas:
         if group == TOPOLOGY_GROUP:
             self.topology_installed()
         self._work.stepped(replica)
-        self._loader.commit_staged(group)
+        self._loader.storage.commit_staged(group)
         return True
 
     def reload(self, replica: Replica) -> None:
@@ -259,11 +253,3 @@ class HostedReplicas:
         self._work.discard_replica(replica, gateway)
         gateway.replica_removed()
         self._leaders.removed(group)
-
-
-def _ignore(_replica: Replica) -> None:
-    """Until somebody uses states."""
-
-
-def _nothing() -> None:
-    """Until somebody follows the topology."""

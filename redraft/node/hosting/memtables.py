@@ -15,29 +15,22 @@ import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
-from redraft.storage.engine.interface import is_durable
-
 if TYPE_CHECKING:
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.awake import Awake
     from redraft.replica.replica import Replica
 
 HEADROOM_SHARE: Final = 8
-"""Checkpoints begin when less than one of so many parts of the limit is free, or earlier."""
+"""Checkpoints begin when less than 1/8 of the limit is free, or earlier."""
 OVERDRAFT_SHARE: Final = 8
-"""Groups with small memtables go on until the limit is exceeded by one of so many parts."""
+"""Groups with small memtables go on until the limit is exceeded by 1/8."""
 BEGUN_AT_ONCE_MAX: Final = 4
 """Checkpoints that begin in one tick; each takes the node about a millisecond."""
 _NEVER: Final = sys.maxsize
 
 
 class Memtables:
-    """One node's."""
-
-    __slots__ = (
-        "_active", "_awake", "_bytes_max", "_immutable", "_nothing_due", "_replicas", "_stall_bytes", "_work",
-        "bytes",
-    )  # fmt: skip
+    """Counts the memtables of a node."""
 
     def __init__(self, replicas: Mapping[int, Replica], awake: Awake, work: PendingWork) -> None:
         self._awake = awake
@@ -60,8 +53,8 @@ class Memtables:
         """Set the limit, and count the replicas again that are awake: they may have got another engine."""
         self._bytes_max = bytes_max
         for group, replica in self._awake.replicas.items():
-            engine = replica.applier.keyspace.engine
-            if not is_durable(engine):
+            engine = replica.disk
+            if engine is None:
                 self._forget(group)
                 continue
             self.bytes += engine.dirty_bytes - self._active.get(group, 0)
@@ -121,7 +114,7 @@ class Memtables:
             return
         has_more_room, self._stall_bytes = stall_bytes > self._stall_bytes, stall_bytes
         for replica in self._replicas.values():
-            if is_durable(engine := replica.applier.keyspace.engine):
+            if (engine := replica.disk) is not None:
                 engine.stall_bytes = stall_bytes
                 if has_more_room and replica.applier.applied_index < replica.raft.commit_index:
                     self._work.stepped(replica)

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -44,9 +44,9 @@ from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
 from redraft.replica.request_batch import decode_header, decode_split, encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import (
-    SnapshotLoader,
     checkpoint_header,
     checkpoint_ownership,
+    load_snapshot,
     open_checkpoint,
     stored_ownership,
 )
@@ -196,16 +196,11 @@ def _entries_after(view: GroupLog, index: int) -> Iterator[Entry]:
         index = entries[-1].index
 
 
-def _replay(applier: Applier, group: int, view: GroupLog, store: SnapshotStore) -> None:
-    """Bring a state to the end of its log.  An empty one starts from the group's snapshot."""
+def _replay(applier: Applier, group: int, view: GroupLog, store: SnapshotStore) -> SlotOwnership | None:
+    """Bring a state to the end of its log, and return its slots.  An empty one starts from the snapshot."""
     if not applier.applied_index and group in store.newest:
-        loader = SnapshotLoader(applier)
-        for item in store.items(store.newest[group]):
-            loader.take(item)
-        applier.keyspace.engine.finish_load()
-    for entry in _entries_after(view, applier.applied_index):
-        applier.apply_entries([entry])
-        applier.keyspace.lazy_free()
+        load_snapshot(applier, store.items(store.newest[group]))
+    return applier.replay(_entries_after(view, applier.applied_index))
 
 
 def _holding(
@@ -235,11 +230,9 @@ def _holding(
     else:
         applier = Applier(Keyspace(HashEngine(), slots), None)
     applier.guard = CrashGuard(Witness(incidents=directory.identity.incidents), group)
-    with closing(applier.keyspace.engine):
-        _replay(applier, group, view, store)
-    return Holding(
-        applier.keyspace.ownership or SlotOwnership(slots), applier.clock_ms, applier.clock_offset_ms
-    )
+    with nullcontext() if applier.disk is None else closing(applier.disk):
+        ownership = _replay(applier, group, view, store)
+    return Holding(ownership or SlotOwnership(slots), applier.clock_ms, applier.clock_offset_ms)
 
 
 def _open_splits(

@@ -24,19 +24,16 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError
-from redraft.base.limits import APPLY_SLICE_BYTES
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, RaftOptions
 from redraft.raft.entry import HardState
 from redraft.replica.replica import Replica
-from redraft.replica.snapshot_conversion import SnapshotLoader
+from redraft.replica.snapshot_conversion import load_snapshot
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
-    from redraft.node.hosting.replica_storage import ReplicaStorage, Staged
+    from redraft.node.hosting.replica_storage import ReplicaStorage
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.node_log import NodeLog
     from redraft.node.startup.startup_state import StartupState
@@ -58,20 +55,7 @@ class _NoStateError(CorruptionError):
 
 
 class ReplicaLoader:
-    """One node's; of a replica that runs it touches only the state that is staged or reloaded."""
-
-    __slots__ = (
-        "_context",
-        "_liveness",
-        "_log",
-        "_rng",
-        "_snapshots",
-        "_startup",
-        "_storage",
-        "incoming",
-        "outgoing",
-        "stateless",
-    )
+    """Loads a node's replicas.  Of one that runs, it touches only the state that is staged or reloaded."""
 
     def __init__(
         self,
@@ -88,8 +72,8 @@ class ReplicaLoader:
         self._startup = startup
         self._log = node_log
         self._snapshots = snapshots
-        self._storage = storage
-        self.incoming, self.outgoing = storage.incoming, storage.outgoing
+        self.storage = storage
+        storage.start(context.scheduler)
         self._liveness = liveness
         self._rng = rng
         self.stateless: set[int] = set()
@@ -112,7 +96,7 @@ class ReplicaLoader:
         has_entries = self._log.has_group(number) and self._log.group(number).last_index
         if initial.nodes or snapshot is not None or has_entries or number in self._snapshots.damaged:
             return self._open(group, initial, first_start=first_start)
-        self._storage.drop(number)  # a division or a snapshot may have ended just before a crash
+        self.storage.drop(number)  # a division or a snapshot may have ended just before a crash
         return self.make_blank(group) if number == TOPOLOGY_GROUP else None
 
     def _open(self, group: Group, configuration: Configuration, *, first_start: bool) -> Replica | None:
@@ -123,7 +107,7 @@ class ReplicaLoader:
             if view.first_index == 1 and not self._founders(group.group_id):
                 log.error("%s The replica will be rebuilt from its log, which is complete.", error)
                 self._snapshots.set_aside(group.group_id)
-                self._storage.drop(group.group_id)
+                self.storage.drop(group.group_id)
                 return self._open(group, configuration, first_start=first_start)
             if isinstance(error, _NoStateError) and self._founders(group.group_id):
                 self.stateless.add(group.group_id)
@@ -147,15 +131,12 @@ class ReplicaLoader:
             raise CorruptionError(f"{snapshots.damaged[number]}.")
         applier, header = self._stored_state(group, view)
         snapshot = snapshots.newest.get(number)
-        in_memory = not applier.keyspace.engine.on_disk
+        in_memory = applier.disk is None
         if snapshot is not None and (in_memory or not _reaches(view, header, snapshot.header)):
-            loader = SnapshotLoader(applier if in_memory else self._storage.stage(group, view))
-            for item in snapshots.items(snapshot):
-                loader.take(item)
-            applier, header = loader.applier, loader.header
+            applier = applier if in_memory else self.storage.stage(group, view)
+            header = load_snapshot(applier, snapshots.items(snapshot))
             if not in_memory:
-                applier.keyspace.engine.finish_load()
-                self._storage.commit_staged(number)
+                self.storage.commit_staged(number)
         applied_index = header.index if header is not None else 0
         if view.first_index > applied_index + 1:
             raise (_NoStateError if header is None else CorruptionError)(
@@ -170,23 +151,16 @@ class ReplicaLoader:
 
         Raises CorruptionError, StorageFailedError and DirectoryError.
         """
-        old = replica.applier
-        self._storage.release(replica.group.group_id)
+        self.storage.release(replica.group.group_id)
         new, _header = self._load(replica.group, replica.raft.log)
-        new.guard = old.guard
-        while new.applied_index < old.applied_index:
-            new.apply_slice(old.applied_index, APPLY_SLICE_BYTES)
-            new.keyspace.digest_requested = False
-        new.reads, new.writes, new.evicted_keys = old.reads, old.writes, old.evicted_keys
-        new.keyspace.hits, new.keyspace.misses = old.keyspace.hits, old.keyspace.misses
-        new.keyspace.transactions.releases = old.keyspace.transactions.releases
+        new.take_over(replica.applier)
         return new
 
     def _stored_state(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """A group's state as its engine has it; empty, without a header, where that is in memory."""
         if group.group_id == TOPOLOGY_GROUP:
             return TopologyApplier(self._startup.initial_topology, view), None
-        return self._storage.open(group, view)
+        return self.storage.open(group, view)
 
     def replace_damaged(self, group: Group, error: CorruptionError) -> Replica:
         """Make a blank replica in the place of one whose state is damaged.
@@ -269,17 +243,17 @@ class ReplicaLoader:
     def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job | None:
         """Delete what there is of a group's state, and do what `ReplicaStorage.copy_job` does."""
         self.delete_state(child)
-        return self._storage.copy_job(parent, child, edit)
+        return self.storage.copy_job(parent, child, edit)
 
     def empty_state(self, group: Group) -> Applier:
         """Return the state of a group that has none on disk."""
-        return self._storage.open(group, self._log.group(group.group_id))[0]
+        return self.storage.open(group, self._log.group(group.group_id))[0]
 
     def open_divided(self, group: Group, applier: Applier | None, point: SplitPoint) -> Replica:
         """Return a new group's replica, with this first state or the one on disk; raises DirectoryError."""
         number, view = group.group_id, self._log.group(group.group_id)
         if applier is None:
-            applier, _header = self._storage.open(group, view)
+            applier, _header = self.storage.open(group, view)
         assert applier.applied_index == point.index
         configuration = Configuration(self._founders(number))
         waits = not self.is_untouched(number) and configuration.nodes != (self._context.node_id,)
@@ -296,36 +270,14 @@ class ReplicaLoader:
         view = self._log.group(group.group_id)
         if group.group_id == TOPOLOGY_GROUP:
             return TopologyApplier(self._startup.initial_topology, view)
-        return self._storage.stage(group, view)
-
-    def stage_files(self, group: Group, directory: Path, then: Staged) -> None:
-        """See `ReplicaStorage.stage_files`."""
-        self._storage.stage_files(group, self._log.group(group.group_id), directory, then)
-
-    def is_staged(self, group: int, applier: Applier) -> bool:
-        """Whether a staged state on disk is still open."""
-        return self._storage.is_staged(group, applier)
-
-    def commit_staged(self, group: int) -> None:
-        """The staged state is the group's from now on."""
-        if group != TOPOLOGY_GROUP:
-            self._storage.commit_staged(group)
-
-    def discard_staged(self, group: int) -> None:
-        """The staged state is not needed, and nobody uses it any more."""
-        if group != TOPOLOGY_GROUP:
-            self._storage.discard_staged(group)
+        return self.storage.stage(group, view)
 
     # ---- removing ----
-
-    def tick(self, now_ms: float) -> None:
-        """See `ReplicaStorage.tick`."""
-        self._storage.tick(now_ms)
 
     def delete_state(self, group: int) -> None:
         """Delete a group's snapshots and state."""
         self._snapshots.drop(group)
-        self._storage.drop(group)
+        self.storage.drop(group)
 
     def remove_leftovers(self, group: int) -> None:
         """Delete what is left of a dropped replica, but for its term, its vote and where its log ended."""

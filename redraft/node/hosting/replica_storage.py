@@ -9,29 +9,34 @@ is never used.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, cast
 
-from redraft.base.errors import CorruptionError, DirectoryError, StorageFailedError
-from redraft.node.hosting.transfer_directories import INCOMING, OUTGOING, RETRY_MS, TransferDirectories
+from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.node.hosting.jobs import run_job
+from redraft.node.hosting.transfer_directories import (
+    INCOMING,
+    OUTGOING,
+    TransferDirectories,
+    remove_in_worker,
+)
+from redraft.node.runtime.scheduler import Scheduler, defer
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoint
 from redraft.storage.engine.cached_disk_engine import open_disk_engine
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.disk_store import DiskStore, damage_note
+from redraft.storage.engine.disk_store import DiskStore, SentStore, damage_note
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.file_tree import FileTree, OsFileTree
 from redraft.storage.snapshot.format import Header
 from redraft.storage.snapshot.worker import Job, Lane, Worker
 from redraft.topology.cluster_map import Group
-
-log = logging.getLogger("redraft.node")
+from redraft.topology.state import TOPOLOGY_GROUP
 
 REMOVED_SUFFIX: Final = ".renamed"
 """Suffix of a directory that is being removed."""
@@ -41,31 +46,47 @@ DIVIDED: Final = "divided"
 
 OpenStore = Callable[[Path], DiskStore]
 """Opens a store in a directory, creating it if needed."""
-Staged = Callable[[tuple[Applier, Header] | Exception], None]
-"""Gets a staged state; or an OSError, or what is wrong with its snapshot."""
 _OS_FILES: Final = OsFileTree()
 
 
-class ReplicaStorage(Protocol):
-    """The states of a node's replicas, except that of the topology group."""
+class ReplicaStorage:
+    """Keeps the states of a node's replicas, except that of the topology group.
 
-    incoming: TransferDirectories | None
-    outgoing: TransferDirectories | None
+    The defaults are those for states without files.
+    """
+
+    incoming: TransferDirectories
+    outgoing: TransferDirectories
+    """These exist only where a group has a `file_format`."""
+
+    def start(self, scheduler: Scheduler) -> None:
+        """Take the node's scheduler, before any state is opened."""
 
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
         """Return the state of a group with the header of its checkpoint, or an empty state.
 
         Raises CorruptionError.
         """
+        return self.stage(group, view), None
 
     def stage(self, group: Group, view: LogView) -> Applier:
         """Create an empty state for a group beside its current one, to load a snapshot into."""
+        raise NotImplementedError
 
-    def stage_files(self, group: Group, view: LogView, directory: Path, then: Staged) -> None:
-        """Make a synced directory in `incoming`, with the files of a store, the group's staged state."""
+    def file_format(self, group: int) -> str:  # noqa: ARG002
+        """Return the format of the files of a group's store, or "" if they can't be sent."""
+        return ""
 
-    def is_staged(self, group: int, applier: Applier) -> bool:
-        """Whether a state that was staged on disk has not been discarded."""
+    def sent_store(self, group: int) -> SentStore:
+        """Return the store of a group that has a `file_format`."""
+        raise NotImplementedError
+
+    def stage_files(self, group: Group, view: LogView, directory: Path) -> tuple[Applier, Header]:
+        """Make a synced directory in `incoming` the group's staged state, from a task.
+
+        Raises OSError, CorruptionError and StorageFailedError.
+        """
+        raise NotImplementedError
 
     def commit_staged(self, group: int) -> None:
         """Replace the current state by the staged one."""
@@ -85,83 +106,27 @@ class ReplicaStorage(Protocol):
     def drop(self, group: int) -> None:
         """Remove a group's state.  It must no longer be in use.  Raises DirectoryError if that fails."""
 
-    def tick(self, now_ms: float) -> None:
-        """Remove the directories that nobody needs, and those whose removal has failed."""
-
     def close(self) -> None:
         """Close all files.  The worker must no longer use them."""
 
 
-class MemoryStorage:
-    """States in memory, which start empty each time.  Implements `ReplicaStorage`."""
-
-    __slots__ = ("_make", "incoming", "outgoing")
+class MemoryStorage(ReplicaStorage):
+    """Keeps states in memory, so they are empty at each start."""
 
     def __init__(self, make: Callable[[Group, LogView], Applier] | None = None) -> None:
         self._make = make or _in_memory
-        self.incoming: TransferDirectories | None = None
-        self.outgoing: TransferDirectories | None = None
-
-    def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
-        """See `ReplicaStorage.open`."""
-        return self._make(group, view), None
 
     def stage(self, group: Group, view: LogView) -> Applier:
-        """See `ReplicaStorage.stage`."""
+        """Create an empty state."""
         return self._make(group, view)
-
-    def stage_files(self, group: Group, view: LogView, directory: Path, then: Staged) -> None:
-        """There is no `incoming`."""
-        raise NotImplementedError
-
-    def is_staged(self, group: int, applier: Applier) -> bool:
-        """Nothing is staged on disk."""
-        raise NotImplementedError
-
-    def commit_staged(self, group: int) -> None:
-        """See `ReplicaStorage.commit_staged`."""
-
-    def discard_staged(self, group: int) -> None:
-        """See `ReplicaStorage.discard_staged`."""
-
-    def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job | None:
-        """See `ReplicaStorage.copy_job`."""
-
-    def release(self, group: int) -> None:
-        """See `ReplicaStorage.release`."""
-
-    def drop(self, group: int) -> None:
-        """See `ReplicaStorage.drop`."""
-
-    def tick(self, now_ms: float) -> None:
-        """See `ReplicaStorage.tick`."""
-
-    def close(self) -> None:
-        """See `ReplicaStorage.close`."""
 
 
 def _in_memory(group: Group, view: LogView) -> Applier:
     return Applier(Keyspace(HashEngine(), group.initial_slots, (0, 0, 0)), view)
 
 
-class DiskStorage:
-    """States in engines on disk.  Implements `ReplicaStorage`."""
-
-    __slots__ = (
-        "_adopting",
-        "_current",
-        "_files",
-        "_memory_bytes",
-        "_open_store",
-        "_path",
-        "_removing",
-        "_retries",
-        "_retry_ms",
-        "_staged",
-        "_worker",
-        "incoming",
-        "outgoing",
-    )
+class DiskStorage(ReplicaStorage):
+    """Keeps states in engines on disk."""
 
     def __init__(
         self,
@@ -179,23 +144,30 @@ class DiskStorage:
         self._memory_bytes = memory_bytes
         self._current: dict[int, tuple[Path, DiskEngine]] = {}
         self._staged: dict[int, tuple[Path, DiskEngine]] = {}
-        self._removing: dict[Path, DiskEngine | None] = {}
-        """Directories that the worker is about to close and remove, which must not be opened again."""
-        self._adopting: dict[Path, list[DiskStore]] = {}
-        """Generations that the worker is about to make of received files, and their store once it is open."""
-        self._retries: list[Callable[[], None]] = []
-        """Of removals that have failed."""
-        self._retry_ms = 0.0
+        self._busy: dict[Path, DiskEngine | DiskStore | None] = {}
+        """The generations that the worker is making or removing, each with what is open in it."""
         self._files = files
-        self.incoming: TransferDirectories | None = TransferDirectories(
-            path / INCOMING, files, worker, Lane.RECEIVING, resumes=True
+
+    def start(self, scheduler: Scheduler) -> None:
+        """Begin to remove what the transfers of an earlier process have left."""
+        self._scheduler = scheduler
+        self.incoming = TransferDirectories(
+            self._path / INCOMING,
+            self._files,
+            partial(self._worker.submit, lane=Lane.RECEIVING),
+            scheduler,
+            resumes=True,
         )
-        self.outgoing: TransferDirectories | None = TransferDirectories(
-            path / OUTGOING, files, worker, Lane.SENDING, resumes=False
+        self.outgoing = TransferDirectories(
+            self._path / OUTGOING,
+            self._files,
+            partial(self._worker.submit, lane=Lane.SENDING),
+            scheduler,
+            resumes=False,
         )
 
     def open(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
-        """See `ReplicaStorage.open`.  Raises DirectoryError if the files cannot be opened."""
+        """Open the generation with the latest checkpoint.  Raises DirectoryError if that is impossible."""
         number = group.group_id
         self._finish_removals(number)
         try:
@@ -203,7 +175,10 @@ class DiskStorage:
                 if number not in self._current:
                     self._open_generation(number, path)
                 elif path != self._staged.get(number, (None,))[0]:
-                    self._keep_later(number, path)
+                    try:
+                        self._open_generation(number, path)
+                    except (CorruptionError, OSError):  # A newer generation is open.
+                        self._remove(path)
             if number not in self._current:
                 self._current[number] = self._new(number)
                 return self._empty_applier(group, view, self._current[number][1]), None
@@ -214,98 +189,71 @@ class DiskStorage:
         return open_checkpoint(self._current[number][1], group.initial_slots, view)
 
     def _open_generation(self, number: int, path: Path) -> None:
-        """Open a generation, or remove it if it is incomplete."""
-        why = damage_note(path)
-        if why:
+        """Make a generation the current one, or remove it if it is incomplete or has no later checkpoint.
+
+        A newer generation has the earlier checkpoint if it is a snapshot that came too late.
+        """
+        if why := damage_note(path):
             raise CorruptionError(why)
-        engine = self._open_engine(path)
-        if engine.checkpoint is None:
-            engine.close()
-            self._remove(path)
+        engine, newer = self._open_engine(path), self._current.get(number)
+        if engine.checkpoint is None or (newer and _checkpoint_index(engine) <= _checkpoint_index(newer[1])):
+            self._close((path, engine))
         else:
+            self._close(newer)
             self._current[number] = path, engine
 
-    def _keep_later(self, number: int, path: Path) -> None:
-        """Remove an older generation, unless the newer one is a snapshot that came too late for it."""
-        newer = self._current.pop(number)
-        try:
-            self._open_generation(number, path)
-        except (CorruptionError, OSError):
-            self._remove(path)
-        older = self._current.get(number)
-        if older is not None and _checkpoint_index(older[1]) > _checkpoint_index(newer[1]):
-            self._close(newer)
-        else:
-            self._close(older)
-            self._current[number] = newer
-
     def stage(self, group: Group, view: LogView) -> Applier:
-        """See `ReplicaStorage.stage`.  Raises OSError."""
+        """Create a new generation.  Raises OSError."""
         number = group.group_id
         self.discard_staged(number)
         self._staged[number] = self._new(number)
         return self._empty_applier(group, view, self._staged[number][1])
 
-    def stage_files(self, group: Group, view: LogView, directory: Path, then: Staged) -> None:
-        """See `ReplicaStorage.stage_files`.  The worker does it after its work for earlier generations."""
-        number, files, damage = group.group_id, self._files, list[Exception]()
-        try:
-            path = self._next_path(number)
-        except OSError as error:
-            then(error)
-            return
-        opened = self._adopting[path] = []
+    def file_format(self, group: int) -> str:
+        """Ask the group's store, if it has one."""
+        return self._current[group][1].store.file_format if group in self._current else ""
 
-        def adopt() -> None:
-            files.make_tree(path.parent)
-            files.move_tree(directory, path)
+    def sent_store(self, group: int) -> SentStore:
+        """Return the store of the current generation."""
+        return cast("SentStore", self._current[group][1].store)
+
+    def stage_files(self, group: Group, view: LogView, directory: Path) -> tuple[Applier, Header]:
+        """Let the worker make the directory a generation, after its work for earlier ones."""
+        path = self._next_path(group.group_id)
+
+        def adopt() -> DiskStore:
+            self._files.make_tree(path.parent)
+            self._files.move_tree(directory, path)
             self._sync_parents(path.parent)
-            try:
-                opened.append(self._open_store(path))
-            except CorruptionError as error:
-                damage.append(error)
+            store = self._busy[path] = self._open_store(path)
+            return store
 
-        def adopted(error: OSError | None) -> None:
-            del self._adopting[path]
-            if error is not None or damage:
+        def remove_unless_staged() -> None:
+            if not is_staged:
                 self._remove(path)
-                then(error or damage[0])
-            else:
-                then(self._stage_store(group, view, path, opened[0]))
 
-        self._worker.submit(adopt, adopted)
-
-    def _stage_store(
-        self, group: Group, view: LogView, path: Path, store: DiskStore
-    ) -> tuple[Applier, Header] | Exception:
-        try:
-            engine = open_disk_engine(store, self._memory_bytes)
-            if engine.checkpoint is None:
-                raise CorruptionError(f"{path} has no checkpoint.")
-            staged = open_checkpoint(engine, group.initial_slots, view)
-        except (CorruptionError, StorageFailedError, OSError) as error:
-            store.close()
-            self._remove(path)
-            return error
-        self.discard_staged(group.group_id)
-        self._staged[group.group_id] = path, engine
-        return staged
-
-    def is_staged(self, group: int, applier: Applier) -> bool:
-        """See `ReplicaStorage.is_staged`."""
-        return group in self._staged and self._staged[group][1] is applier.keyspace.engine
+        self._busy[path], is_staged = None, False
+        defer(remove_unless_staged)
+        engine = open_disk_engine(run_job(self._worker.submit, adopt), self._memory_bytes)
+        if engine.checkpoint is None:
+            raise CorruptionError(f"{path} has no checkpoint.")
+        state = open_checkpoint(engine, group.initial_slots, view)
+        del self._busy[path]
+        self._staged[group.group_id], is_staged = (path, engine), True
+        return state
 
     def commit_staged(self, group: int) -> None:
-        """See `ReplicaStorage.commit_staged`."""
-        self._close(self._current.pop(group, None))
-        self._current[group] = self._staged.pop(group)
+        """Remove the current generation, and go on with the staged one."""
+        if group != TOPOLOGY_GROUP:
+            self._close(self._current.pop(group, None))
+            self._current[group] = self._staged.pop(group)
 
     def discard_staged(self, group: int) -> None:
-        """See `ReplicaStorage.discard_staged`."""
+        """Remove the staged generation, if there is one."""
         self._close(self._staged.pop(group, None))
 
     def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job:
-        """See `ReplicaStorage.copy_job`."""
+        """Return a job that edits the copy under another name, and then makes it a generation."""
         store, path, files = self._current[parent][1].store, self._next_path(child), self._files
         copy = path.with_name(DIVIDED)
 
@@ -325,12 +273,12 @@ class DiskStorage:
         return job
 
     def release(self, group: int) -> None:
-        """See `ReplicaStorage.release`."""
+        """Close the current generation, and keep its files."""
         if group in self._current:
             self._current.pop(group)[1].close()
 
     def drop(self, group: int) -> None:
-        """See `ReplicaStorage.drop`."""
+        """Let the worker remove all generations."""
         self._close(self._current.pop(group, None))
         self.discard_staged(group)
         try:
@@ -342,26 +290,12 @@ class DiskStorage:
             ) from error
         self._finish_removals(group)
 
-    def tick(self, now_ms: float) -> None:
-        """See `ReplicaStorage.tick`."""
-        for directories in (self.incoming, self.outgoing):
-            assert directories is not None
-            directories.tick(now_ms)
-        if self._retries and now_ms >= self._retry_ms:
-            self._retry_ms = now_ms + RETRY_MS
-            retries, self._retries = self._retries, []
-            for retry in retries:
-                retry()
-
     def close(self) -> None:
-        """See `ReplicaStorage.close`."""
-        known = [*self._current.values(), *self._staged.values(), *self._removing.items()]
-        for _path, engine in known:
-            if engine is not None:
-                engine.close()
-        for store in (store for opened in self._adopting.values() for store in opened):
-            store.close()
-        for kept in (self._current, self._staged, self._removing, self._adopting):
+        """Close all stores, also those that the worker has not come to."""
+        for _path, opened in (*self._current.values(), *self._staged.values(), *self._busy.items()):
+            if opened is not None:
+                opened.close()
+        for kept in (self._current, self._staged, self._busy):
             kept.clear()
 
     def _empty_applier(self, group: Group, view: LogView, engine: DiskEngine) -> Applier:
@@ -370,11 +304,11 @@ class DiskStorage:
     def _generations(self, group: int) -> list[Path]:
         """The generations of a group that are not the worker's, the oldest first."""
         found = generations(self._path, group, self._files)
-        return [path for path in found if path not in self._removing and path not in self._adopting]
+        return [path for path in found if path not in self._busy]
 
     def _next_path(self, group: int) -> Path:
         below = self._path / str(group)
-        busy = [path for path in (*self._removing, *self._adopting) if path.parent == below]
+        busy = [path for path in self._busy if path.parent == below]
         names = [int(path.name) for path in (*generations(self._path, group, self._files), *busy)]
         return below / str(max(names, default=0) + 1)
 
@@ -407,36 +341,27 @@ class DiskStorage:
         if known is not None:
             path, engine = known
             engine.close_read_view()
-            self._remove(path, engine)
+            self._busy[path] = engine
+            self._remove(path)
 
-    def _remove(self, path: Path, engine: DiskEngine | None = None) -> None:
+    def _remove(self, path: Path) -> None:
         def remove() -> None:
-            if engine is not None:
-                engine.close()
+            if (opened := self._busy.get(path)) is not None:
+                self._busy[path] = None
+                opened.close()
             remove_directory(path, self._files)
             _remove_leftovers(path.parent, self._files)
 
-        def removed(error: OSError | None) -> None:
-            if error is None:
-                self._removing.pop(path, None)
-            else:
-                self._removing[path] = None
-                self._retry_later(partial(self._remove, path), error)
-
-        self._removing[path] = engine
-        self._worker.submit(remove, removed)
+        self._busy.setdefault(path)
+        remove_in_worker(self._scheduler, self._worker.submit, remove, lambda: self._busy.pop(path, None))
 
     def _finish_removals(self, group: int) -> None:
         """Finish removals that a crash interrupted."""
-        self._worker.submit(
+        remove_in_worker(
+            self._scheduler,
+            self._worker.submit,
             partial(_remove_leftovers, self._path / str(group), self._files),
-            partial(self._retry_later, partial(self._finish_removals, group)),
         )
-
-    def _retry_later(self, removal: Callable[[], None], error: OSError | None) -> None:
-        if error is not None:
-            log.error("the files of an engine could not be removed: %s", error)
-            self._retries.append(removal)
 
 
 def generations(path: Path, group: int, files: FileTree = _OS_FILES) -> list[Path]:

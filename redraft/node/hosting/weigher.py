@@ -7,15 +7,14 @@ deleted meanwhile is counted from zero, and needs no correction.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from msgspec import Struct, field
-
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import EXPIRING, memory_bytes
 from redraft.topology.slots import SLOTS
@@ -29,105 +28,70 @@ if TYPE_CHECKING:
 STEP_KEYS: Final = 10_000
 """Keys that one job reads, unless a single slot has more: checkpoints wait for it."""
 PAUSE_FACTOR: Final = 2.0
-"""After a job nothing is read for so many times as long as it took."""
-SEARCH_MS: Final = 1000.0
-"""How often the replicas are searched for one without weights."""
-
-
-class _Weighing(Struct):
-    replica: Replica
-    engine: DiskEngine
-    weights: SlotWeights
-    slot: int = 0
-    """The next one to read."""
-    index: int = -1
-    """The last entry in the checkpoint that is read."""
-    counted: dict[int, Weight] = field(default_factory=dict)
-    """The weights when it began."""
+"""After a job nothing is read for this many times as long as it took."""
+RETRY_MS: Final = 1000.0
 
 
 class Weigher:
-    """One node's; weighs one replica at a time."""
+    """Weighs a node's replicas, one at a time."""
 
-    __slots__ = ("_checkpoints", "_context", "_next_ms", "_replicas", "_weighing")
-
-    def __init__(
-        self, context: NodeContext, replicas: Mapping[int, Replica], checkpoints: Checkpoints
-    ) -> None:
+    def __init__(self, context: NodeContext, checkpoints: Checkpoints) -> None:
         self._context = context
-        self._replicas = replicas
         self._checkpoints = checkpoints
-        self._weighing: _Weighing | None = None
-        self._next_ms = 0.0
+        self.weighing = SingleTask(context.scheduler, self._weigh_all)
         context.awake.ask(lambda replica: NEVER if replica.is_weighed else ALWAYS)
 
-    def tick(self, now_ms: float) -> None:
-        """Take the next step, if the worker has time.  Before release 0.3 the result could not be stored."""
-        if now_ms < self._next_ms or not self._checkpoints.may_begin or self._context.semantics < RELEASE_0_3:
-            return
-        weighing = self._weighing = self._weighing if self._is_current else self._find()
-        if weighing is None:
-            self._next_ms = now_ms + SEARCH_MS
-        elif weighing.index != weighing.engine.durable_index:
-            weighing.index, weighing.counted = (
-                weighing.replica.applier.applied_index,
-                weighing.weights.nonzero(),
-            )
-            self._checkpoints.begin(weighing.replica, lambda _replica: self._read(weighing))
-        else:
-            self._read(weighing)
+    def _weigh_all(self) -> None:
+        if self._context.semantics >= RELEASE_0_3:  # Before that, the result could not be stored.
+            for replica in list(self._context.awake.replicas.values()):
+                if not replica.is_weighed and isinstance(replica.disk, DiskEngine):
+                    self._weigh(replica, replica.disk, replica.weights)
 
-    @property
-    def _is_current(self) -> bool:
-        weighing = self._weighing
-        return (
-            weighing is not None
-            and self._replicas.get(weighing.replica.group.group_id) is weighing.replica
-            and weighing.replica.applier.keyspace.weights is weighing.weights
-            and not weighing.weights.known
-        )
+    def _weigh(self, replica: Replica, engine: DiskEngine, weights: SlotWeights) -> None:
+        checkpoints, now_ms = self._checkpoints, self._context.now_ms
+        first, index = 0, -1
+        while (
+            wait_until(checkpoints.may_begin)
+            and checkpoints.is_current(replica, engine)
+            and not weights.known
+        ):
+            if index != engine.durable_index:
+                index, counted = replica.applier.applied_index, weights.nonzero()
+                is_written: Event[bool] = Event()
+                checkpoints.begin(replica, is_written.set)
+                if not is_written.result():
+                    return
+            began_ms = now_ms()
+            try:
+                found = run_job(checkpoints.run_next, partial(_read, engine, first))
+            except OSError:
+                sleep(RETRY_MS)
+                continue
+            if replica.weights is not weights or replica.is_weighed:
+                return
+            for slot in range(first, max(found) + 1):
+                stored, before = found.get(slot, (0, 0)), counted.get(slot, (0, 0))
+                if stored != before and slot not in weights.emptied:
+                    weights.add(slot, stored[0] - before[0], stored[1] - before[1])
+            first = max(found) + 1
+            if first == SLOTS:
+                weights.set_known()
+                checkpoints.request(replica.group.group_id)
+            sleep(PAUSE_FACTOR * (now_ms() - began_ms))
 
-    def _find(self) -> _Weighing | None:
-        for replica in self._context.awake.replicas.values():
-            keyspace = replica.applier.keyspace
-            if not keyspace.weights.known and isinstance(keyspace.engine, DiskEngine):
-                return _Weighing(replica, keyspace.engine, keyspace.weights)
-        return None
 
-    def _read(self, weighing: _Weighing) -> None:
-        engine, first = weighing.engine, weighing.slot
-        found: dict[int, Weight] = {}
-
-        def read() -> None:
-            count = 0
-            with closing(engine.store.view()) as view:
-                for slot, items in engine.stored_slots(view, first):
-                    expiring = size = 0
-                    for key, record in items:
-                        count += 1
-                        expiring += record[0] == EXPIRING
-                        size += len(key) + memory_bytes(record)
-                    found[slot] = expiring, size
-                    if count >= STEP_KEYS:
-                        return
-            found.setdefault(SLOTS - 1, (0, 0))
-
-        self._checkpoints.run_next(read, partial(self._correct, weighing, found, self._context.now_ms()))
-
-    def _correct(
-        self, weighing: _Weighing, found: dict[int, Weight], began_ms: float, error: OSError | None
-    ) -> None:
-        now_ms, weights, counted = self._context.now_ms(), weighing.weights, weighing.counted
-        self._next_ms = now_ms + (PAUSE_FACTOR * (now_ms - began_ms) if error is None else SEARCH_MS)
-        if error is not None or not self._is_current or self._weighing is not weighing:
-            return
-        first, weighing.slot = weighing.slot, max(found) + 1
-        for slot in range(first, weighing.slot):
-            expiring, size = found.get(slot, (0, 0))
-            before = counted.get(slot, (0, 0))
-            change = expiring - before[0], size - before[1]
-            if any(change) and slot not in weights.emptied:
-                weights.add(slot, *change)
-        if weighing.slot == SLOTS:
-            weights.set_known()
-            self._checkpoints.request(weighing.replica.group.group_id)
+def _read(engine: DiskEngine, first: int) -> dict[int, Weight]:
+    """Weigh some slots from `first` on, in the worker.  At the end the result includes the last slot."""
+    found: dict[int, Weight] = {}
+    count = 0
+    with closing(engine.store.view()) as view:
+        for slot, items in engine.stored_slots(view, first):
+            expiring = size = 0
+            for key, record in items:
+                count += 1
+                expiring += record[0] == EXPIRING
+                size += len(key) + memory_bytes(record)
+            found[slot] = expiring, size
+            if count >= STEP_KEYS:
+                return found
+    return {SLOTS - 1: (0, 0)} | found

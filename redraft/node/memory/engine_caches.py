@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import KIB, MIB
-from redraft.storage.engine.interface import Cached, DurableEngine, is_durable
+from redraft.storage.engine.interface import Cached, DurableEngine
 
 if TYPE_CHECKING:
     from redraft.node.hosting.checkpoints import Checkpoints
@@ -20,19 +20,14 @@ if TYPE_CHECKING:
     from redraft.replica.replica import Replica
 
 EVICTED_SHARE: Final = 16
-"""In its turn a group gives up one of so many parts."""
+"""In its turn a group gives up 1/16 of its cache."""
 EVICTED_BYTES_MIN: Final = 16 * KIB
 SHRINK_BYTES_MAX: Final = 2 * MIB
 """What a tick evicts beyond what was added since the last one: a lower limit is reached in steps."""
 
 
 class EngineCaches:
-    """One node's."""
-
-    __slots__ = (
-        "_awake", "_checkpoints", "_engine_bytes_max", "_hand", "_replicas", "_totals", "bytes",
-        "is_shrinking",
-    )  # fmt: skip
+    """Counts and limits the caches of a node."""
 
     def __init__(self, replicas: Mapping[int, Replica], awake: Awake, checkpoints: Checkpoints) -> None:
         self._awake = awake
@@ -89,13 +84,9 @@ class EngineCaches:
 
 
 def _engines(replicas: Mapping[int, Replica]) -> list[tuple[int, DurableEngine]]:
-    return [
-        (group, engine)
-        for group, each in replicas.items()
-        if is_durable(engine := each.applier.keyspace.engine)
-    ]
+    return [(group, engine) for group, each in replicas.items() if (engine := each.disk) is not None]
 
 
 def _cached_bytes(kind: Cached, replica: Replica) -> int:
-    engine = replica.applier.keyspace.engine
-    return engine.cached_bytes()[kind] if is_durable(engine) else 0
+    engine = replica.disk
+    return engine.cached_bytes()[kind] if engine is not None else 0

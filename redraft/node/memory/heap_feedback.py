@@ -16,13 +16,13 @@ INTERPRETER_BYTES: Final = 64 * MIB
 CHECK_MS: Final = 100.0
 WITHHELD_PERCENT_MAX: Final = 50
 RETURNED_SHARE: Final = 256
-"""One of so many parts of what is withheld returns with each check."""
+"""Each check releases 1/256 of what is withheld."""
 ROOM_SHARE: Final = 8
-"""So does one of so many parts of the room below the limit."""
+"""Each check also releases 1/8 of the room below the limit."""
 TRIM_SHARE: Final = 16
-"""Free pages go back to the system when the limit is exceeded by one of so many parts of the budget."""
+"""Free pages go back to the system when the limit is exceeded by 1/16 of the budget."""
 TRIM_MS: Final = 1000.0
-"""Between two such times: the node waits meanwhile."""
+"""The least time between two trims, because the node waits during each."""
 
 
 class Heap(Protocol):
@@ -33,21 +33,16 @@ class Heap(Protocol):
 
 
 class HeapFeedback:
-    """One node's."""
-
-    __slots__ = ("_heap", "_last_bytes", "_next_check_ms", "_next_trim_ms", "withheld_bytes")
+    """Watches the heap of a node."""
 
     def __init__(self, heap: Heap) -> None:
         self._heap = heap
         self._last_bytes = 0
-        self._next_check_ms = self._next_trim_ms = 0.0
+        self._next_trim_ms = 0.0
         self.withheld_bytes = 0
 
-    def tick(self, now_ms: float, budget_bytes: int) -> bool:
-        """Look at the heap if it is time; return whether more is withheld now."""
-        if now_ms < self._next_check_ms:
-            return False
-        self._next_check_ms = now_ms + CHECK_MS
+    def check(self, now_ms: float, budget_bytes: int) -> bool:
+        """Look at the heap, and return whether more is withheld now.  Call it every CHECK_MS."""
         limit, resident = budget_bytes + INTERPRETER_BYTES, self._heap.resident_bytes()
         if resident > limit + budget_bytes // TRIM_SHARE and now_ms >= self._next_trim_ms:
             self._next_trim_ms = now_ms + TRIM_MS

@@ -45,10 +45,6 @@ PROCESS_BYTES: Final = 128 * MIB
 """What a process needs besides its data: the interpreter, the stacks of its threads, and free blocks."""
 WINDOW_BYTES_MIN: Final = 64 * KIB
 """Of one group's entries in flight to one follower."""
-REVIEW_MS: Final = 1000.0
-"""How often the replicas' fixed memory is counted, and the shares are set."""
-SYSTEM_REVIEW_MS: Final = 10_000.0
-"""How often the system's limits are read: a container may be resized."""
 
 
 class SharedCache(Protocol):
@@ -69,29 +65,7 @@ class NoCache:
 
 
 class MemoryBudget:
-    """One node's.  Until `attach` it assumes the same machine everywhere, so that simulations repeat."""
-
-    __slots__ = (
-        "_block_cache",
-        "_caches",
-        "_checkpoints",
-        "_context",
-        "_feedback",
-        "_fixed_bytes",
-        "_lacking",
-        "_links",
-        "_log_cache",
-        "_next_review_ms",
-        "_next_system_ms",
-        "_prefetcher",
-        "_read_system",
-        "_replicas_bytes",
-        "_requests",
-        "_shared_bytes",
-        "_withheld_bytes",
-        "bytes",
-        "system",
-    )  # fmt: skip
+    """Divides the budget.  Until `attach` it assumes a fixed machine, so that simulations repeat."""
 
     def __init__(
         self,
@@ -117,7 +91,6 @@ class MemoryBudget:
         self._read_system: Callable[[], SystemMemory] = lambda: self.system
         self._feedback: HeapFeedback | None = None
         self._withheld_bytes = 0
-        self._next_review_ms = self._next_system_ms = 0.0
         self.bytes = 0
         """The budget."""
         self._replicas_bytes = 0
@@ -156,25 +129,25 @@ class MemoryBudget:
         self._log_cache.limit(min(config.log_cache_bytes, self._share(LOG_CACHE_PERCENT)))
         self._requests.bytes_max = max(self._share(REQUESTS_PERCENT), REQUESTS_BYTES_MIN)
         self._block_cache.limit(self._share(BLOCK_CACHE_PERCENT))
+        self.enforce()
+
+    def enforce(self) -> None:
+        """Keep the memtables, the caches and the messages to followers within their shares."""
         self._limit_engines()
         self._limit_appends()
 
-    def tick(self, now_ms: float) -> None:
-        """Every TICK_MS, after the snapshots had their turn: they would wait for ever under many writes."""
-        if now_ms >= self._next_system_ms:
-            self._next_system_ms, self.system = now_ms + SYSTEM_REVIEW_MS, self._read_system()
+    def read_system(self) -> None:
+        """Read the system's limits again, because a container may be resized."""
+        self.system = self._read_system()
+
+    def check_heap(self) -> None:
+        """Take what the heap wastes off the budget."""
         config, feedback = self._context.config, self._feedback
         if feedback is not None and config.engine != "hash" and not config.engine_memory_bytes:
-            if feedback.tick(now_ms, self.bytes):
-                self._next_review_ms = now_ms
+            withholds_more = feedback.check(self._context.now_ms(), self.bytes)
             self._withheld_bytes = feedback.withheld_bytes
-        if now_ms >= self._next_review_ms:
-            self._next_review_ms = now_ms + REVIEW_MS
-            self.review()
-        else:
-            self._limit_engines()
-            self._limit_appends()
-        self._checkpoints.begin_due()
+            if withholds_more:
+                self.review()
 
     def parts(self) -> dict[str, int]:
         """Return the bytes in use, by what uses them."""
@@ -231,8 +204,7 @@ class MemoryBudget:
 
 
 def _fixed_bytes(replica: Replica) -> int:
-    keyspace = replica.applier.keyspace
-    return keyspace.recent_writes.memory_bytes + REPLICA_BYTES if keyspace.engine.on_disk else 0
+    return 0 if replica.disk is None else replica.watch_bytes + REPLICA_BYTES
 
 
 def _lacking_followers(replica: Replica) -> int:

@@ -1,7 +1,7 @@
 """What a node keeps for backups under way: the stream of a group's snapshot, and the log after it.
 
-A hold outlives its connection, so that a backup can resume.  It ends when the backup says so, has not asked
-for that group for `HOLD_MS`, or has lost its stream (`snapshot_sources`).  No file is written.
+A pin outlives its connection, so that a backup can resume.  It ends when the backup says so, has not asked
+for that group for `PIN_MS`, or has lost its stream (`snapshot_sources`).  No file is written.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from redraft.raft.entry import Entry
     from redraft.replica.replica import Replica
 
-HOLD_MS: Final = 600_000
+PIN_MS: Final = 600_000
 BACKUPS_MAX: Final = 8
 READ_BYTES: Final = 512 * KIB
 """Of a snapshot or a log, for one request."""
 PACED_BYTES_MIN: Final = KIB
 
 
-class _Hold(Struct):
+class _Pin(Struct):
     index: int
     """The backup needs the entries after it, unless there is a stream."""
     used_ms: float = 0.0
@@ -42,7 +42,7 @@ class _Hold(Struct):
 
 
 class BackupPins:
-    """By the name that a backup has given itself.  Methods raise CommandError; -GONE: copy the group anew."""
+    """Keeps pins by the name of their backup.  Methods raise CommandError, and -GONE asks for a new copy."""
 
     def __init__(
         self, context: NodeContext, replicas: Mapping[int, Replica], sources: SnapshotSources
@@ -51,41 +51,40 @@ class BackupPins:
         self._replicas = replicas
         self._sources = sources
         self._budget = context.pacer.budget()
-        self._holds: dict[bytes, dict[int, _Hold]] = {}
+        self._pins: dict[bytes, dict[int, _Pin]] = {}
         """The backup that has been silent longest comes first."""
         self.started_over = context.measurements.started_over
-        """For those who copy by way of holds, and find that they have to begin again."""
+        """For those who copy by way of pins, and find that they have to begin again."""
 
     def has_new_stream(self, name: bytes, group: int) -> bool:
-        """Whether there is one that can be read from its start."""
-        stream = self._hold(name, group)[0].stream
+        """Whether a backup has a stream that can be read from its start."""
+        stream = self._pin(name, group)[0].stream
         return stream is not None and not stream.released and not stream.error
 
     def open_stream(self, name: bytes, group: int, index_min: int) -> None:
         """Begin a snapshot as of that entry, or a later one."""
-        hold, replica = self._hold(name, group)
-        hold.close_stream()
-        hold.stream = self._sources.open_stream(replica, index_min)
-        self._sources.advance()
+        pin, replica = self._pin(name, group)
+        pin.close_stream()
+        pin.stream = self._sources.open(replica, index_min)
 
     def stream_index(self, name: bytes, group: int) -> int | None:
         """Return the last entry in the snapshot; None until it has begun."""
-        hold, _replica = self._hold(name, group)
-        assert hold.stream is not None
-        if hold.stream.header is None and self._context.checkpoints_fail:
-            hold.close_stream()
+        pin, _replica = self._pin(name, group)
+        assert pin.stream is not None
+        if pin.stream.header is None and self._context.checkpoints_fail:
+            pin.close_stream()
             raise CommandError("TRYAGAIN The node can't write a checkpoint: see its log")
-        return None if hold.stream.header is None else hold.stream.index
+        return None if pin.stream.header is None else pin.stream.index
 
     def read_snapshot(self, name: bytes, group: int, index: int, offset: int) -> bytes | None:
         """Return the next bytes of that snapshot, and forget those before; b"" at its end, None: not yet."""
-        hold = self._holds.get(name, {}).get(group)
-        stream = hold.stream if hold is not None else None
+        pin = self._pins.get(name, {}).get(group)
+        stream = pin.stream if pin is not None else None
         if stream is not None and stream.error:
             raise self._gone(group, f"The snapshot of group {group} was given up: {stream.error}")
         if stream is None or stream.header is None or stream.index != index or not stream.has(offset):
             raise self._gone(group, f"The node does not keep this snapshot of group {group}")
-        hold, replica = self._hold(name, group)
+        pin, replica = self._pin(name, group)
         self._check_log(name, group, replica, index)
         stream.release(offset)
         if self._budget.available <= 0:
@@ -93,65 +92,67 @@ class BackupPins:
         paced = max(self._budget.bytes_per_s * TICK_MS / 1000, PACED_BYTES_MIN)
         data = stream.read(offset, int(min(READ_BYTES, 2 * paced)))
         if data == b"":
-            hold.close_stream()
+            pin.close_stream()
         self._budget.spend(len(data or b""))
         return data
 
     def read_log(self, name: bytes, group: int, after: int, last: int) -> list[Entry]:
         """Return the next applied entries, through `last` at most; let go of all before them."""
-        hold, replica = self._hold(name, group)
-        hold.close_stream()
+        pin, replica = self._pin(name, group)
+        pin.close_stream()
         self._check_log(name, group, replica, after)
-        hold.index, last = after, min(last, replica.applier.applied_index)
+        pin.index, last = after, min(last, replica.applier.applied_index)
         return replica.applied_entries(after + 1, last + 1, READ_BYTES) if after < last else []
 
     def _check_log(self, name: bytes, group: int, replica: Replica, after: int) -> None:
         if after + 1 < replica.raft.log.first_index:
-            self._holds[name].pop(group).close_stream()
+            self._pins[name].pop(group).close_stream()
             raise self._gone(group, f"The log of group {group} was compacted beyond entry {after + 1}")
 
     def release(self, name: bytes) -> None:
-        """End the holds of a backup."""
-        for hold in self._holds.pop(name, {}).values():
-            hold.close_stream()
+        """End the pins of a backup."""
+        for pin in self._pins.pop(name, {}).values():
+            pin.close_stream()
 
-    def release_silent(self, now_ms: float) -> None:
-        """End the holds that their backup has given up."""
-        for name, holds in list(self._holds.items()):
-            for group in [group for group, hold in holds.items() if now_ms - hold.used_ms > HOLD_MS]:
-                holds.pop(group).close_stream()
-            if not holds:
-                del self._holds[name]
+    def release_silent(self) -> None:
+        """End the pins that their backup has given up."""
+        for name, pins in list(self._pins.items()):
+            for group in [
+                group for group, pin in pins.items() if self._context.now_ms() - pin.used_ms > PIN_MS
+            ]:
+                pins.pop(group).close_stream()
+            if not pins:
+                del self._pins[name]
 
     def pinned_index(self, group: int) -> int | None:
         """Return the entry after which a group's log is still needed."""
-        holds = [holds[group] for holds in self._holds.values() if group in holds]
+        pins = [pins[group] for pins in self._pins.values() if group in pins]
         return min(
-            ((hold.stream or hold).index for hold in holds if not (hold.stream and hold.stream.error)),
+            ((pin.stream or pin).index for pin in pins if not (pin.stream and pin.stream.error)),
             default=None,
         )
 
     def progress(self) -> Iterator[tuple[int, int, int]]:
         """Yield the group, the bytes that were read and an estimate of all bytes, for each stream."""
-        for holds in self._holds.values():
-            for group, hold in holds.items():
-                if hold.stream is not None and hold.stream.header is not None and not hold.stream.error:
-                    yield group, hold.stream.released, hold.stream.size
+        for pins in self._pins.values():
+            for group, pin in pins.items():
+                if pin.stream is not None and pin.stream.header is not None and not pin.stream.error:
+                    yield group, pin.stream.released, pin.stream.size
 
     def __bool__(self) -> bool:
-        return bool(self._holds)
+        return bool(self._pins)
 
     def _gone(self, group: int, why: str) -> CommandError:
         self.started_over(LongOperation.BACKUP, f"group {group}", why)
         return CommandError(f"GONE {why}")
 
-    def _hold(self, name: bytes, group: int) -> tuple[_Hold, Replica]:
+    def _pin(self, name: bytes, group: int) -> tuple[_Pin, Replica]:
         replica = self._replicas.get(group)
         if replica is None or replica.raft.is_uninitialized or not replica.applier.applied_index:
             raise CommandError(f"TRYAGAIN This node has no state of group {group}")
-        if name not in self._holds and len(self._holds) >= BACKUPS_MAX:
-            self.release(next(iter(self._holds)))
-        holds = self._holds[name] = self._holds.pop(name, {})
-        hold = holds.setdefault(group, _Hold(replica.applier.applied_index))
-        hold.used_ms = self._context.now_ms()
-        return hold, replica
+        if name not in self._pins and len(self._pins) >= BACKUPS_MAX:
+            self.release(next(iter(self._pins)))
+        pins = self._pins[name] = self._pins.pop(name, {})
+        pin = pins.setdefault(group, _Pin(replica.applier.applied_index))
+        pin.used_ms = self._context.now_ms()
+        return pin, replica

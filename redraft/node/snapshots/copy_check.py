@@ -1,86 +1,57 @@
-"""Has the worker read a directory with a store's files once, with the store's own checksums.
+"""Reads a copy of a store once in the worker, to verify the store's own checksums.
 
-Files are sent as they are, so only this finds a block that a disk has damaged, the sender's or the
-receiver's.  Invariant: it reads what is on the disk, and leaves little of it in the page cache.
+Files are sent as they are, so only this finds a block that the sender's or the receiver's disk has damaged.
+Invariant: it reads what is on the disk, and leaves little of it in the page cache.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import MIB
-from redraft.storage.engine.disk_store import StoreCorruptionError
-
-if TYPE_CHECKING:
-    from redraft.node.hosting.transfer_directories import TransferDirectories
-    from redraft.storage.snapshot.worker import Lane
+from redraft.node.hosting.jobs import run_job
+from redraft.node.hosting.transfer_directories import TransferDirectories
+from redraft.node.runtime.scheduler import defer
+from redraft.storage.engine.disk_store import SentStore
+from redraft.storage.snapshot.file_tree import FileTree, opened
+from redraft.storage.snapshot.worker import ignore
 
 CACHED_BYTES: Final = 64 * MIB
-"""After so many bytes the files leave the page cache; with more than 64 files, after 1 MiB for each."""
+"""The files leave the page cache after this much was read, or after 1 MiB per file if that is more."""
 
 
-class CopyCheck:
-    """Runs the steps of `SentStore.verify_copy`, one job at a time."""
+def check_copy(
+    store: SentStore, path: Path, directories: TransferDirectories, *, is_own: bool
+) -> Iterator[int]:
+    """Run the steps of `SentStore.verify_copy` from a task, and yield the bytes of each.
 
-    def __init__(
-        self, steps: Generator[int, None, None], path: Path, directories: TransferDirectories, lane: Lane
-    ) -> None:
-        self._steps = steps
-        self._path = path
-        self._files, self._worker, self._lane = directories.files, directories.worker, lane
-        self.is_busy = self.has_ended = self._is_closed = False
-        self.failure: StoreCorruptionError | OSError | None = None
-        self._room = 0
-        """The bytes until the files leave the page cache."""
-
-    def step(self, then: Callable[[int], None]) -> None:
-        """Read on; `then` gets the number of bytes, unless it is closed meanwhile."""
-        found: list[int | StoreCorruptionError] = []
-
-        def read() -> None:
-            try:
-                if not self._is_closed:
-                    found.extend(self._read())
-            except StoreCorruptionError as error:
-                found.append(error)
-
-        def done(error: OSError | None) -> None:
-            result = error or (found[0] if found else None)
-            self.is_busy, self.has_ended = False, not isinstance(result, int)
-            self.failure = None if isinstance(result, int) else result
-            if not self._is_closed:
-                then(result if isinstance(result, int) else 0)
-
-        self.is_busy = True
-        self._worker.submit(read, done, self._lane)
-
-    def close(self) -> None:
-        """Close the files, before any later job of the lane."""
-        self._is_closed = True
-        self._worker.submit(self._steps.close, lambda _error: None, self._lane)
-
-    # ---- in the worker ----
-
-    def _read(self) -> list[int]:
-        """Return the bytes of the next step; nothing at the end."""
-        if self._room <= 0:
-            self._uncache()
-        count = next(self._steps, None)
+    Raises StoreCorruptionError and OSError.
+    """
+    steps = store.verify_copy(path, is_own=is_own)
+    defer(partial(directories.submit, steps.close, ignore))
+    room = 0
+    while True:
+        count, room = run_job(directories.submit, partial(_read, steps, path, directories.files, room))
         if count is None:
-            self._uncache()
-            return []
-        self._room -= count
-        return [count]
+            return
+        yield count
 
-    def _uncache(self) -> None:
-        files = self._files
-        names = files.children(self._path)
-        for name in names:
-            fd = files.open(self._path / name)
-            try:
-                files.uncache(fd)
-            finally:
-                files.close(fd)
-        self._room = max(CACHED_BYTES, len(names) * MIB)
+
+def _read(steps: Iterator[int], path: Path, files: FileTree, room: int) -> tuple[int | None, int]:
+    """Take a step in the worker.  Return its bytes, None at the end, and the room left in the page cache."""
+    if room <= 0:
+        room = _uncache(path, files)
+    count = next(steps, None)
+    return count, _uncache(path, files) if count is None else room - count
+
+
+def _uncache(path: Path, files: FileTree) -> int:
+    """Drop the files from the page cache, and return how much may be read until the next time."""
+    names = files.children(path)
+    for name in names:
+        with opened(files, path / name) as fd:
+            files.uncache(fd)
+    return max(CACHED_BYTES, len(names) * MIB)

@@ -9,19 +9,22 @@ the other, for a part of each tick, as far as the pacer allows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from redraft.node.snapshots.slice_size import SLICE_MS
+from redraft.base.limits import TICK_MS
+from redraft.node.hosting.checkpoints import Checkpoints
+from redraft.node.hosting.jobs import SingleTask
+from redraft.node.runtime.scheduler import sleep
 from redraft.replica.digest import DigestBuilder
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.replica import Replica
 
 STEP_KEYS: Final = 200
 """Keys read between two looks at the clock."""
+SLICE_MS: Final = TICK_MS / 2
 TICK_STEPS_MAX: Final = 100
 BUSY: Final = "busy"
 
@@ -29,12 +32,14 @@ BUSY: Final = "busy"
 class Digests:
     """Makes the digests of a node's replicas."""
 
-    __slots__ = ("_budget", "_builders", "_latest", "_now_ms", "_snapshots")
-
-    def __init__(self, snapshots: SnapshotScheduler, context: NodeContext) -> None:
+    def __init__(
+        self, context: NodeContext, checkpoints: Checkpoints, ask_for_view: Callable[[Replica], bool]
+    ) -> None:
         self._now_ms = context.now_ms
         self._budget = context.pacer.budget(holds_log=False, is_capped=False)
-        self._snapshots = snapshots
+        self._checkpoints = checkpoints
+        self._ask_for_view = ask_for_view
+        self._hashing = SingleTask(context.scheduler, self._hash_all)
         self._builders: dict[int, DigestBuilder] = {}
         self._latest: dict[int, tuple[int, str]] = {}
 
@@ -56,27 +61,30 @@ class Digests:
         return ((group, each.keys_read, each.keys_total) for group, each in self._builders.items())
 
     def begin(self, replica: Replica) -> None:
-        """The last applied entry requests a digest."""
+        """Begin the digest that the last applied entry requests."""
         group, index = replica.group.group_id, replica.applier.applied_index
         self.cancel(group)
-        if self._snapshots.is_read(replica):
+        if not self._ask_for_view(replica):
             self._latest[group] = index, BUSY
             return
         self._latest[group] = index, ""
         builder = self._builders[group] = DigestBuilder(replica.applier)
-        if replica.applier.keyspace.engine.on_disk:
-            self._snapshots.checkpoints.begin(replica, lambda _replica: self._open(group, builder))
+        if replica.disk is not None:
+            self._checkpoints.begin(replica, lambda _is_written: self._open(group, builder))
         else:
             builder.open()
+        self._hashing.start()
 
     def _open(self, group: int, builder: DigestBuilder) -> None:
         if self._builders.get(group) is builder:
             builder.open()
 
-    def tick(self) -> None:
-        """Hash the next slice of the oldest ones."""
-        if not self._builders:
-            return
+    def _hash_all(self) -> None:
+        while self._builders:
+            sleep()
+            self._hash_slice()
+
+    def _hash_slice(self) -> None:
         until_ms = self._now_ms() + SLICE_MS
         for _ in range(TICK_STEPS_MAX):
             group = next((group for group, each in self._builders.items() if each.is_open), None)
@@ -91,7 +99,7 @@ class Digests:
                 return
 
     def cancel(self, group: int) -> None:
-        """The replica's state is about to be replaced, or dropped."""
+        """Forget a group's digest, and stop reading its state."""
         builder = self._builders.pop(group, None)
         if builder is not None:
             builder.close()

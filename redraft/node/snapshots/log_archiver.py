@@ -20,7 +20,7 @@ import trio
 
 from redraft.base.limits import KIB, MIB
 from redraft.commands import semantics
-from redraft.replica.request import Request
+from redraft.node.runtime.questions import Answer, Question, Submit
 from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.storage.archive.frames import Frame, Kind, Watermark, encode_entries
 
@@ -39,21 +39,6 @@ SYNC_BYTES: Final = 8 * MIB
 log = logging.getLogger("redraft.node")
 
 
-class _IndexRead(Request):
-    """A linearizable read of a group's applied index."""
-
-    __slots__ = ("_then",)
-    reroutes = False
-
-    def __init__(self, group: int, then: Callable[[bytes], None]) -> None:
-        super().__init__(group, INDEX_REQUEST, 1, 2, write=False)
-        self._then = then
-
-    def complete(self, replies: list[bytes]) -> None:
-        """See `Request.complete`."""
-        self._then(replies[0])
-
-
 class LogArchiver:
     """Knows what the archive has of each replica."""
 
@@ -61,7 +46,7 @@ class LogArchiver:
         self,
         context: NodeContext,
         replicas: Mapping[int, Replica],
-        submit: Callable[[Request], None],
+        submit: Submit,
     ) -> None:
         self._context = context
         self._replicas = replicas
@@ -85,14 +70,21 @@ class LogArchiver:
         if self._context.semantics >= semantics.RELEASE_0_2:
             for group in sorted(self._replicas.keys() - self._asked):
                 self._asked.add(group)
-                self._submit(_IndexRead(group, partial(self._answered, group, self._context.now_ms())))
+                self._submit(
+                    Question(
+                        group,
+                        INDEX_REQUEST,
+                        partial(self._answered, group, self._context.now_ms()),
+                        write=False,
+                    )
+                )
 
-    def _answered(self, group: int, asked_ms: float, reply: bytes) -> None:
+    def _answered(self, group: int, asked_ms: float, answer: Answer) -> None:
         self._asked.discard(group)
-        if reply.startswith(b"$"):
-            answer = decode_answer(reply)  # by the leader's clock, as entries are
-            unix_ms = answer.clock_ms - answer.clock_offset_ms - (self._context.now_ms() - asked_ms)
-            self._watermarks[group] = Watermark(group, answer.index, int(unix_ms))
+        if answer.is_done:
+            read = decode_answer(answer.reply)  # by the leader's clock, as entries are
+            unix_ms = read.clock_ms - read.clock_offset_ms - (self._context.now_ms() - asked_ms)
+            self._watermarks[group] = Watermark(group, read.index, int(unix_ms))
 
     def frames(self) -> Iterator[Frame]:
         """Yield what the archive lacks as of now.  The node may go on between two frames."""

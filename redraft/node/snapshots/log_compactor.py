@@ -10,26 +10,27 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from redraft.storage.engine.interface import is_durable
+from redraft.base.config import Config
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
-    from redraft.node.snapshots.backup_pins import BackupPins
-    from redraft.node.snapshots.follower_pins import FollowerPins
     from redraft.replica.replica import Replica
     from redraft.storage.snapshot.store import SnapshotStore
 
 PINNED_FACTOR: Final = 2
-"""Followers, backups and the archive may let the logs grow to so many times `log_bytes_max`."""
+"""Followers, backups and the archive may let the logs grow to this many times `log_bytes_max`."""
 
 Pin = Callable[[int], int | None]
 """Returns the entry after which somebody needs the log of a group."""
 
 
+def tail_bytes(config: Config, replica_count: int) -> int:
+    """Return how much of each log is always kept: all tails together are at most half of `log_bytes_max`."""
+    return min(config.log_tail_bytes, config.log_bytes_max // (2 * max(1, replica_count)))
+
+
 class LogCompactor:
     """Cuts the logs of a node's replicas."""
-
-    __slots__ = ("_archived_index", "_context", "_copies", "_delayed", "_followers", "_replicas", "_store")
 
     def __init__(
         self,
@@ -37,33 +38,30 @@ class LogCompactor:
         replicas: Mapping[int, Replica],
         store: SnapshotStore,
         *,
-        followers: FollowerPins,
-        backups: BackupPins,
+        copies: tuple[Pin, ...],
+        give_up: Callable[[int, int, str], None],
         archived_index: Pin,
     ) -> None:
+        """`copies` are the pins of followers and backups.  `give_up` hears of a cut that ignores them."""
         self._context = context
         self._replicas = replicas
         self._store = store
-        self._followers = followers
-        self._copies = (followers.pinned_index, backups.pinned_index)
+        self._copies = copies
+        self._give_up = give_up
         self._archived_index = archived_index
         self._delayed: set[int] = set()
         """Groups with more log than their snapshot needs, for a pin."""
 
     @property
     def tail_bytes(self) -> int:
-        """How much of each log is always kept: all tails together are at most half of `log_bytes_max`."""
-        config = self._context.config
-        return min(config.log_tail_bytes, config.log_bytes_max // (2 * max(1, len(self._replicas))))
+        """How much of each log is always kept."""
+        return tail_bytes(self._context.config, len(self._replicas))
 
     def durable_index(self, replica: Replica) -> int:
         """Return the last entry that a replica would not need its log for after a restart."""
-        engine = replica.applier.keyspace.engine
-        return engine.durable_index if is_durable(engine) else self.snapshot_index(replica.group.group_id)
-
-    def snapshot_index(self, group: int) -> int:
-        """Return the last entry in a group's newest snapshot, 0 when there is none."""
-        newest = self._store.newest.get(group)
+        if replica.disk is not None:
+            return replica.disk.durable_index
+        newest = self._store.newest.get(replica.group.group_id)
         return newest.index if newest is not None else 0
 
     @property
@@ -93,7 +91,7 @@ class LogCompactor:
                 self._delayed.add(group)
             else:
                 why = f"the logs have outgrown {bytes_max} bytes; raise snapshot_bytes_per_s or log_bytes_max"
-                self._followers.give_up(group, index, why)
+                self._give_up(group, index, why)
         if replica.raft.spare and index >= replica.raft.deferred_index:  # they get these within a tick
             index = replica.raft.deferred_index - 1
             self._delayed.add(group)
@@ -101,11 +99,7 @@ class LogCompactor:
             self._context.awake.wake(replica)
             raft_log.compact(index)
         newest = self._store.newest.get(group)
-        if (
-            newest is not None
-            and newest.index + 1 < raft_log.first_index
-            and replica.applier.keyspace.engine.on_disk
-        ):
+        if newest is not None and newest.index + 1 < raft_log.first_index and replica.disk is not None:
             self._store.drop(group)  # no follower could go on after it, and the engine does not need it
 
     def compact_delayed(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError, StorageFailedError
+from redraft.node.runtime.scheduler import sleep
 
 if TYPE_CHECKING:
     from redraft.node.hosting.hosted_replicas import HostedReplicas
@@ -16,32 +17,30 @@ if TYPE_CHECKING:
 
 
 class Reloads:
-    """One node's."""
+    """Runs `reload_all` for DEBUG."""
+
+    left, failure = False, ""
 
     def __init__(self, hosted: HostedReplicas, snapshots: SnapshotScheduler) -> None:
-        self._hosted = hosted
-        self._snapshots = snapshots
-        self.left: list[int] = []
-        """The groups that are still to be reloaded."""
-        self.failure = ""
+        self._parts = hosted, snapshots
 
     def begin(self) -> None:
-        """Reload all replicas, each as soon as nothing reads its state."""
-        self.left, self.failure = list(self._hosted.replicas), ""
+        """Reload all replicas, from a task."""
+        self.failure = reload_all(*self._parts)
 
-    def tick(self) -> None:
-        """Reload the next replica."""
-        if not self.left or not self._snapshots.idle:
-            return
-        replica = self._hosted.replicas.get(self.left[-1])
-        if replica is not None and not replica.raft.is_uninitialized:
-            keyspace = replica.applier.keyspace
-            if keyspace.readers or keyspace.tracker is not None or replica.borrows:
-                return
+
+def reload_all(hosted: HostedReplicas, snapshots: SnapshotScheduler) -> str:
+    """Reload each replica as soon as nothing reads its state, from a task.  Return the last failure."""
+    failure = ""
+    for replica in reversed(list(hosted.replicas.values())):
+        sleep()
+        while hosted.has(replica) and (replica.has_readers or replica.borrows or not snapshots.idle):
+            sleep()
+        if hosted.has(replica) and not replica.raft.is_uninitialized:
             try:
-                self._hosted.reload(replica)
+                hosted.reload(replica)
             except (CorruptionError, StorageFailedError) as error:
-                if keyspace.engine.on_disk:  # it is closed: the next start repairs the replica
+                if replica.disk is not None:  # The engine is closed, so only the next start can repair it.
                     raise
-                self.failure = str(error)
-        self.left.pop()
+                failure = str(error)
+    return failure

@@ -5,8 +5,11 @@ Writes are durable without it; it shortens the log, and so the next start.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import TYPE_CHECKING
+
+from redraft.node.hosting.jobs import SingleTask
+from redraft.node.runtime.scheduler import sleep
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
@@ -14,12 +17,13 @@ if TYPE_CHECKING:
 
 
 class Saves:
-    """The snapshot scheduler asks it for replicas that are due."""
+    """Runs one save at a time, and keeps the figures of the last one."""
 
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(self, context: NodeContext, write_all: Callable[[], bool] = lambda: True) -> None:
+        """`write_all` waits until all states are on disk, and returns False if that fails."""
         self._context = context
-        self._wanted: dict[int, int] = {}
-        """By group, the entry that its state on disk must have."""
+        self._write_all = write_all
+        self._saving = SingleTask(context.scheduler, self._save)
         self.began_ms: float | None = None
         """None: no save is under way."""
         self.last_unix_s = int(context.clock.wall_ms() / 1000)
@@ -49,34 +53,29 @@ class Saves:
 
     def begin(self) -> None:
         """Save what the replicas have applied by the next tick."""
-        self.began_ms, self._wanted = self._context.now_ms(), {}
+        self._saving.cancel()
+        self._saving.start()
 
     def cancel(self) -> None:
         """Begin no further snapshots for the save that is under way; it counts as neither done nor failed."""
-        self.began_ms, self._ended_ms, self._writes = None, self._context.now_ms(), {}
-        self._context.awake.wake_all()
+        self._saving.cancel()
+        self._end(is_saved=False)
 
-    def unsaved(
-        self, replicas: Mapping[int, Replica], saved_index: Callable[[Replica], int]
-    ) -> list[Replica]:
-        """Return the replicas that are still to be saved; the save ends when there are none."""
-        if not self._wanted:
+    def _save(self) -> None:
+        context = self._context
+        self.began_ms = context.now_ms()
+        sleep()
+        context.awake.wake_all()
+        self._writes = {group: each.applier.writes for group, each in context.awake.replicas.items()}
+        self.has_failed = not self._write_all()
+        self.last_seconds = int((context.now_ms() - self.began_ms) / 1000)
+        self._end(is_saved=not self.has_failed)
+
+    def _end(self, *, is_saved: bool) -> None:
+        self.began_ms, self._ended_ms = None, self._context.now_ms()
+        if is_saved:
+            self.count += 1
+            self.last_unix_s = int(self._context.clock.wall_ms() / 1000)
+        else:
             self._context.awake.wake_all()
-            self._writes = {group: each.applier.writes for group, each in replicas.items()}
-            self._wanted = {group: each.applier.applied_index for group, each in replicas.items()}
-        left = [each for group, each in replicas.items() if saved_index(each) < self._wanted.get(group, 0)]
-        if not left:
-            self.end(has_failed=False)
-        return left
-
-    def end(self, *, has_failed: bool) -> None:
-        """End the save, if one is under way."""
-        if self.began_ms is not None:
-            self.last_seconds = int((self._context.now_ms() - self.began_ms) / 1000)
-            self.began_ms, self.has_failed, self._ended_ms = None, has_failed, self._context.now_ms()
-            if has_failed:
-                self._context.awake.wake_all()
-                self._writes = {}
-            else:
-                self.count += 1
-                self.last_unix_s = int(self._context.clock.wall_ms() / 1000)
+            self._writes = {}

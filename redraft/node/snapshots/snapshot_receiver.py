@@ -1,79 +1,57 @@
-"""Snapshots that leaders send: each goes to a sink (`snapshot_sinks`) as it arrives, and is then installed.
+"""Receives snapshots from leaders.  A task stages each one beside the replica's state, and then installs it.
 
-The sender gets its answers only as fast as the disk and the pacer allow, and so sends no faster.
+Always true:
 
-Invariants: a replica's state is replaced only after the snapshot is durable, and before anything after it is
-applied; until then the replica goes on with the state it has.  A process that dies in between starts with the
-snapshot and cuts its log to it (`replica_loader`).  SNAPSHOT_RECEIVES_MAX make progress at once.
+- A replica's state is replaced only when a restart would find the snapshot, in a file or in a generation with
+  a checkpoint.  Until then the replica goes on with the state it has.  A process that dies in between starts
+  with the snapshot and cuts its log to it (`replica_loader`).
+- A store's files become a generation only after all of them were read back, because a restart would open it.
+- A group takes one snapshot at a time, and SNAPSHOT_RECEIVES_MAX make progress at once.
 """
 
 from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from redraft.base.limits import MIB, SNAPSHOT_RECEIVES_MAX, SNAPSHOT_STALLED_MS
+from redraft.base.errors import CorruptionError, StorageFailedError
+from redraft.base.limits import SNAPSHOT_RECEIVES_MAX, SNAPSHOT_STALLED_MS
+from redraft.node.hosting.hosted_replicas import HostedReplicas
+from redraft.node.hosting.jobs import run_job
+from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.hosting.transfer_directories import KEEP_MS
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.snapshots.snapshot_sinks import FilesSink, SnapshotSink, StreamSink, check_file_list
-from redraft.node.snapshots.snapshot_sources import file_format_of, sent_store_of
-from redraft.node.transport.snapshot_messages import TRANSFER_ID_MIN, SnapshotOffer, SnapshotRefusal
+from redraft.node.runtime.scheduler import defer, wait_until
+from redraft.node.snapshots.copy_check import check_copy
+from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot
+from redraft.node.snapshots.received_files import check_file_list, receive_files
+from redraft.node.transport.snapshot_messages import (
+    TRANSFER_ID_MIN,
+    SnapshotOffer,
+    SnapshotRefusal,
+    StoreFileList,
+)
 from redraft.raft.configuration import Configuration
-from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
-from redraft.storage.snapshot.format import Header, SnapshotCorruptionError
+from redraft.raft.messages import InstallSnapshot
+from redraft.replica.apply import Applier
+from redraft.replica.replica import Replica
+from redraft.replica.snapshot_conversion import SnapshotLoader, encode_checkpoint
+from redraft.storage.engine.interface import DurableEngine
+from redraft.storage.snapshot.format import Decoder, Header, SnapshotCorruptionError
+from redraft.storage.snapshot.store import SnapshotStore
 from redraft.topology.state import TOPOLOGY_GROUP
 
-if TYPE_CHECKING:
-    from redraft.node.hosting.hosted_replicas import HostedReplicas
-    from redraft.node.hosting.replica_loader import ReplicaLoader
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.apply import Applier
-    from redraft.replica.replica import Replica
-    from redraft.storage.snapshot.store import SnapshotStore
-
-UNWRITTEN_BYTES_MAX: Final = 8 * MIB
-"""With more bytes of all snapshots waiting for the disk the senders get no answer, and so send nothing."""
 RETRY_MS: Final = 5000.0
 """How long after a failure (a full disk) a group takes nothing, and its sender gets no answer."""
 
 log = logging.getLogger("redraft.node")
 
 
-class IncomingSnapshot:
-    """One snapshot from one leader."""
-
-    __slots__ = ("group", "heard_ms", "offer", "owes_reply", "peer", "replica", "sink")
-
-    def __init__(self, peer: int, replica: Replica, offer: SnapshotOffer) -> None:
-        self.peer = peer
-        self.replica = replica
-        self.group = replica.group.group_id
-        self.offer = offer
-        self.sink: SnapshotSink | None = None
-        """None while it waits for its turn."""
-        self.owes_reply = False
-        self.heard_ms = 0.0
-
-    def is_of(self, peer: int, message: InstallSnapshot) -> bool:
-        """Whether a chunk belongs to this snapshot."""
-        offer = self.offer
-        return (peer, message.index, message.snapshot_term, message.size) == (
-            self.peer,
-            offer.index,
-            offer.snapshot_term,
-            offer.transfer_id,
-        )
-
-
 class SnapshotReceiver:
-    """One node's; takes one snapshot at a time for each group."""
-
-    __slots__ = (
-        "_budget", "_context", "_hosted", "_incoming", "_installing", "_links", "_loader", "_refused",
-        "_replicas", "_retry_ms", "_store",
-    )  # fmt: skip
+    """Receives all snapshots of a node."""
 
     def __init__(
         self,
@@ -86,204 +64,192 @@ class SnapshotReceiver:
     ) -> None:
         self._context = context
         self._hosted = hosted
-        self._replicas = hosted.replicas
         self._store = store
         self._loader = loader
         self._links = links
         self._budget = context.pacer.budget(is_capped=False)
-        self._incoming: dict[int, IncomingSnapshot] = {}
-        self._installing: dict[int, IncomingSnapshot] = {}
+        self.incoming: dict[int, IncomingSnapshot] = {}
         self._retry_ms: dict[int, float] = {}
-        self._refused: dict[int, tuple[int, SnapshotRefusal]] = {}
-        """By group: the last peer whose files were damaged, in case it has not heard that."""
+        self._damaged: dict[int, tuple[int, int]] = {}
+        """By group, the peer and the id of the last transfer with damaged files.  It may be offered again."""
 
     def progress(self, group: int) -> tuple[int, int] | None:
-        """Return (bytes arrived, size), None when nothing is coming in."""
-        incoming = self._incoming.get(group) or self._installing.get(group)
+        """Return the bytes that have arrived and the size, or None when nothing is coming in."""
+        incoming = self.incoming.get(group)
         if incoming is None:
             return None
-        offset = incoming.sink.offset if incoming.sink is not None else 0
-        return offset, offset if group in self._installing else max(offset, incoming.offer.size)
+        return incoming.offset, max(incoming.offset, 0 if incoming.is_installing else incoming.offer.size)
 
-    @property
-    def idle(self) -> bool:
-        """Whether nothing is coming in."""
-        return not self._incoming and not self._installing
+    def drop(self, group: int) -> None:
+        """Discard what has arrived, unless it is being installed."""
+        if group in self.incoming and not self.incoming[group].is_installing:
+            self.incoming[group].task.cancel()
 
-    # ---- what the group's Raft core accepts ----
+    # ---- messages that the group's Raft core has accepted ----
 
     def on_message(self, peer: int, replica: Replica, message: InstallSnapshot | SnapshotOffer) -> None:
         """Take a message of a group's leader.  During an installation the answer follows when it is done."""
-        group = replica.group.group_id
-        if group in self._installing or self._context.now_ms() < self._retry_ms.get(group, 0.0):
+        group, now_ms = replica.group.group_id, self._context.now_ms()
+        current = self.incoming.get(group)
+        if (current is not None and current.is_installing) or now_ms < self._retry_ms.get(group, 0.0):
             return
-        if isinstance(message, SnapshotOffer):
-            self._on_offer(peer, replica, message)
-        else:
-            self._on_chunk(peer, replica, message)
-
-    def _on_offer(self, peer: int, replica: Replica, offer: SnapshotOffer) -> None:
-        """Begin a snapshot, or go on with it; answer how much has arrived."""
-        group = replica.group.group_id
-        if (refusal := self._refusal(peer, replica, offer)) is not None:
-            self._links.send(peer, group, refusal)
+        chunk = message.probe if isinstance(message, SnapshotOffer) else message
+        if current is not None and current.is_of(peer, chunk):
+            current.heard_ms = now_ms
+            current.deliver(chunk)
             return
-        incoming = self._incoming.get(group)
-        if incoming is None or not incoming.is_of(peer, offer.probe):
-            if incoming is not None and incoming.sink is not None and incoming.sink.offset:
+        offer = message if isinstance(message, SnapshotOffer) else _offer_of(chunk)
+        incoming = IncomingSnapshot(
+            peer, replica, offer, self._links, self._budget, all_incoming=self.incoming
+        )
+        if chunk.data and not offer.size:
+            incoming.reply(0)  # The sender will say what this is a part of.
+        elif not self._refuse(incoming):
+            if current is not None and current.offset:
                 why = f"node {peer} is sending a different snapshot, as of entry {offer.index}"
                 self._context.measurements.started_over(LongOperation.SNAPSHOT, f"group {group}", why)
             self.drop(group)
-            incoming = self._incoming[group] = IncomingSnapshot(peer, replica, offer)
-        incoming.owes_reply, incoming.heard_ms = True, self._context.now_ms()
-        self._advance(incoming)
-
-    def _on_chunk(self, peer: int, replica: Replica, message: InstallSnapshot) -> None:
-        """Take a chunk, and answer how much has arrived."""
-        group, size = replica.group.group_id, message.size
-        incoming = self._incoming.get(group)
-        if incoming is None or not incoming.is_of(peer, message):
-            known_size = size if size < TRANSFER_ID_MIN else 0
-            offer = SnapshotOffer(message.term, message.index, message.snapshot_term, size, known_size)
-            if message.data and not known_size:  # its sender asks again, and tells what it is
-                self._reply(peer, replica, offer, 0, done=False)
-                return
-            self._on_offer(peer, replica, offer)  # older releases make no offers
-            incoming = self._incoming.get(group)
-            if incoming is None or not message.data:
-                return
-        incoming.owes_reply, incoming.heard_ms = True, self._context.now_ms()
-        if message.data and incoming.sink is not None:
-            self._budget.spend(len(message.data))
-            self._take(incoming, incoming.sink, message)
-        self._advance(incoming)
-
-    def _refusal(self, peer: int, replica: Replica, offer: SnapshotOffer) -> SnapshotRefusal | None:
-        if offer.store is None:
-            return None
-        of, refusal = self._refused.get(replica.group.group_id, (0, None))
-        if refusal is not None and (of, refusal.transfer_id) == (peer, offer.transfer_id):
-            return refusal
-        why = check_file_list(offer.store, file_format_of(replica) if self._loader.incoming else "")
-        return SnapshotRefusal(offer.transfer_id, why) if why else None
-
-    def _take(self, incoming: IncomingSnapshot, sink: SnapshotSink, message: InstallSnapshot) -> None:
-        group, peer = incoming.group, incoming.peer
-        try:
-            sink.take(message.offset, message.data)
-        except SnapshotCorruptionError as error:
-            log.error("group %d: the snapshot that node %d sent is damaged: %s", group, peer, error)
-            if incoming.offer.store is None:  # a chunk of a file is sent again after the next probe
-                self.drop(group)
-                self._reply(peer, incoming.replica, incoming.offer, 0, done=False)
-        except OSError as error:  # of an engine on disk
-            self.drop(group)
-            self._failed(group, error)
-
-    def drop(self, group: int) -> None:
-        """Forget what has arrived."""
-        incoming = self._incoming.pop(group, None)
-        if incoming is not None and incoming.sink is not None:
-            incoming.sink.abort()
-
-    # ---- progress ----
-
-    def tick(self, now_ms: float) -> None:
-        """Answer senders that had to wait; give up what is not needed, or whose sender is gone."""
-        self._loader.tick(now_ms)
-        for group, incoming in list(self._incoming.items()):
-            raft = incoming.replica.raft
-            has_entries = incoming.offer.index <= raft.commit_index and not raft.is_uninitialized
-            if (has_entries and not raft.stalled_index) or now_ms - incoming.heard_ms > KEEP_MS:
-                self.drop(group)
-        self._advance_all()
-
-    def _advance_all(self) -> None:
-        for incoming in list(self._incoming.values()):
-            self._advance(incoming)
-
-    def _advance(self, incoming: IncomingSnapshot) -> None:
-        """Take the next step of a snapshot, whatever that is."""
-        group = incoming.group
-        if self._incoming.get(group) is not incoming:
-            return
-        sink = incoming.sink or self._begin(incoming)
-        if sink is None:
-            return
-        if (error := sink.error) is not None:
-            self.drop(group)
-            self._failed(group, error)
-        elif sink.is_complete and sink.verify(self._budget):
-            self._installing[group] = self._incoming.pop(group)
-            sink.finish(partial(self._install, incoming, sink))
-        elif incoming.owes_reply and sink.is_ready and self._wants_more():
-            incoming.owes_reply = False
-            self._reply(incoming.peer, incoming.replica, incoming.offer, sink.offset, done=False)
-
-    def _wants_more(self) -> bool:
-        unwritten = sum(each.sink.unwritten_bytes for each in self._incoming.values() if each.sink)
-        return unwritten <= UNWRITTEN_BYTES_MAX and self._budget.available > 0
-
-    def _begin(self, incoming: IncomingSnapshot) -> SnapshotSink | None:
-        """Give a snapshot its sink, if it has its turn."""
-        since_ms = self._context.now_ms() - SNAPSHOT_STALLED_MS
-        moving = sum(each.sink is not None and each.heard_ms > since_ms for each in self._incoming.values())
-        if moving + len(self._installing) >= SNAPSHOT_RECEIVES_MAX and incoming.group != TOPOLOGY_GROUP:
-            return None
-        group, offer, loader = incoming.replica.group, incoming.offer, self._loader
-        try:
-            if offer.store is not None:
-                store = sent_store_of(incoming.replica)
-                assert loader.incoming is not None
-                incoming.sink = FilesSink(group, incoming.peer, offer, loader, loader.incoming, store=store)
-            else:
-                incoming.sink = StreamSink(group, offer, loader, self._store)
-        except OSError as error:
-            self.drop(incoming.group)
-            self._failed(incoming.group, error)
-            return None
-        incoming.sink.on_progress = self._advance_all
-        return incoming.sink
-
-    # ---- the end ----
-
-    def _install(
-        self, incoming: IncomingSnapshot, sink: SnapshotSink, result: tuple[Applier, Header] | Exception
-    ) -> None:
-        group, replica, peer, offer = incoming.group, incoming.replica, incoming.peer, incoming.offer
-        del self._installing[group]
-        if self._replicas.get(group) is not replica:  # it was dropped meanwhile
-            sink.abort()
-            return
-        if isinstance(result, Exception):
-            sink.abort()
-            if isinstance(result, OSError):
-                self._failed(group, result)
-            else:
-                log.error("group %d: the files that node %d sent can't be used: %s", group, peer, result)
-                self._refused[group] = peer, SnapshotRefusal(offer.transfer_id, "its files are damaged")
-                self._links.send(peer, group, self._refused[group][1])
-            return
-        applier, header = result
-        try:
-            installed = (not isinstance(sink, StreamSink) or sink.keep_file(header)) and self._hosted.install(
-                replica, applier, Configuration.decode(header.configuration), header.term
+            incoming.heard_ms = now_ms
+            incoming.task = self._context.scheduler.spawn(
+                self._receive, incoming, only_while=partial(self._is_needed, incoming)
             )
-        except OSError as failure:  # the replica is still marked as dropped: the leader sends it again
-            self._store.drop(group)
-            sink.abort()
-            self._failed(group, failure)
-            return
-        if installed:
-            log.info("group %d: installed the snapshot of entry %d", group, header.index)
+            if chunk.data:
+                incoming.deliver(chunk)
+
+    def _refuse(self, incoming: IncomingSnapshot) -> bool:
+        """Tell the sender if it offers files that can't be used, and return whether it does."""
+        offer = incoming.offer
+        if offer.store is None:
+            return False
+        why = check_file_list(offer.store, self._loader.storage.file_format(incoming.group))
+        if self._damaged.get(incoming.group) == (incoming.peer, offer.transfer_id):
+            why = "its files are damaged"
+        if why:
+            self._links.send(incoming.peer, incoming.group, SnapshotRefusal(offer.transfer_id, why))
+        return bool(why)
+
+    def _is_needed(self, incoming: IncomingSnapshot) -> bool:
+        if incoming.is_installing:
+            return self._hosted.has(incoming.replica)
+        raft = incoming.replica.raft
+        lacks_entries = (
+            incoming.offer.index > raft.commit_index or raft.is_uninitialized or raft.stalled_index > 0
+        )
+        return lacks_entries and self._context.now_ms() - incoming.heard_ms <= KEEP_MS
+
+    def _has_room(self) -> bool:
+        since_ms = self._context.now_ms() - SNAPSHOT_STALLED_MS
+        moving = sum(
+            each.is_installing or (each.has_turn and each.heard_ms > since_ms)
+            for each in self.incoming.values()
+        )
+        return moving < SNAPSHOT_RECEIVES_MAX
+
+    # ---- the task ----
+
+    def _receive(self, incoming: IncomingSnapshot) -> None:
+        group = incoming.group
+        self.incoming[group] = incoming
+        defer(partial(self.incoming.pop, group))
+        wait_until(lambda: group == TOPOLOGY_GROUP or self._has_room())
+        incoming.has_turn = True
+        defer(partial(self._loader.storage.discard_staged, group))
+        try:
+            if incoming.offer.store is None:
+                self._receive_stream(incoming)
+            else:
+                self._receive_store(incoming, incoming.offer.store)
+        except SnapshotCorruptionError as error:
+            incoming.log_damage(error)
+            incoming.reply(0)
+        except OSError as error:
+            self._retry_ms[group] = self._context.now_ms() + RETRY_MS
+            log.error("group %d: a snapshot could not be stored: %s", group, error.strerror or error)
+
+    def _receive_stream(self, incoming: IncomingSnapshot) -> None:
+        """Load the common format.  An engine in memory also keeps it in a file."""
+        group, store = incoming.group, self._store
+        applier = self._loader.stage(incoming.replica.group)
+        if applier.disk is None:
+            writer = incoming.writer = store.create(group, incoming.offer.index)
+            defer(writer.abort)
+            header = _load_stream(incoming, applier)
+            incoming.is_installing = True
+            defer(partial(store.discard, group, writer.path))
+            run_job(writer.submit, writer.finish)
+            if not store.add(header, writer.path, writer.size):  # The replica has written a newer one.
+                incoming.reply(incoming.offset, done=True)
+                return
         else:
-            sink.abort()
-        self._reply(peer, replica, offer, sink.offset, done=True)
+            header = _load_stream(incoming, applier)
+            incoming.is_installing = True
+            run_job(store.worker.submit, applier.disk.finish_load)
+            applier.disk.begin_checkpoint(
+                encode_checkpoint(applier, group, header.term, header.configuration)
+            )
+            try:
+                self._write_checkpoint(applier.disk)
+            except OSError:  # The first failure is no full disk yet: a B+ tree may only need a larger map.
+                self._write_checkpoint(applier.disk)
+        self._install(incoming, applier, header)
 
-    def _failed(self, group: int, error: OSError) -> None:
-        self._retry_ms[group] = self._context.now_ms() + RETRY_MS
-        log.error("group %d: a snapshot could not be stored: %s", group, error.strerror or error)
+    def _write_checkpoint(self, engine: DurableEngine) -> None:
+        engine.recover()
+        run_job(self._store.worker.submit, engine.write_checkpoint)
+        engine.finish_checkpoint()
 
-    def _reply(self, peer: int, replica: Replica, offer: SnapshotOffer, offset: int, *, done: bool) -> None:
-        reply = InstallSnapshotReply(replica.raft.term, offer.index, offer.snapshot_term, offset, done)
-        self._links.send(peer, replica.group.group_id, reply)
+    def _receive_store(self, incoming: IncomingSnapshot, listed: StoreFileList) -> None:
+        """Take the files of the leader's store, verify them, and make them a generation."""
+        group, offer, storage = incoming.group, incoming.offer, self._loader.storage
+        path = receive_files(incoming, listed, storage.incoming)
+        try:
+            for count in check_copy(storage.sent_store(group), path, storage.incoming, is_own=False):
+                self._budget.spend(count)
+                wait_until(lambda: self._budget.available > 0)
+                incoming.answer()
+            incoming.is_installing = True
+            run_job(storage.incoming.submit, partial(storage.incoming.files.sync_directory, path))
+            applier, header = storage.stage_files(incoming.replica.group, incoming.replica.raft.log, path)
+            if (header.group, header.index, header.term) != (group, offer.index, offer.snapshot_term):
+                raise CorruptionError(f"they are of group {header.group}, entry {header.index}")
+        except (CorruptionError, StorageFailedError) as error:
+            log.error("group %d: the files that node %d sent can't be used: %s", group, incoming.peer, error)
+            self._damaged[group] = incoming.peer, offer.transfer_id
+            self._refuse(incoming)
+        else:
+            self._install(incoming, applier, header)
+
+    def _install(self, incoming: IncomingSnapshot, applier: Applier, header: Header) -> None:
+        try:
+            if self._hosted.install(
+                incoming.replica, applier, Configuration.decode(header.configuration), header.term
+            ):
+                log.info("group %d: installed the snapshot of entry %d", incoming.group, header.index)
+        except OSError:  # The replica is still marked as dropped, so the leader has to send it again.
+            self._store.drop(incoming.group)
+            raise
+        incoming.reply(incoming.offset, done=True)
+
+
+def _offer_of(chunk: InstallSnapshot) -> SnapshotOffer:
+    """Releases 0.1 and 0.2 make no offers, and their chunks have the snapshot's size in place of an id."""
+    size = chunk.size if chunk.size < TRANSFER_ID_MIN else 0
+    return SnapshotOffer(chunk.term, chunk.index, chunk.snapshot_term, chunk.size, size)
+
+
+def _load_stream(incoming: IncomingSnapshot, applier: Applier) -> Header:
+    """Fill an empty state with a snapshot as it arrives.  Raises SnapshotCorruptionError and OSError."""
+    decoder, loader = Decoder(), SnapshotLoader(applier)
+    while not decoder.ended:
+        if incoming.offset >= incoming.offer.transfer_id:  # Older releases send the size there.
+            raise SnapshotCorruptionError(f"it ends at offset {incoming.offset}")
+        data = incoming.read()
+        incoming.offset += len(data)
+        for item in decoder.feed(data):
+            loader.take(item)
+        if loader.header is not None and loader.header.index != incoming.offer.index:
+            raise SnapshotCorruptionError(f"it is of entry {loader.header.index}")
+        if incoming.writer is not None:
+            incoming.writer.write(data, then=incoming.written)
+    assert loader.header is not None
+    return loader.header

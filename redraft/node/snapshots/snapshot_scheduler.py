@@ -16,24 +16,21 @@ instead (`checkpoints`).  What followers and backups get is made while it is sen
 from __future__ import annotations
 
 import logging
-import math
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.defrag import Defrag
+from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.scheduler import defer, sleep, wait_until
 from redraft.node.snapshots.backup_pins import BackupPins
 from redraft.node.snapshots.digest_scheduler import Digests
-from redraft.node.snapshots.follower_pins import FollowerPins
 from redraft.node.snapshots.log_compactor import LogCompactor, Pin
 from redraft.node.snapshots.saves import Saves
-from redraft.node.snapshots.slice_size import SliceSize
 from redraft.node.snapshots.snapshot_receiver import SnapshotReceiver
 from redraft.node.snapshots.snapshot_sender import SnapshotSender
 from redraft.node.snapshots.snapshot_sources import NO_ROOM, SnapshotSources
 from redraft.replica.snapshot_conversion import SnapshotBuilder
-from redraft.storage.engine.interface import is_durable
 
 if TYPE_CHECKING:
     from redraft.node.hosting.hosted_replicas import HostedReplicas
@@ -42,7 +39,7 @@ if TYPE_CHECKING:
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
-    from redraft.storage.snapshot.store import SnapshotStore, SnapshotWriter
+    from redraft.storage.snapshot.store import SnapshotStore
 
 STEP_KEYS: Final = 3000
 """Keys written in one tick at most."""
@@ -51,10 +48,9 @@ STEP_BYTES: Final = 2 << 20
 STAGGER: Final = 0.75
 """Over how much of the limit a group's replicas are spread: of three, the second is due at 1.25 times its
 limit, the third at 1.5 times, when the first has long finished."""
-CHECK_MS: Final = 500.0
-"""How often the scheduler looks for a replica that is due."""
-SOONER_FACTOR: Final = 10
-"""So much sooner after it has found a checkpoint due."""
+SNAPSHOT_PAUSE_MS: Final = 500.0
+CHECKPOINT_PAUSE_MS: Final = 50.0
+"""The least time between two that are due.  Hundreds of groups need more than two checkpoints a second."""
 UNWRITTEN_BYTES_MAX: Final = 8 << 20
 """With more bytes waiting for the disk no more are made."""
 RETRY_MS: Final = 5000.0
@@ -65,33 +61,6 @@ log = logging.getLogger("redraft.node")
 
 class SnapshotScheduler:
     """Makes snapshots, and ties together what sends, receives and follows them."""
-
-    __slots__ = (
-        "_budget",
-        "_builder",
-        "_compactor",
-        "_context",
-        "_failure",
-        "_followers",
-        "_hosted",
-        "_last_made_ms",
-        "_log_bytes",
-        "_next_check_ms",
-        "_next_release_ms",
-        "_replica",
-        "_replicas",
-        "_slice",
-        "_store",
-        "_writer",
-        "backups",
-        "checkpoints",
-        "defrag",
-        "digests",
-        "receiver",
-        "saves",
-        "sender",
-        "sources",
-    )  # fmt: skip
 
     def __init__(
         self,
@@ -105,7 +74,7 @@ class SnapshotScheduler:
         archived_index: Pin,
     ) -> None:
         self._context = context
-        self._replicas: Mapping[int, Replica] = hosted.replicas
+        self._replicas = hosted.replicas
         self._hosted = hosted
         self._store = store
         self.receiver = SnapshotReceiver(context, hosted, store=store, loader=loader, links=links)
@@ -114,35 +83,31 @@ class SnapshotScheduler:
             hosted.replicas,
             store.worker,
             work,
-            written=self._checkpoint_written,
-            failed=self._checkpoint_failed,
+            on_written=self._written,
+            on_failure=self._checkpoint_failed,
         )
-        self.sources = SnapshotSources(
-            context,
-            loader.outgoing,
-            request_checkpoint=self.checkpoints.request,
-            is_view_taken=self._is_taken,
-        )
+        self.sources = SnapshotSources(context, loader.storage, self.checkpoints, self._is_read)
         self.sender = SnapshotSender(context, hosted.replicas, sources=self.sources, links=links, work=work)
-        self.defrag = Defrag(context, hosted.replicas, self.checkpoints, store.worker)
-        self.saves = Saves(context)
-        self.digests = Digests(self, context)
+        self.send = self.sender.begin
+        self.defrag = Defrag(context, hosted.replicas, self.checkpoints)
+        self.saves = Saves(context, self._write_all)
+        self.digests = Digests(context, self.checkpoints, self.sources.ask_for_view)
         self.backups = BackupPins(context, hosted.replicas, self.sources)
-        self._followers = FollowerPins(context, hosted.replicas, self.sender, links)
         self._compactor = LogCompactor(
             context,
             hosted.replicas,
             store,
-            followers=self._followers,
-            backups=self.backups,
+            copies=(self.sender.pinned_index, self.backups.pinned_index),
+            give_up=self.sender.give_up,
             archived_index=archived_index,
         )
-        self._builder: SnapshotBuilder | None = None
-        self._writer: SnapshotWriter | None = None
-        self._replica: Replica | None = None
-        """Whose snapshot is being made: `_builder` reads the state, `_writer` may still write after that."""
+        self.durable_index = self._compactor.durable_index
+        self.writing_due = SingleTask(context.scheduler, self._write_due)
+        self._writing_file = SingleTask(context.scheduler, self._write_file)
+        self._builders: dict[int, SnapshotBuilder] = {}
+        """By group, the one snapshot that is being written to a file."""
         self._last_made_ms: dict[int, float] = {}
-        self._next_check_ms = self._next_release_ms = 0.0
+        self._retry_ms = 0.0
         self._budget = context.pacer.budget()
         self._failure = ""
         self._log_bytes = context.awake.total(lambda replica: replica.raft.log.bytes)
@@ -150,74 +115,59 @@ class SnapshotScheduler:
 
     def applied(self, replica: Replica) -> None:
         """A replica has applied entries: they may have filled its engine's memory, or asked for a digest."""
-        keyspace = replica.applier.keyspace
-        if keyspace.engine.on_disk:
-            self.checkpoints.applied(replica)
-        if keyspace.digest_requested:
-            keyspace.digest_requested = False
+        applier = replica.applier
+        if applier.disk is not None:
+            self.checkpoints.applied(replica.group.group_id, applier.disk.dirty_bytes)
+        if applier.wants_digest:
+            applier.wants_digest = False
             self.digests.begin(replica)
 
-    # ---- followers ----
-
-    def send(self, replica: Replica, peer: int) -> None:
-        """A follower needs a snapshot."""
-        self._followers.add(replica, peer)
-
-    # ---- time ----
-
-    def tick(self, now_ms: float) -> None:
-        """Every TICK_MS: do one slice of what is under way, or begin what is due."""
-        self._followers.tick(now_ms, self._compactor.tail_bytes)
-        self.sender.tick(now_ms)
-        self.sources.tick(now_ms)
-        self.receiver.tick(now_ms)
-        self.defrag.tick()
-        self.checkpoints.tick(now_ms)
-        self.digests.tick()
-        if now_ms >= self._next_release_ms:  # whatever is under way: a checkpoint may wait for this room
-            self._next_release_ms = now_ms + CHECK_MS
-            self.backups.release_silent(now_ms)
-            self._compactor.compact_delayed()
-            self._free_view_of_largest_log()
-        if self._builder is not None:
-            self._write_slice(self._builder)
-        elif self._writer is None and self.checkpoints.may_begin and now_ms >= self._next_check_ms:
-            self._next_check_ms = now_ms + CHECK_MS
-            self.saves.begin_if_due()
-            due = self._find_due()
-            if due is not None:
-                self.make(due)
-                if due.applier.keyspace.engine.on_disk:  # hundreds of groups need more than two a second
-                    self._next_check_ms = now_ms + CHECK_MS / SOONER_FACTOR
-        elif self.saves.began_ms is not None and self._writer is None:
-            self._continue_save()
-
-    def _free_view_of_largest_log(self) -> None:
-        """An engine in memory can't cut its log while a stream has its read view."""
-        if self.sources.idle or not (replicas := self._replicas.values()):
-            return
-        largest, bytes_max = max(replicas, key=lambda each: each.raft.log.bytes), self._compactor.bytes_max
-        if (
-            not largest.applier.keyspace.engine.on_disk
-            and sum(each.raft.log.bytes for each in replicas) > bytes_max
-        ):
-            self.sources.take_view(largest, f"the logs have outgrown {bytes_max} bytes")
-
-    def _continue_save(self) -> None:
-        if self._context.checkpoints_fail:
-            self.saves.end(has_failed=True)
-        elif self.checkpoints.may_begin:
-            unsaved = self.saves.unsaved(self._replicas, self._compactor.durable_index)
-            for each in unsaved:
-                self.sources.ask_for_view(each)
-            if (replica := next(filter(self._has_news, unsaved), None)) is not None:
-                self.make(replica)
+    def free_logs(self) -> None:
+        """Cut what the logs have kept for others, whatever is under way: a checkpoint may need the room."""
+        self.backups.release_silent()
+        self._compactor.compact_delayed()
+        if not self.sources.idle and self._log_bytes() > (bytes_max := self._compactor.bytes_max):
+            largest = max(self._replicas.values(), key=lambda each: each.raft.log.bytes)
+            if largest.disk is None:  # It can't write a snapshot while a stream has its read view.
+                self.sources.take_view(largest, f"the logs have outgrown {bytes_max} bytes")
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is going on that needs ticks."""
-        own = self._writer is None and self.checkpoints.idle and self.digests.idle
-        return own and self.sources.idle and self.receiver.idle
+        """Whether no state is being read, written or received."""
+        is_busy = self._builders or self.receiver.incoming
+        return not is_busy and self.checkpoints.idle and self.digests.idle and self.sources.idle
+
+    def _may_make(self) -> bool:
+        return self.checkpoints.may_begin() and not self._builders
+
+    def _write_due(self) -> None:
+        """Write the states that are due, one after the other."""
+        while wait_until(self._may_make) and self._context.now_ms() >= self._retry_ms:
+            self.saves.begin_if_due()
+            if (replica := self._find_due()) is None:
+                return
+            self.make(replica)
+            sleep(SNAPSHOT_PAUSE_MS if self._builders else CHECKPOINT_PAUSE_MS)
+
+    def _write_all(self) -> bool:
+        """Bring what the replicas have applied by now to the disk.  Return False after a failure."""
+        wanted = {group: each.applier.applied_index for group, each in self._replicas.items()}
+        retry_ms = self._retry_ms  # A snapshot that fails changes it.
+        while self._retry_ms == retry_ms and not self._context.checkpoints_fail:
+            if self._may_make():
+                unsaved = [
+                    each
+                    for group, each in self._replicas.items()
+                    if self.durable_index(each) < wanted.get(group, 0)
+                ]
+                if not unsaved:
+                    return True
+                for each in unsaved:
+                    self.sources.ask_for_view(each)
+                if (replica := next(filter(self._has_news, unsaved), None)) is not None:
+                    self.make(replica)
+            sleep()
+        return False
 
     # ---- which replica is next ----
 
@@ -242,8 +192,8 @@ class SnapshotScheduler:
         """Return a log's size in multiples of its limit; 0 below that, or if a snapshot frees too little."""
         newest = self._store.newest.get(replica.group.group_id)
         size = newest.size if newest is not None else 0
-        if replica.applier.keyspace.engine.on_disk:
-            size = self.checkpoints.log_bytes_allowed(replica)
+        if replica.disk is not None:
+            size = self.checkpoints.log_bytes_allowed(replica.disk)
         limit = int(max(self._context.config.snapshot_log_bytes, size) * (1 + STAGGER * _turn(replica)))
         grown = (replica.raft.log.bytes - self._compactor.tail_bytes) / limit
         return grown if grown >= 1 and self._would_free(replica, limit) else 0.0
@@ -254,7 +204,7 @@ class SnapshotScheduler:
         return made_ms + self._context.config.snapshot_interval * 1000
 
     def _due_ms(self, replica: Replica) -> float:
-        if replica.applier.applied_index <= self._compactor.durable_index(replica):
+        if replica.applier.applied_index <= self.durable_index(replica):
             return NEVER
         return ALWAYS if replica.borrows or self._grown(replica) else self._old_ms(replica)
 
@@ -268,132 +218,77 @@ class SnapshotScheduler:
         return max(useful, key=lambda replica: replica.raft.log.bytes, default=None)
 
     def _would_free(self, replica: Replica, bytes_min: int) -> bool:
-        """Whether so many bytes were written since the last durable state: a snapshot frees no others."""
-        raft_log, index = replica.raft.log, self._compactor.durable_index(replica)
+        """Whether `bytes_min` were written since the last durable state: a snapshot frees no others."""
+        raft_log, index = replica.raft.log, self.durable_index(replica)
         return raft_log.bytes >= bytes_min and raft_log.tail_index(bytes_min) >= index
 
     def _has_news(self, replica: Replica) -> bool:
         """Whether a replica has applied something that is not in its newest snapshot or checkpoint."""
         applier, group = replica.applier, replica.group.group_id
-        has_news = applier.applied_index > self._compactor.durable_index(replica)
-        lacks_view = not applier.keyspace.engine.on_disk and self.sources.reads(replica)
+        has_news = applier.applied_index > self.durable_index(replica)
+        lacks_view = replica.disk is None and self.sources.stream_of(replica)
         if self._hosted.lends(group):
             return False
         return has_news and not (replica.raft.is_uninitialized or lacks_view or self.digests.reads(group))
-
-    def durable_index(self, replica: Replica) -> int:
-        """Return the last entry that a replica would not need its log for after a restart."""
-        return self._compactor.durable_index(replica)
 
     # ---- making one ----
 
     def make(self, replica: Replica) -> None:
         """Begin a snapshot of a replica's state as of now, or a checkpoint where its engine is on disk."""
-        if replica.applier.keyspace.engine.on_disk:
+        if replica.disk is not None:
             self.checkpoints.begin(replica)
         else:
-            self._begin(replica)
+            self._writing_file.start(replica)
 
-    def _checkpoint_written(self, replica: Replica) -> None:
+    def _write_file(self, replica: Replica) -> None:
         group = replica.group.group_id
+        builder = self._builders[group] = replica.begin_snapshot()
+        defer(self._builders.clear)
+        defer(builder.close)
+        writer = self._store.create(group, builder.header.index)
+        defer(writer.abort)
+        while not builder.finished:
+            sleep()
+            if self._budget.available > 0 and writer.unwritten_bytes <= UNWRITTEN_BYTES_MAX:
+                blocks = b"".join(builder.step(STEP_KEYS, STEP_BYTES))
+                writer.write(blocks)
+                self._budget.spend(len(blocks))
+        try:
+            run_job(writer.submit, writer.finish)
+        except OSError as error:
+            self._context.measurements.snapshots_failed += 1
+            self._retry_ms = self._context.now_ms() + RETRY_MS
+            if (why := error.strerror or str(error)) != self._failure:
+                log.error("group %d: a snapshot could not be written, will retry: %s", group, why)
+            self._failure = why
+            return
+        self._failure = ""
+        if not self._hosted.has(replica):
+            self._store.discard(group, writer.path)
+        elif self._store.add(builder.header, writer.path, writer.size):
+            self._written(replica)
+
+    def _written(self, replica: Replica) -> None:
         self._context.measurements.snapshots_written += 1
-        self._last_made_ms[group] = self._context.now_ms()
+        self._last_made_ms[replica.group.group_id] = self._context.now_ms()
         self._compactor.compact(replica)
-        self.sources.advance()  # before the next checkpoint begins
 
     def _checkpoint_failed(self, replica: Replica) -> None:
         """Writes come first: while a B+ tree is read, it can neither grow its map nor reuse its pages."""
         self.sources.take_view(replica, NO_ROOM)
 
-    def _begin(self, replica: Replica) -> None:
-        assert self._writer is None
-        group, raft, applier = replica.group.group_id, replica.raft, replica.applier
-        index = applier.applied_index
-        configuration = raft.configuration_at(index).encode()
-        self._replica = replica
-        self._builder = SnapshotBuilder(applier, group, raft.log.term(index), configuration)
-        self._slice = SliceSize(self._context.now_ms, STEP_KEYS)
-        self._writer = self._store.create(group, index)
-
-    def _write_slice(self, builder: SnapshotBuilder) -> None:
-        writer = self._writer
-        assert writer is not None
-        if self._budget.available <= 0 or writer.unwritten_bytes > UNWRITTEN_BYTES_MAX:
-            return
-        with self._slice.measured() as keys:
-            blocks = b"".join(builder.step(keys, STEP_BYTES))  # one job for the worker, not one per slot
-        if blocks:
-            writer.write(blocks)
-            self._budget.spend(len(blocks))
-        if builder.finished:
-            self._builder = None
-            replica = self._replica
-            assert replica is not None
-            writer.finish(lambda error: self._finished(replica, builder, writer, error))
-
-    def _finished(
-        self, replica: Replica, builder: SnapshotBuilder, writer: SnapshotWriter, error: OSError | None
-    ) -> None:
-        self._writer = self._replica = None
-        group = builder.header.group
-        now_ms = self._context.now_ms()
-        if error is not None:
-            self._context.measurements.snapshots_failed += 1
-            self._log_failure(group, error.strerror or str(error))
-            self.saves.end(has_failed=True)
-            self._next_check_ms = now_ms + RETRY_MS
-            return
-        self._context.measurements.snapshots_written += 1
-        self._last_made_ms[group] = now_ms
-        self._failure = ""
-        if self._replicas.get(group) is not replica:
-            self._store.discard(group, writer.path)  # its replica was dropped meanwhile
-            return
-        is_newest = self._store.add(builder.header, writer.path, writer.size)
-        if is_newest:
-            self._compactor.compact(replica)
-
-    def _log_failure(self, group: int, why: str) -> None:
-        """Log a failure, once until another one or a success."""
-        if why != self._failure:
-            log.error("group %d: a snapshot could not be written, will retry: %s", group, why)
-        self._failure = why
-
-    def is_read(self, replica: Replica) -> bool:
-        """Whether a replica's state is being written: nothing else can read it as of another entry."""
-        self.sources.ask_for_view(replica)
-        return self.sources.reads(replica) or self._is_written(replica)
-
-    def _is_taken(self, replica: Replica) -> bool:
-        return self.digests.reads(replica.group.group_id) or self._is_written(replica)
-
-    def _is_written(self, replica: Replica) -> bool:
-        engine = replica.applier.keyspace.engine
-        is_checkpointing = is_durable(engine) and engine.checkpointing
-        return is_checkpointing or (self._builder is not None and self._replica is replica)
+    def _is_read(self, replica: Replica) -> bool:
+        """Whether a digest or a snapshot file has a replica's read view."""
+        group = replica.group.group_id
+        return self.digests.reads(group) or (group in self._builders and not self._builders[group].finished)
 
     def cancel(self, replica: Replica) -> None:
-        """The replica's state is about to be replaced, or dropped: let go of it."""
+        """Let go of a state that is about to be replaced or dropped."""
         self.receiver.drop(replica.group.group_id)
         self.sources.cancel(replica)
         self.digests.cancel(replica.group.group_id)
-        if self._replica is replica:
-            self._abandon()
-
-    def _abandon(self) -> None:
-        """Give up the snapshot under way, unless all of it has been read."""
-        if self._builder is not None:
-            self._builder.close()
-            assert self._writer is not None
-            self._writer.abort()
-            self._builder = self._writer = self._replica = None
-
-    def close(self) -> None:
-        """Close files."""
-        self.sources.close()
-        self.backups.release_silent(math.inf)
-        if self._replica is not None:
-            self.cancel(self._replica)
+        if self._is_read(replica):
+            self._writing_file.cancel()
 
     # ---- what can be seen ----
 
@@ -412,7 +307,7 @@ class SnapshotScheduler:
             "digest": digest,
             "snapshot_index": newest.index if newest is not None else 0,
             "snapshot_bytes": newest.size if newest is not None else 0,
-            "snapshot_making": self._replica is not None and self._replica.group.group_id == group,
+            "snapshot_making": group in self._builders,
             "snapshot_receiving": list(received) if received is not None else None,
             "snapshot_sending": {
                 str(peer): list(progress) for peer, progress in self.sender.progress(group).items()

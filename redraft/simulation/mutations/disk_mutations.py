@@ -8,10 +8,10 @@ from typing import Any
 
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.hosting.transfer_directories import TransferDirectories
-from redraft.node.snapshots import snapshot_sinks
-from redraft.node.snapshots.follower_pins import FollowerPins
+from redraft.node.snapshots import incoming_snapshot, received_files
+from redraft.node.snapshots.snapshot_receiver import SnapshotReceiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
-from redraft.node.snapshots.snapshot_sinks import FilesSink, StreamSink
+from redraft.node.snapshots.snapshot_sender import SnapshotSender
 from redraft.replica import snapshot_conversion
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
@@ -20,9 +20,9 @@ from redraft.simulation.world.disk import SimulatedFileSystem
 from redraft.simulation.world.file_store import FileStore
 from redraft.simulation.world.patching import replaced
 from redraft.storage.engine.store_reader import StoreReader
-from redraft.storage.snapshot import store
+from redraft.storage.snapshot import file_writer, store
+from redraft.storage.snapshot.file_writer import FileWriter
 from redraft.storage.snapshot.format import Footer, ModifiedIndexes, SessionState
-from redraft.storage.snapshot.store import SnapshotWriter
 from redraft.storage.wal.recovery import Recovery
 from redraft.topology.changes import Change
 from redraft.topology.records import GROUP_ID, Topology
@@ -151,19 +151,19 @@ def log_compacted_before_snapshot_is_durable() -> Iterator[None]:
 
 @mutation("the log after a snapshot is held while the snapshot is made")
 def log_not_held_while_snapshot_is_made() -> Iterator[None]:
-    with replaced(FollowerPins, snapshot_begun=lambda _holds, _group, _peer, _index: None):
+    with replaced(SnapshotSender, pinned_index=lambda _sender, _group: None):
         yield
 
 
 @mutation("a snapshot file is renamed after it was synced")
 def snapshot_renamed_before_sync() -> Iterator[None]:
-    publish = SnapshotWriter._publish
+    publish = FileWriter.finish
 
-    def publish_unsynced(writing: SnapshotWriter) -> None:
+    def publish_unsynced(writing: FileWriter) -> None:
         with replaced(SimulatedFileSystem, sync=lambda _files, _fd: None):
             publish(writing)
 
-    with replaced(SnapshotWriter, _publish=publish_unsynced):
+    with replaced(FileWriter, finish=publish_unsynced):
         yield
 
 
@@ -172,40 +172,43 @@ def snapshot_renamed_before_sync() -> Iterator[None]:
 
 @mutation("a received file is synced before it gets its name")
 def received_file_not_synced() -> Iterator[None]:
-    with replaced(FilesSink, _sync=lambda _sink: None):
+    class Unsynced(FileWriter):
+        def _sync(self) -> None:
+            pass
+
+    with replaced(received_files, FileWriter=Unsynced):
         yield
 
 
 @mutation("a received file has its name only when it is complete")
 def unfinished_file_kept() -> Iterator[None]:
-    write = FilesSink._write
+    prepare, unfinished_name = received_files._prepare, file_writer._unfinished_name
 
-    def write_and_name(sink: FilesSink, name: str, pieces: Any, offset: int, *, is_last: bool) -> None:
-        with replaced(snapshot_sinks, SUFFIX_NEW=""):
-            write(sink, name, pieces, offset, is_last=is_last)
+    def trust_names(files: Any, path: Any, group: int, sizes: dict[str, int]) -> set[str]:
+        with replaced(received_files, size_of=lambda _files, file: sizes.get(file.name, 0)):
+            return prepare(files, path, group, sizes)
 
-    def offered_size(sink: FilesSink, name: str) -> int:
-        return dict(sink._listed).get(name, 0)
+    def final_name(path: Any) -> Any:
+        return unfinished_name(path) if path.suffix == store.SUFFIX else path
 
-    with replaced(FilesSink, _write=write_and_name, _size_of=offered_size):
+    with replaced(received_files, _prepare=trust_names), replaced(file_writer, _unfinished_name=final_name):
         yield
 
 
 @mutation("a chunk of a file is verified")
 def chunk_of_file_unchecked() -> Iterator[None]:
-    with replaced(snapshot_sinks, unseal_file_chunk=lambda _id, _offset, data: memoryview(data)[4:]):
+    with replaced(incoming_snapshot, unseal_file_chunk=lambda _id, _offset, data: memoryview(data)[4:]):
         yield
 
 
 @mutation("an engine on disk has a checkpoint of a snapshot before that is installed")
 def stream_installed_without_checkpoint() -> Iterator[None]:
-    def forget(_sink: StreamSink, engine: Any, then: Any, **_rest: object) -> None:
+    def forget(_receiver: SnapshotReceiver, engine: Any) -> None:
         with replaced(FileStore, _store=lambda *_, **__: None):
             engine.write_checkpoint()
         engine.finish_checkpoint()
-        then(None)
 
-    with replaced(StreamSink, _write_checkpoint=forget):
+    with replaced(SnapshotReceiver, _write_checkpoint=forget):
         yield
 
 
@@ -217,8 +220,13 @@ def copy_of_store_kept() -> Iterator[None]:
 
 @mutation("received files that a start finds are removed if their transfer does not resume")
 def abandoned_files_kept() -> Iterator[None]:
-    tick = TransferDirectories.tick
-    with replaced(TransferDirectories, tick=lambda directories, _now_ms: tick(directories, 0.0)):
+    sweep_later = TransferDirectories._sweep_later
+
+    def sweep_now_or_never(directories: TransferDirectories, only: str | None, delay_ms: float) -> None:
+        if not delay_ms:
+            sweep_later(directories, only, delay_ms)
+
+    with replaced(TransferDirectories, _sweep_later=sweep_now_or_never):
         yield
 
 
@@ -235,7 +243,7 @@ def unreadable_snapshot_taken_for_damaged() -> Iterator[None]:
 def unsaved_topology_ends_node() -> Iterator[None]:
     def save(follower: TopologyFollower, change: Change, topology: Topology) -> bool:
         follower._lifecycle.remove_replicas(change.groups.gone(follower.current.groups, GROUP_ID))
-        follower._cache.update(follower.current, change, topology, follower._context.now_ms())
+        follower.cache.update(follower.current, change, topology)
         return True
 
     with replaced(TopologyFollower, _save=save):

@@ -18,7 +18,7 @@ from typing import Any, Final
 from redraft.base.limits import KIB
 from redraft.commands.reply import OK
 from redraft.node.control import migration_driver
-from redraft.node.snapshots import snapshot_scheduler, snapshot_sender, snapshot_sinks, snapshot_sources
+from redraft.node.snapshots import outgoing_snapshot, received_files, snapshot_scheduler, snapshot_sources
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.workloads.single_commands import names_in_each_group, send
 from redraft.simulation.world.cluster import Cluster
@@ -54,8 +54,8 @@ def small_steps() -> Iterator[None]:
     with (
         replaced(snapshot_scheduler, STEP_KEYS=2),
         replaced(snapshot_sources, STEP_KEYS=2, READ_BYTES=4 * KIB),
-        replaced(snapshot_sinks, WRITE_BYTES=3 * KIB, SYNC_BYTES=8 * KIB),
-        replaced(snapshot_sender, CHUNK_BYTES=2 * KIB),
+        replaced(received_files, WRITE_BYTES=3 * KIB, SYNC_BYTES=8 * KIB),
+        replaced(outgoing_snapshot, CHUNK_BYTES=2 * KIB),
         replaced(migration_driver, IMPORT_KEYS=1),
     ):
         yield

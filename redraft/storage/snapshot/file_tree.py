@@ -10,7 +10,8 @@ import errno
 import mmap
 import os
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -40,6 +41,22 @@ class FileTree(FileSystem, Protocol):
 
     def uncache(self, fd: int) -> None:
         """Drop the synced pages of a file from the page cache."""
+
+
+@contextmanager
+def opened(files: FileSystem, path: Path) -> Iterator[int]:
+    """Open a file, and give the block its descriptor."""
+    fd = files.open(path)
+    try:
+        yield fd
+    finally:
+        files.close(fd)
+
+
+def size_of(files: FileSystem, path: Path) -> int:
+    """Return the size of a file."""
+    with opened(files, path) as fd:
+        return files.size(fd)
 
 
 class OsFileTree(OsFileSystem):
@@ -75,12 +92,9 @@ class OsFileTree(OsFileSystem):
         except OSError as error:
             if error.errno != errno.EINVAL:  # of a file system without O_DIRECT
                 raise
-        fd = self.open(path)
-        try:
+        with opened(self, path) as fd:
             data = self.read(fd, length, offset)
             os.posix_fadvise(fd, offset, length, os.POSIX_FADV_DONTNEED)
-        finally:
-            os.close(fd)
         return data
 
     def _read_direct(self, path: Path, length: int, offset: int) -> bytes:

@@ -139,6 +139,18 @@ Item = (
     | ModifiedIndexes
     | Footer
 )
+_PACKED: Final[dict[int, type[Item]]] = {
+    SESSION: SessionState,
+    MODIFIED: ModifiedIndexes,
+    DATABASE: DatabaseState,
+    FIELDS: FieldExpiryState,
+}
+"""The types of blocks whose payload is an item in MessagePack, apart from the header and the footer."""
+_OPAQUE: Final[dict[int, type[OwnershipState | TransactionsState]]] = {
+    OWNERSHIP: OwnershipState,
+    TRANSACTIONS: TransactionsState,
+}
+_BLOCK_TYPES: Final = {kind: block_type for block_type, kind in (_PACKED | _OPAQUE).items()}
 
 
 def seal_file_chunk(transfer_id: int, offset: int, data: bytes) -> bytes:
@@ -175,16 +187,10 @@ class Encoder:
                 yield self.header(item)
             elif isinstance(item, SessionState):
                 yield from self.session(item)
-            elif isinstance(item, ModifiedIndexes):
-                yield self.modified(item)
-            elif isinstance(item, OwnershipState):
-                yield self._block(OWNERSHIP, item.state)
-            elif isinstance(item, TransactionsState):
-                yield self._block(TRANSACTIONS, item.state)
-            elif isinstance(item, DatabaseState):
-                yield self._block(DATABASE, msgspec.msgpack.encode(item))
-            elif isinstance(item, FieldExpiryState):
-                yield self._block(FIELDS, msgspec.msgpack.encode(item))
+            elif isinstance(item, OwnershipState | TransactionsState):
+                yield self._block(_BLOCK_TYPES[type(item)], item.state)
+            elif type(item) in _BLOCK_TYPES:
+                yield self._block(_BLOCK_TYPES[type(item)], msgspec.msgpack.encode(item))
 
     def chunk(self, chunk: Chunk) -> Iterator[bytes]:
         """Yield the blocks of a chunk, in pieces."""
@@ -213,10 +219,6 @@ class Encoder:
                 yield self._session_block(state, replies)
                 replies, size = {}, 0
         yield self._session_block(state, replies)
-
-    def modified(self, modified: ModifiedIndexes) -> bytes:
-        """Return the block of the slots' last changes."""
-        return self._block(MODIFIED, msgspec.msgpack.encode(modified))
 
     def footer(self) -> bytes:
         """Return the footer."""
@@ -282,7 +284,7 @@ class Decoder:
         """The offset of the next block."""
         self.ended = False
 
-    def feed(self, data: bytes) -> Iterator[Item]:
+    def feed(self, data: bytes | memoryview) -> Iterator[Item]:
         """Yield the items that these bytes complete; raises SnapshotCorruptionError."""
         buffer = self._buffer
         buffer += data
@@ -319,18 +321,10 @@ class Decoder:
                 return self._chunk(payload)
             if block_type == MEMBERS:
                 return self._chunk(payload[_ID.size :], *_ID.unpack_from(payload))
-            if block_type == SESSION:
-                return msgspec.msgpack.decode(payload, type=SessionState)
-            if block_type == MODIFIED:
-                return msgspec.msgpack.decode(payload, type=ModifiedIndexes)
-            if block_type == OWNERSHIP:
-                return OwnershipState(payload)
-            if block_type == TRANSACTIONS:
-                return TransactionsState(payload)
-            if block_type == DATABASE:
-                return msgspec.msgpack.decode(payload, type=DatabaseState)
-            if block_type == FIELDS:
-                return msgspec.msgpack.decode(payload, type=FieldExpiryState)
+            if block_type in _PACKED:
+                return msgspec.msgpack.decode(payload, type=_PACKED[block_type])
+            if block_type in _OPAQUE:
+                return _OPAQUE[block_type](payload)
             if block_type == HEADER and not self._blocks:
                 return msgspec.msgpack.decode(payload, type=Header)
             if block_type == FOOTER:

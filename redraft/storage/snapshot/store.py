@@ -1,7 +1,7 @@
 """The snapshot files of a node: the newest snapshot of each group.
 
-    DIR/snapshots/GROUP-INDEX.snap      complete and durable (write, fdatasync, rename, fsync of the
-    directory) DIR/snapshots/GROUP-INDEX.new       being written; removed at the next start
+    DIR/snapshots/GROUP-INDEX.snap      complete and durable (write, fdatasync, rename, directory sync)
+    DIR/snapshots/GROUP-INDEX.new       being written; removed at the next start
     DIR/snapshots/GROUP-INDEX.damaged   found to be damaged; kept for inspection and never read
 
 The node's thread reads the files, the worker writes them.  Invariants: a .snap file never changes; it is
@@ -12,7 +12,7 @@ contents, which are verified whenever a file is read.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -20,18 +20,18 @@ from msgspec import Struct
 
 from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.progress import BYTES, ProgressLog
+from redraft.storage.snapshot.file_tree import opened
+from redraft.storage.snapshot.file_writer import SUFFIX_NEW, FileWriter
 from redraft.storage.snapshot.format import Decoder, Header, Item, SnapshotCorruptionError
-from redraft.storage.snapshot.worker import Worker
+from redraft.storage.snapshot.worker import Worker, ignore
 from redraft.storage.wal.file_system import EXHAUSTED, FileSystem
 
-SUFFIX, SUFFIX_NEW, SUFFIX_DAMAGED = ".snap", ".new", ".damaged"
+SUFFIX, SUFFIX_DAMAGED = ".snap", ".damaged"
 READ_BYTES: Final = 1 << 20
 SYNC_BYTES: Final = 4 << 20
 """Bytes written between two syncs.  One large sync at the end would delay the log's syncs."""
 
 log = logging.getLogger("redraft.snapshot")
-
-Then = Callable[[OSError | None], None]
 
 
 class Snapshot(Struct, frozen=True):
@@ -66,16 +66,17 @@ class SnapshotStore:
             elif name.endswith(SUFFIX):
                 self._find(name)
 
-    def create(self, group: int, index: int) -> SnapshotWriter:
+    def create(self, group: int, index: int) -> FileWriter:
         """Begin to write a snapshot of a group; once it is finished, `add` makes it known to the store."""
-        return SnapshotWriter(self._files, self.worker, self.directory, f"{group:05d}-{index:020d}")
+        writer = FileWriter(self._files, self.worker.submit, SYNC_BYTES)
+        writer.begin(self.directory / f"{group:05d}-{index:020d}{SUFFIX}")
+        return writer
 
     def add(self, header: Header, path: Path, size: int) -> bool:
         """Make a finished file its group's snapshot and remove the old one; False if the old one is newer."""
         before = self.newest.get(header.group)
         if before is not None and before.index >= header.index:
-            if before.path != path:
-                self._remove(path)
+            self.discard(header.group, path)
             return False
         self.newest[header.group] = Snapshot(header, path, size)
         self.damaged.pop(header.group, None)
@@ -112,13 +113,10 @@ class SnapshotStore:
         """
         decoder, progress = Decoder(), ProgressLog(f"loading {snapshot.path.name}", snapshot.size, BYTES)
         try:
-            fd = self._files.open(snapshot.path)
-            try:
+            with opened(self._files, snapshot.path) as fd:
                 for offset in range(0, snapshot.size, READ_BYTES):
                     progress.update(offset)
                     yield from decoder.feed(self._files.read(fd, READ_BYTES, offset))
-            finally:
-                self._files.close(fd)
             if not decoder.ended:
                 raise SnapshotCorruptionError(f"it ends at offset {snapshot.size}")
         except (SnapshotCorruptionError, OSError) as error:
@@ -155,102 +153,4 @@ class SnapshotStore:
             self._files.remove(path)
 
     def _remove(self, path: Path) -> None:
-        self.worker.submit(lambda: self._files.remove(path), lambda _error: None)
-
-
-class SnapshotWriter:
-    """A snapshot file that is being written; call `finish` or `abort` at the end."""
-
-    __slots__ = (
-        "_directory",
-        "_exists",
-        "_fd",
-        "_files",
-        "_name",
-        "_unsynced",
-        "_worker",
-        "error",
-        "size",
-        "unwritten_bytes",
-    )
-
-    def __init__(self, files: FileSystem, worker: Worker, directory: Path, name: str) -> None:
-        self._files = files
-        self._worker = worker
-        self._directory = directory
-        self._name = name
-        self._fd = -1
-        self._unsynced = 0
-        self._exists = False
-        self.error: OSError | None = None
-        """The error that ended the writing."""
-        self.size = 0
-        self.unwritten_bytes = 0
-        """Bytes that the worker has not written yet.  The caller should pause while there are many."""
-
-    @property
-    def path(self) -> Path:
-        """The path of the finished file."""
-        return self._directory / (self._name + SUFFIX)
-
-    def write(self, data: bytes) -> None:
-        """Append bytes."""
-        offset = self.size
-        self.size += len(data)
-        self.unwritten_bytes += len(data)
-        self._worker.submit(lambda: self._write(data, offset), lambda error: self._written(len(data), error))
-
-    def finish(self, then: Then) -> None:
-        """Make the file durable and rename it; `then` is called with the error, or None."""
-        self._worker.submit(self._publish, lambda error: then(self.error or error))
-
-    def abort(self) -> None:
-        """Remove the unfinished file."""
-        self._worker.submit(self._discard, lambda _error: None)
-
-    # ---- in the worker ----
-
-    def _write(self, data: bytes, offset: int) -> None:
-        if self.error is not None:
-            return
-        try:
-            if self._fd < 0:
-                self._fd = self._files.create(self._directory / (self._name + SUFFIX_NEW))
-                self._exists = True
-            self._files.write(self._fd, data, offset)
-            self._unsynced += len(data)
-            if self._unsynced >= SYNC_BYTES:
-                self._files.sync(self._fd)
-                self._unsynced = 0
-        except OSError as error:
-            self.error = error
-            self._discard()
-            raise
-
-    def _publish(self) -> None:
-        if self.error is not None:
-            raise self.error
-        try:
-            self._files.sync(self._fd)
-            self._close()
-            self._files.rename(self._directory / (self._name + SUFFIX_NEW), self.path)
-            self._exists = False
-            self._files.sync_directory(self._directory)
-        except OSError as error:
-            self.error = error
-            self._discard()
-            raise
-
-    def _discard(self) -> None:
-        if self._fd >= 0:
-            self._close()
-        if self._exists:
-            self._exists = False
-            self._files.remove(self._directory / (self._name + SUFFIX_NEW))
-
-    def _close(self) -> None:
-        fd, self._fd = self._fd, -1
-        self._files.close(fd)
-
-    def _written(self, count: int, _error: OSError | None) -> None:
-        self.unwritten_bytes -= count
+        self.worker.submit(lambda: self._files.remove(path), ignore)

@@ -16,6 +16,11 @@ from enum import IntEnum
 
 Job = Callable[[], None]
 Done = Callable[[OSError | None], None]
+Submit = Callable[[Job, Done], None]
+
+
+def ignore(_outcome: object) -> None:
+    """Take the place of a callback where nobody needs the outcome."""
 
 
 class Lane(IntEnum):
@@ -29,18 +34,6 @@ class Lane(IntEnum):
 
 class Worker:
     """Runs jobs.  A job may raise OSError, which its callback gets; any other exception ends the process."""
-
-    __slots__ = (
-        "_bug",
-        "_done",
-        "_event_fd",
-        "_jobs",
-        "_stopping",
-        "_threaded",
-        "_threads",
-        "_turn",
-        "_wakers",
-    )
 
     def __init__(self, *, threaded: bool = True) -> None:
         self._jobs: list[deque[tuple[Job, Done]]] = [deque() for _ in Lane]

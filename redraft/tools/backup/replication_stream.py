@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.base.resp import encode_request
-from redraft.node.snapshots.backup_pins import HOLD_MS
+from redraft.node.snapshots.backup_pins import PIN_MS
 from redraft.raft.entry import Entry
 from redraft.storage.archive.frames import entries_of
 from redraft.tools.backup.download import held_backup
@@ -40,7 +40,7 @@ PING_S: Final = 10.0
 """A replica that gets nothing for its `repl-timeout` disconnects."""
 LAG_S_MAX: Final = 5.0
 """A node that lacks a committed entry for so long is not asked any more."""
-RENEW_S: Final = HOLD_MS / 1000 / 10
+RENEW_S: Final = PIN_MS / 1000 / 10
 """How often the nodes are told that their logs are still needed."""
 
 T = TypeVar("T")

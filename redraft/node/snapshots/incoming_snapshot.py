@@ -1,0 +1,117 @@
+"""The follower's end of a transfer: turns a leader's chunks into bytes that a task reads in order.
+
+The sender is answered only as fast as the disk and the pacer allow, and so it sends no faster.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from redraft.base.limits import MIB
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.pacer import Budget
+from redraft.node.runtime.scheduler import Event, Task, wait
+from redraft.node.transport.snapshot_messages import SnapshotOffer
+from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
+from redraft.replica.replica import Replica
+from redraft.storage.snapshot.file_writer import FileWriter
+from redraft.storage.snapshot.format import SnapshotCorruptionError, unseal_file_chunk
+
+UNWRITTEN_BYTES_MAX: Final = 8 * MIB
+"""No sender is answered while more bytes of all snapshots wait for the disk."""
+
+log = logging.getLogger("redraft.node")
+
+
+class IncomingSnapshot:
+    """One snapshot from one leader."""
+
+    task: Task
+    heard_ms: float
+
+    def __init__(
+        self,
+        peer: int,
+        replica: Replica,
+        offer: SnapshotOffer,
+        links: Links,
+        budget: Budget,
+        *,
+        all_incoming: Mapping[int, IncomingSnapshot],
+    ) -> None:
+        self.peer = peer
+        self.replica = replica
+        self.group = replica.group.group_id
+        self.offer = offer
+        self._links = links
+        self._budget = budget
+        self._all_incoming = all_incoming
+        self.offset = 0
+        """The next byte that is needed."""
+        self.writer: FileWriter | None = None
+        self.has_turn = False
+        self.is_installing = False
+        """Whether it is being made durable, which is never interrupted."""
+        self._owes_reply = True
+        self._chunk: InstallSnapshot | None = None
+        self._changed: Event[None] = Event()
+
+    def is_of(self, peer: int, chunk: InstallSnapshot) -> bool:
+        """Whether a chunk belongs to this snapshot."""
+        own = self.peer, self.offer.index, self.offer.snapshot_term, self.offer.transfer_id
+        return (peer, chunk.index, chunk.snapshot_term, chunk.size) == own
+
+    def deliver(self, chunk: InstallSnapshot) -> None:
+        """Hand a chunk to the task.  If that is not reading now, the sender will repeat the chunk."""
+        self._owes_reply, self._chunk = True, chunk
+        self._changed.notify()
+
+    def read(self) -> memoryview:
+        """Wait for the bytes at `offset`, which the caller then advances.  Raises the writer's OSError."""
+        while True:
+            self.answer()
+            self._chunk = None
+            wait(self._changed, 0)
+            if data := self._take_chunk():
+                return data
+
+    def _take_chunk(self) -> memoryview | None:
+        chunk = self._chunk
+        if chunk is None or not chunk.data:
+            return None
+        self._budget.spend(len(chunk.data))
+        data = memoryview(chunk.data)
+        if self.offer.store is not None:
+            try:
+                data = unseal_file_chunk(self.offer.transfer_id, chunk.offset, chunk.data)
+            except SnapshotCorruptionError as error:  # It is sent again after the next offer.
+                self.log_damage(error)
+                return None
+        return data[self.offset - chunk.offset :] if chunk.offset <= self.offset else None
+
+    def written(self, _error: OSError | None) -> None:
+        """Wake all transfers after a write, because they share the limit of unwritten bytes."""
+        for each in list(self._all_incoming.values()):
+            each._changed.notify()
+
+    def answer(self) -> None:
+        """Reply to the sender's last message if there is room for more.  Raises the writer's OSError."""
+        if self.writer is not None and self.writer.error is not None:
+            raise self.writer.error
+        unwritten = sum(each.writer.unwritten_bytes for each in self._all_incoming.values() if each.writer)
+        if self._owes_reply and unwritten <= UNWRITTEN_BYTES_MAX and self._budget.available > 0:
+            self._owes_reply = False
+            self.reply(self.offset)
+
+    def reply(self, offset: int, *, done: bool = False) -> None:
+        """Tell the sender how much has arrived."""
+        reply = InstallSnapshotReply(
+            self.replica.raft.term, self.offer.index, self.offer.snapshot_term, offset, done
+        )
+        self._links.send(self.peer, self.group, reply)
+
+    def log_damage(self, error: Exception) -> None:
+        """Log that a chunk is damaged."""
+        log.error("group %d: the snapshot that node %d sent is damaged: %s", self.group, self.peer, error)

@@ -1,0 +1,97 @@
+"""Stores the files of a leader's store as they arrive.
+
+Invariant: a file has its name only when it is complete and synced, so a later transfer may keep it.
+"""
+
+from __future__ import annotations
+
+import errno
+import re
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from redraft.base.limits import MIB
+from redraft.node.hosting.jobs import run_job
+from redraft.node.hosting.transfer_directories import TransferDirectories
+from redraft.node.runtime.scheduler import defer
+from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot
+from redraft.node.transport.snapshot_messages import StoreFileList
+from redraft.storage.engine.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
+from redraft.storage.snapshot.file_tree import FileTree, size_of
+from redraft.storage.snapshot.file_writer import SUFFIX_NEW, FileWriter
+
+WRITE_BYTES: Final = 1 * MIB
+"""The bytes that one job of the worker writes."""
+SYNC_BYTES: Final = 8 * MIB
+"""The bytes between two syncs, which then leave the page cache.  One large sync would delay the log's."""
+FILES_MAX: Final = 100_000
+_FILE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
+
+
+def check_file_list(store: StoreFileList, file_format: str) -> str:
+    """Return why a peer's files can't be taken by a node whose stores have a format; "" if they can."""
+    if not file_format or store.file_format != file_format:
+        return f"it can't open files of {store.file_format[:100]!r}"
+    names = {name for name, _size in store.files}
+    if not 0 < len(names) == len(store.files) <= FILES_MAX:
+        return f"it takes 1 to {FILES_MAX} files with different names"
+    for name in names:
+        if not _FILE_NAME.fullmatch(name) or name.endswith(SUFFIX_NEW) or name == DAMAGE_NOTE:
+            return f"it takes no file named {name[:100]!r}"
+    return ""
+
+
+def receive_files(
+    incoming: IncomingSnapshot, listed: StoreFileList, directories: TransferDirectories
+) -> Path:
+    """Write the files of a list that has passed `check_file_list`, and return their directory.
+
+    The directory is removed when the task ends, unless another transfer claims it at once.  Raises OSError.
+    """
+    files = directories.files
+    path = directories.claim(f"{incoming.group}-{incoming.peer}-{listed.store_id}")
+    defer(partial(directories.release, path.name))
+    writer = incoming.writer = FileWriter(files, directories.submit, SYNC_BYTES, files.uncache)
+    defer(writer.abort)
+    kept = run_job(writer.submit, partial(_prepare, files, path, incoming.group, dict(listed.files)))
+    for name, size in listed.files:
+        if name in kept:
+            incoming.offset += size
+        else:
+            _receive_file(incoming, writer, path / name, size)
+    incoming.answer()
+    run_job(writer.submit, lambda: None)  # This waits for the writes, and raises their error.
+    return path
+
+
+def _receive_file(incoming: IncomingSnapshot, writer: FileWriter, path: Path, size: int) -> None:
+    writer.begin(path)
+    end = incoming.offset + size
+    while True:
+        pieces, job_end = [], min(incoming.offset + WRITE_BYTES, end)
+        while incoming.offset < job_end:
+            pieces.append(incoming.read()[: end - incoming.offset])
+            incoming.offset += len(pieces[-1])
+        writer.write(*pieces, then=incoming.written)
+        if incoming.offset == end:
+            break
+    writer.submit(partial(writer.publish, path), incoming.written)
+
+
+def _prepare(files: FileTree, path: Path, group: int, sizes: dict[str, int]) -> set[str]:
+    """Keep only the immutable files of an earlier transfer from the same store, and return their names."""
+    for name in files.children(path.parent):
+        if name != path.name and name.startswith(f"{group}-"):
+            files.remove_tree(path.parent / name)
+    files.make_tree(path)
+    kept = set()
+    for name in files.children(path):
+        if name.endswith(IMMUTABLE_SUFFIXES) and sizes.get(name) == size_of(files, path / name):
+            kept.add(name)
+        else:
+            files.remove(path / name)
+    needed, free = sum(sizes[name] for name in sizes.keys() - kept), files.free_bytes(path)
+    if needed > free:
+        raise OSError(errno.ENOSPC, f"No space left on device: it needs {needed} bytes, {free} are free")
+    return kept
