@@ -9,6 +9,7 @@ from itertools import combinations
 import pytest
 
 from redraft.base.limits import ACL_BYTES_MAX, ACL_LEASE_MS
+from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.acl.rules import apply_rules, new_user, with_password
 from redraft.node.startup.startup_state import AccessSettings, StartupState
@@ -30,9 +31,18 @@ def running(size: int = 3, seed: int = 1) -> Cluster:
 def begin(cluster: Cluster, at: int, name: bytes, *rules: bytes) -> list[bytes | None]:
     """Begin an ACL SETUSER; the list gets the answer."""
     answers: list[bytes | None] = []
-    cluster.nodes[at].users.change(
-        lambda users: users | {name: apply_rules(users.get(name) or new_user(name), rules)}, answers.append
-    )
+    node = cluster.nodes[at]
+
+    def set_user() -> None:
+        try:
+            node.users.change(
+                lambda users: users | {name: apply_rules(users.get(name) or new_user(name), rules)}
+            )
+            answers.append(None)
+        except CommandError as failure:
+            answers.append(failure.reply)
+
+    node.context.scheduler.spawn(set_user)
     return answers
 
 

@@ -11,7 +11,6 @@ from typing import Any
 
 from redraft.base.config import Config
 from redraft.base.limits import REPLIES_BYTES_MAX
-from redraft.base.resp import CommandError
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST
@@ -174,16 +173,11 @@ class FakeUsers:
     def confirm(self, _name: bytes, then: Callable[[], None]) -> None:
         self.confirming.append(then)
 
-    def change(self, edit: Edit, then: Callable[[bytes | None], None]) -> None:
-        try:
-            after = edit({user.name: user for user in self.acl.users})
-        except CommandError as failure:
-            then(failure.reply)
-            return
+    def change(self, edit: Edit) -> None:
+        after = edit({user.name: user for user in self.acl.users})
         deleted = tuple(user.name for user in self.acl.users if user.name not in after)
         self.acl = change_users(self.acl, ChangeUsers(self.acl.version, (*after.values(),), deleted, False))
         self._node.clients.map_changed()
-        then(None)
 
 
 class FakeNode:
@@ -267,8 +261,8 @@ class FakeNode:
 
     adapts = False
 
-    def check_room(self, _removal: object, then: Callable[[int], None]) -> None:
-        then(0)
+    def find_full_node(self, _removal: object) -> int:
+        return 0
 
     @property
     def controller(self) -> FakeNode:

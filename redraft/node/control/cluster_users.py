@@ -172,20 +172,8 @@ class ClusterUsers:
 
     # ---- changes ----
 
-    def change(self, edit: Edit, then: Callable[[bytes | None], None]) -> None:
-        """Change the users.  `then` gets an error reply, or None once the change is in force everywhere."""
-
-        def run() -> None:
-            try:
-                self._change(edit)
-            except CommandError as failure:
-                then(failure.reply)
-            else:
-                then(None)
-
-        self._context.scheduler.spawn(run)
-
-    def _change(self, edit: Edit) -> None:
+    def change(self, edit: Edit) -> None:
+        """Change the users, and wait until the change is in force everywhere.  Raises CommandError."""
         context = self._context
         if context.semantics < semantics.RELEASE_0_2:
             raise CommandError(not_upgraded(b"acl"))
@@ -277,7 +265,7 @@ class ClusterUsers:
             if context.stopping or context.semantics < semantics.RELEASE_0_2:
                 continue
             try:
-                self._change(edit)
+                self.change(edit)
             except CommandError as failure:
                 if failure.reply != reported:
                     reported = failure.reply

@@ -32,7 +32,7 @@ from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.load_reporter import LoadReporter
 from redraft.node.runtime.questions import ask
-from redraft.node.runtime.scheduler import sleep, wait_until
+from redraft.node.runtime.scheduler import wait_until
 from redraft.node.transport.node_messages import NO_GROUP, LoadReport
 from redraft.replica.topology_applier import reason_of, topology_request
 from redraft.topology.state import TOPOLOGY_GROUP, Remove, apply
@@ -164,13 +164,9 @@ class Controller:
 
     # ---- checking a removal, on any node ----
 
-    def check_room(self, removal: Remove, then: Callable[[int], None]) -> None:
-        """Call `then` later with a node that has no room for the replicas that it would get, or with 0."""
-        self._context.scheduler.spawn(lambda: then(self._find_full_node(removal)))
-
-    def _find_full_node(self, removal: Remove) -> int:
+    def find_full_node(self, removal: Remove) -> int:
+        """Wait for the nodes' reports, and return one that has no room for its new replicas, or 0."""
         now_ms = self._context.now_ms
-        sleep()  # The caller expects a later answer.
         if self._context.semantics >= RELEASE_0_4:
             for peer in list(self._links.by_peer):
                 self._links.send(peer, NO_GROUP, LoadReport(b""))

@@ -46,9 +46,9 @@ from redraft.server.execution import long_commands, script_calls
 from redraft.server.node_commands import HANDLERS, is_memory_stats
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import login_name, parse_hello
-from redraft.server.node_commands.scripting import QueuedScripts, waiting_handler
+from redraft.server.node_commands.scripting import QueuedScripts
 from redraft.server.protocol.selected_database import stored_words
-from redraft.server.sessions.handler import run, run_at_once
+from redraft.server.sessions.handler import run_at_once
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.storage.keyspace.budget import too_much_memory
@@ -306,6 +306,4 @@ def _run_local(connection: Session, command: ScannedCommand, earlier_reply_bytes
     if command.denial:
         return command.denial
     words = split_request(command.request)
-    if (waiting := waiting_handler(words)) is not None:
-        return run(connection, waiting, words) or b""
     return run_at_once(connection, HANDLERS[words[0].lower()], words)

@@ -38,12 +38,12 @@ SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     b"client": client.SUBCOMMANDS | client_tracking.SUBCOMMANDS,
     b"commandlog": diagnostics.COMMAND_LOG,
     b"config": config.SUBCOMMANDS,
-    b"function": scripting.subcommands_of(b"function"),
+    b"function": scripting.FUNCTION,
     b"latency": diagnostics.LATENCY,
     b"module": {b"list": lambda connection, _args: module_list(connection)},
     b"pubsub": pubsub.SUBCOMMANDS,
     b"redraft": info.SUBCOMMANDS | keyspace.SUBCOMMANDS | admin.SUBCOMMANDS | backup.SUBCOMMANDS,
-    b"script": scripting.subcommands_of(b"script"),
+    b"script": scripting.SCRIPT,
     b"slowlog": diagnostics.COMMAND_LOG,
 }
 

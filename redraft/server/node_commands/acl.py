@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Callable
 from dataclasses import replace
 from heapq import merge
 from itertools import islice
@@ -21,8 +20,13 @@ from redraft.commands.acl.permissions import Reason
 from redraft.node.control.acl_file import Users, configured_users, save_users
 from redraft.node.control.cluster_users import Edit
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value, encode
-from redraft.server.sessions.handler import Handler, MachineCommand, Reply
+from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
+from redraft.server.sessions.handler import (
+    Handler,
+    MachineCommand,
+    begin_wait,
+    in_task,
+)
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.users import DEFAULT_USER
@@ -36,31 +40,30 @@ _NO_FILE: Final = (
 # ---- changes ----
 
 
-def change_users(connection: Session, args: list[bytes], edit: Edit, done: Callable[[], Value]) -> Reply:
-    """Execute a command that changes users; `done` gives its reply once the change is in force."""
+def change_users(connection: Session, args: list[bytes], edit: Edit) -> Value:
+    """Execute a command that changes users, and wait until the change is in force."""
 
     def edit_if_allowed(users: Users) -> Users:
         if connection.user is None or connection.user.check(args) is not None:
             raise CommandError("NOPERM Another change came first and took away the permission. Not executed")
         return edit(users)
 
-    def then(failure: bytes | None) -> None:
-        connection.reply(failure or encode(done(), connection.proto))
-
-    connection.block(BlockedOn.USERS)
-    connection.front.node.users.change(edit_if_allowed, then)
-    return Reply.LATER
+    begin_wait(connection, BlockedOn.USERS)
+    connection.front.node.users.change(edit_if_allowed)
+    return OK
 
 
-def _setuser(connection: Session, args: list[bytes]) -> Reply:
+@in_task
+def _setuser(connection: Session, args: list[bytes]) -> Value:
     def edit(users: Users) -> Users:
         name = args[2]
         return users | {name: rules.apply_rules(users.get(name) or rules.new_user(name), args[3:])}
 
-    return change_users(connection, args, edit, lambda: OK)
+    return change_users(connection, args, edit)
 
 
-def _deluser(connection: Session, args: list[bytes]) -> Reply:
+@in_task
+def _deluser(connection: Session, args: list[bytes]) -> Value:
     if DEFAULT_USER in args[2:]:
         raise CommandError("ERR The 'default' user cannot be removed")
     deleted = 0
@@ -70,10 +73,12 @@ def _deluser(connection: Session, args: list[bytes]) -> Reply:
         deleted = sum(users.pop(name, None) is not None for name in args[2:])
         return users
 
-    return change_users(connection, args, edit, lambda: deleted)
+    change_users(connection, args, edit)
+    return deleted
 
 
-def _load(connection: Session, args: list[bytes]) -> Reply:
+@in_task
+def _load(connection: Session, args: list[bytes]) -> Value:
     config = connection.front.config
     file = config.file if config.user_lines else None
     for path in (config.aclfile, config.requirepass_file, file):
@@ -85,7 +90,7 @@ def _load(connection: Session, args: list[bytes]) -> Reply:
         raise CommandError(f"ERR {failure} The users are unchanged") from None
     if users is None:
         raise CommandError(_NO_FILE)
-    return change_users(connection, args, lambda _before: users, lambda: OK)
+    return change_users(connection, args, lambda _before: users)
 
 
 def _save(connection: Session, _args: list[bytes]) -> Value:

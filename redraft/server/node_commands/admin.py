@@ -6,7 +6,7 @@ goes on in the background; REDRAFT STATUS shows it.  DEFRAG and RECENT-LOG conce
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -15,9 +15,14 @@ from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX, not_upgraded
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from redraft.replica.topology_applier import topology_request
-from redraft.server.clients.waiting import BlockedOn
-from redraft.server.protocol.resp_encoder import OK, Value
-from redraft.server.sessions.handler import Handler, Reply
+from redraft.server.protocol.resp_encoder import OK, Encoded, Value
+from redraft.server.sessions.handler import (
+    Handler,
+    ask_groups,
+    begin_wait,
+    in_task,
+    require_semantics,
+)
 from redraft.server.sessions.session import Session
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
@@ -30,31 +35,24 @@ _NO_ROOM = (
 )
 
 
-def _remove_node(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _remove_node(connection: Session, args: list[bytes]) -> Value:
     is_forced = len(args) > 3 and args[-1].lower() == b"force"
     node_id, together = _parse_members(connection, args[:-1] if is_forced else args)
     node = connection.front.node
     silent = [each.node_id for each in node.members if not node.heartbeat.contact(each.node_id).answers]
     removal = Remove(node_id, tuple(silent) if node.semantics >= RELEASE_0_2 else (), together)
-    if is_forced or node.objection(removal) is not None:
-        return _submit(connection, removal)
-
-    def checked(full_node: int) -> None:
-        try:
-            if full_node:
-                raise CommandError(_NO_ROOM % full_node)
-            _submit(connection, removal)
-        except CommandError as refused:
-            connection.reply(refused.reply)
-
-    connection.block(BlockedOn.GROUPS)
-    node.controller.check_room(removal, checked)
-    return Reply.LATER
+    if not is_forced and node.objection(removal) is None:
+        begin_wait(connection)
+        if full_node := node.controller.find_full_node(removal):
+            raise CommandError(_NO_ROOM % full_node)
+    return change_topology(connection, removal)
 
 
-def _drain_node(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _drain_node(connection: Session, args: list[bytes]) -> Value:
     node_id, together = _parse_members(connection, args)
-    return _submit(connection, Drain(node_id, args[1].lower() == b"drain-node", together))
+    return change_topology(connection, Drain(node_id, args[1].lower() == b"drain-node", together))
 
 
 def _parse_members(connection: Session, args: list[bytes]) -> tuple[int, tuple[int, ...]]:
@@ -65,13 +63,15 @@ def _parse_members(connection: Session, args: list[bytes]) -> tuple[int, tuple[i
     return node_id, tuple(together)
 
 
-def _move_group(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _move_group(connection: Session, args: list[bytes]) -> Value:
     replacing = args[-1].lower() == b"replace"
     group, *voters = _parse_ids(args[2:-1] if replacing else args[2:])
-    return _submit(connection, Place(group, tuple(voters), replacing))
+    return change_topology(connection, Place(group, tuple(voters), replacing))
 
 
-def _move_slots(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _move_slots(connection: Session, args: list[bytes]) -> Value:
     (target,) = _parse_ids(args[3:])
     slots = _parse_slots(args[2])
     owners = {
@@ -80,42 +80,46 @@ def _move_slots(connection: Session, args: list[bytes]) -> Value | Reply:
     if len(owners) > 1:
         named = ", ".join(map(str, sorted(owners)))
         raise CommandError(f"ERR These slots belong to several groups ({named}): move one group's at a time")
-    return _submit(connection, BeginMigration(slots, owners.pop(), target))
+    return change_topology(connection, BeginMigration(slots, owners.pop(), target))
 
 
-def _cancel_move(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _cancel_move(connection: Session, args: list[bytes]) -> Value:
     (migration,) = _parse_ids(args[2:])
-    return _submit(connection, CancelMigration(migration))
+    return change_topology(connection, CancelMigration(migration))
 
 
-def _create_group(connection: Session, args: list[bytes]) -> Value | Reply:
-    return _submit(connection, CreateGroup(_parse_nodes(args[2:])))
+@in_task
+def _create_group(connection: Session, args: list[bytes]) -> Value:
+    return change_topology(connection, CreateGroup(_parse_nodes(args[2:])))
 
 
-def _split_group(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _split_group(connection: Session, args: list[bytes]) -> Value:
     (group,), rest = _parse_ids(args[2:3]), args[3:]
     slots: SlotRanges = ()
     if len(rest) > 1 and rest[0].lower() == b"slots":
         slots, rest = _parse_slots(rest[1]), rest[2:]
-    return _submit(connection, SplitGroup(group, slots, _parse_nodes(rest)))
+    return change_topology(connection, SplitGroup(group, slots, _parse_nodes(rest)))
 
 
-def _merge_groups(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _merge_groups(connection: Session, args: list[bytes]) -> Value:
     source, target = _parse_ids(args[2:])
-    return _submit(connection, MergeGroups(source, target))
+    return change_topology(connection, MergeGroups(source, target))
 
 
-def _drop_group(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _drop_group(connection: Session, args: list[bytes]) -> Value:
     (group,) = _parse_ids(args[2:])
-    return _submit(connection, DropGroup(group))
+    return change_topology(connection, DropGroup(group))
 
 
 def _resume_group(connection: Session, args: list[bytes]) -> Value:
     node, (group, index), how = connection.front.node, _parse_ids(args[2:4]), args[4].upper()
     if how not in {b"RETRY", b"SKIP", b"ACCEPT-LOSS"}:
         raise CommandError(SYNTAX)
-    if node.semantics < RELEASE_0_4:
-        raise CommandError(not_upgraded(b"redraft resume-group"))
+    require_semantics(connection, RELEASE_0_4, b"redraft resume-group")
     node.crash_loops.decide(group, index, skips=how != b"RETRY", accepts_loss=how == b"ACCEPT-LOSS")
     return OK
 
@@ -133,24 +137,21 @@ def _recent_log(_connection: Session, _args: list[bytes]) -> Value:
     return "\n".join([*RECENT_LOG.lines, ""]).encode(errors="backslashreplace")
 
 
-def _submit(connection: Session, command: Command) -> Reply:
+def change_topology(connection: Session, command: Command) -> Encoded:
     """Send a command to the topology group, unless this node knows why it would be refused."""
     refusal = connection.front.node.objection(command)
     if refusal is not None:
         raise CommandError(f"ERR {refusal.reason}")
-    send_placement(connection, [command], lambda replies: connection.reply(replies[0]))
-    return Reply.LATER
+    return Encoded(send_placement(connection, [command])[0])
 
 
-def send_placement(
-    connection: Session, commands: Sequence[Command], then: Callable[[list[bytes]], None]
-) -> None:
+def send_placement(connection: Session, commands: Sequence[Command]) -> list[bytes]:
     """Send an operator's commands; if they place slots or groups, the layout is fixed from then on."""
     count = len(commands)
     if connection.front.node.controller.adapts and not isinstance(commands[0], Remove | Drain):
         commands = [*commands, ChangeSettings((("controller_layout", "fixed"),))]
     requests = [(TOPOLOGY_GROUP, topology_request(command)) for command in commands]
-    connection.fan_out(requests, write=True, then=lambda replies: then(replies[:count]))
+    return ask_groups(connection, requests, write=True)[:count]
 
 
 def _parse_nodes(args: Sequence[bytes]) -> tuple[int, ...]:

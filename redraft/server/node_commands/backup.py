@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Sequence
 from typing import Final
 
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments, semantics
-from redraft.commands.errors import not_upgraded
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.node.runtime.scheduler import sleep
-from redraft.node.snapshots.backup_pins import BackupPins
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError, decode_answer
 from redraft.server.protocol.resp_encoder import OK, Value
-from redraft.server.sessions.handler import Handler, Reply, run_in_task
+from redraft.server.sessions.handler import (
+    Handler,
+    begin_wait,
+    in_task,
+    require_semantics,
+)
 from redraft.server.sessions.session import Session
 from redraft.storage.archive.frames import encode_entries
 from redraft.storage.keyspace.group_votes import Branch
@@ -24,7 +26,6 @@ from redraft.topology.records import encode_topology
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.commit import Commit
-from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.retries import Retries
 from redraft.transactions.scripting.interpreter import AbortError
 
@@ -39,58 +40,41 @@ def _arguments(args: list[bytes]) -> tuple[bytes, list[int]]:
     return args[2][:NAME_BYTES_MAX], list(map(arguments.non_negative, args[3:]))
 
 
-def _with_holds(handle: Callable[..., Value]) -> Handler:
-    """Return the handler of a command whose arguments are the name of a backup, and numbers."""
-
-    def handler(connection: Session, args: list[bytes]) -> Value:
-        name, numbers = _arguments(args)
-        return handle(connection.front.node.backups, name, *numbers)
-
-    return handler
-
-
-def _snapshot(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _snapshot(connection: Session, args: list[bytes]) -> Value:
     """A snapshot has all acknowledged writes, so a replica that lags or is cut off can't give an old one.
 
     Its size is not known; the command of 0.2 reads up to the size, or until a reply is empty.
     """
     node, (name, (group,)) = connection.front.node, _arguments(args)
-    if node.semantics < semantics.RELEASE_0_2:
-        raise CommandError(not_upgraded(b"redraft backup-snapshot"))
-
-    def reply() -> Value:
-        index = node.backups.stream_index(name, group)
-        return None if index is None else [index, arguments.INT64_MAX]
-
-    def begin() -> Value:
+    require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-snapshot")
+    if not node.backups.has_new_stream(name, group):
+        begin_wait(connection)
         node.backups.open_stream(name, group, _read_indexes(node, [group])[group])
-        return reply()
+    index = node.backups.stream_index(name, group)
+    return None if index is None else [index, arguments.INT64_MAX]
 
-    return reply() if node.backups.has_new_stream(name, group) else run_in_task(connection, begin)
 
-
-def _read(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _read(connection: Session, args: list[bytes]) -> Value:
     """The reply waits until the stream has made more, and the pacer allows it."""
     name, numbers = _arguments(args)
-    read = partial(connection.front.node.backups.read_snapshot, name, *numbers)
-
-    def wait() -> Value:
-        data = None
-        while data is None and not connection.closed:
-            sleep()
-            data = None if connection.closed else read()
-        return data
-
-    return run_in_task(connection, wait) if (data := read()) is None else data
+    while not connection.closed:
+        if (data := connection.front.node.backups.read_snapshot(name, *numbers)) is not None:
+            return data
+        begin_wait(connection)
+        sleep()
+    return None
 
 
-def _log(holds: BackupPins, name: bytes, group: int, after: int, last: int) -> Value:
-    entries = holds.read_log(name, group, after, last)
+def _log(connection: Session, args: list[bytes]) -> Value:
+    name, (group, after, last) = _arguments(args)
+    entries = connection.front.node.backups.read_log(name, group, after, last)
     return [after + len(entries), encode_entries(entries)]
 
 
-def _end(holds: BackupPins, name: bytes) -> Value:
-    holds.release(name)
+def _end(connection: Session, args: list[bytes]) -> Value:
+    connection.front.node.backups.release(args[2][:NAME_BYTES_MAX])
     return OK
 
 
@@ -101,37 +85,31 @@ def _read_indexes(node: NodeApi, groups: list[int]) -> dict[int, int]:
     return {group: decode_answer(each).index for group, each in replies.items()}
 
 
-def _news(connection: Session, _args: list[bytes]) -> Reply:
+@in_task
+def _news(connection: Session, _args: list[bytes]) -> Value:
     """Reply with an entry of each group that is after all writes which were acknowledged so far.
 
     The process of a replication stream also gets the messages that were published until then.
     """
     node, messages = connection.front.node, connection.front.rdb_sync.messages_for(connection)
-    if node.semantics < semantics.RELEASE_0_2:
-        raise CommandError(not_upgraded(b"redraft backup-news"))
+    require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-news")
+    begin_wait(connection)
     count = len(messages)
-
-    def news() -> Value:
-        indexes = _read_indexes(node, [TOPOLOGY_GROUP, *(group.group_id for group in node.groups)])
-        pairs: list[Value] = [[group, index] for group, index in indexes.items()]
-        return [pairs, messages.take(count)]
-
-    return run_in_task(connection, news)
+    indexes = _read_indexes(node, [TOPOLOGY_GROUP, *(group.group_id for group in node.groups)])
+    pairs: list[Value] = [[group, index] for group, index in indexes.items()]
+    return [pairs, messages.take(count)]
 
 
-def _instant(connection: Session, _args: list[bytes]) -> Reply:
+@in_task
+def _instant(connection: Session, _args: list[bytes]) -> Value:
     """Reply with the time, the initial topology, and an entry of each group, as of one instant.
 
     All slots are locked for a moment.  Then no transaction is half done, no slot is between two groups, and
     no key has changed since the entry of its group's LOCK.  Groups without slots are read afterwards.
     """
     coordinator = connection.front.coordinator
-    if coordinator.node.semantics < semantics.RELEASE_0_2:
-        raise CommandError(not_upgraded(b"redraft backup-instant"))
-    return run_in_task(connection, partial(_find_instant, coordinator))
-
-
-def _find_instant(coordinator: Coordinator) -> Value:
+    require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-instant")
+    begin_wait(connection)
     node, retries, indexes = coordinator.node, Retries(coordinator.node), dict[int, int]()
     try:
         while not indexes:
@@ -165,9 +143,9 @@ def _lock_all(commit: Commit, groups: Sequence[Group]) -> dict[int, int]:
 
 
 SUBCOMMANDS: dict[bytes, Handler] = {
-    b"backup-end": _with_holds(_end),
+    b"backup-end": _end,
     b"backup-instant": _instant,
-    b"backup-log": _with_holds(_log),
+    b"backup-log": _log,
     b"backup-news": _news,
     b"backup-read": _read,
     b"backup-snapshot": _snapshot,

@@ -6,9 +6,6 @@ Otherwise KILL concerns the machine there, like PAUSE and UNPAUSE.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer, timeout_in_milliseconds
 from redraft.commands.errors import NOT_INTEGER, SYNTAX, subcommand_syntax
@@ -16,7 +13,14 @@ from redraft.commands.semantics import RELEASE_0_3
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
 from redraft.server.sessions.client_list import describe
-from redraft.server.sessions.handler import Handler, MachineCommand, Reply, reply_with_peers, siblings_for
+from redraft.server.sessions.handler import (
+    Handler,
+    MachineCommand,
+    Reply,
+    ask_peers,
+    in_task,
+    siblings_for,
+)
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import REPLIES_OFF, REPLIES_ON, REPLIES_SKIP, Session
 
@@ -77,51 +81,34 @@ def execute_for_peer(front: Services, args: list[bytes]) -> int | bytes:
     raise CommandError(SYNTAX)
 
 
-def _with_peers(
-    connection: Session, args: list[bytes], ids: list[int] | None, join: Callable[[list[Any]], Value]
-) -> Value | Reply:
-    """Reply with what `join` makes of the results of all peers, or of those with these clients."""
-    return reply_with_peers(connection, connection.front.peer_clients.peers(connection, ids), args, join)
-
-
-def _list(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _list(connection: Session, args: list[bytes]) -> Value:
     wanted = parse_filters(connection.front, args[2:], kills=False)
     here = _lines(wanted.choose(connection.front, connection))
-    return _with_peers(
-        connection,
-        args,
-        wanted.ids,
-        lambda lines: Text(b"".join([here, *lines]).decode(errors="surrogateescape")),
-    )
+    others = ask_peers(connection, connection.front.peer_clients.peers(connection, wanted.ids), args)
+    return Text(b"".join([here, *others]).decode(errors="surrogateescape"))
 
 
 def _lines(connections: list[Session]) -> bytes:
     return "".join(f"{describe(each)}\n" for each in connections).encode(errors="surrogateescape")
 
 
-def _kill(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _kill(connection: Session, args: list[bytes]) -> Value:
     if len(args) == 3:
         address = args[2].decode("ascii", "replace")
         found = [each for each in connection.front.connections.values() if each.address == address]
-        if not found:
-            by_address = [*args[:2], b"addr", args[2]]
-            return reply_with_peers(connection, siblings_for(connection), by_address, _ok_if_killed)
-        _end(connection, found)
-        return OK
-    wanted = parse_filters(connection.front, args[2:], kills=True)
-
-    def kill_here(counts: list[int]) -> int:  # at last, as that may end this connection
-        return sum(counts) + _end(connection, wanted.choose(connection.front, connection))
-
-    if wanted.ids is not None:
-        return _with_peers(connection, args, wanted.ids, kill_here)
-    return reply_with_peers(connection, siblings_for(connection), args, kill_here)
-
-
-def _ok_if_killed(counts: list[int]) -> Value:
-    if not any(counts):
+        by_address = [*args[:2], b"addr", args[2]]
+        if _end(connection, found) or any(ask_peers(connection, siblings_for(connection), by_address)):
+            return OK
         raise CommandError("ERR No such client")
-    return OK
+    front = connection.front
+    wanted = parse_filters(front, args[2:], kills=True)
+    peers = (
+        siblings_for(connection) if wanted.ids is None else front.peer_clients.peers(connection, wanted.ids)
+    )
+    elsewhere: int = sum(ask_peers(connection, peers, args))  # They go first, as this connection may end.
+    return elsewhere + _end(connection, wanted.choose(front, connection))
 
 
 def _end(me: Session | None, found: list[Session]) -> int:
@@ -133,9 +120,13 @@ def _end(me: Session | None, found: list[Session]) -> int:
     return len(found)
 
 
-def _unblock(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _unblock(connection: Session, args: list[bytes]) -> Value:
     """CLIENT UNBLOCK client-id [TIMEOUT|ERROR]."""
-    return _unblock_here(connection.front, args) or _with_peers(connection, args, [int(args[2])], sum)
+    front = connection.front
+    return _unblock_here(front, args) or sum(
+        ask_peers(connection, front.peer_clients.peers(connection, [int(args[2])]), args)
+    )
 
 
 def _unblock_here(front: Services, args: list[bytes]) -> int:

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import pairwise
 from typing import Final, NamedTuple
 
 from redraft.base.limits import TRACKED_PREFIXES_BYTES_MAX
-from redraft.base.resp import CommandError, error
+from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
-from redraft.commands.errors import SYNTAX, not_upgraded
+from redraft.commands.errors import SYNTAX
 from redraft.node.transport.client_messages import Invalidate
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Members, Value
-from redraft.server.sessions.handler import Handler, Reply, reply_when, send_when
+from redraft.server.sessions.handler import (
+    Handler,
+    Reply,
+    in_task,
+    reply_when,
+    require_semantics,
+    wait_for,
+)
 from redraft.server.sessions.session import Session
 from redraft.server.sessions.tracking import Tracking, forget
 
@@ -76,6 +84,7 @@ def _check_prefixes(new: list[bytes], known: tuple[bytes, ...]) -> None:
             )
 
 
+@in_task
 def _tracking(connection: Session, args: list[bytes]) -> Value | Reply:
     """CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
     front, options = connection.front, _parse(connection, args[3:])
@@ -85,8 +94,7 @@ def _tracking(connection: Session, args: list[bytes]) -> Value | Reply:
     if args[2].lower() != b"on":
         raise CommandError(SYNTAX)
     _check(options, connection.tracking)
-    if front.node.semantics < semantics.RELEASE_0_2:
-        raise CommandError(not_upgraded(b"client tracking"))
+    require_semantics(connection, semantics.RELEASE_0_2, b"client tracking")
 
     peers = front.peer_clients.peers(connection, [options.redirect]) if options.redirect else []
 
@@ -110,21 +118,13 @@ def _tracking(connection: Session, args: list[bytes]) -> Value | Reply:
         front.key_events.keep_listening()
         return OK
 
-    def is_ready() -> bool:
-        return front.node.change_feed.is_complete
-
-    def target_checked(found: list[int | bytes]) -> None:
-        if found == [1]:
-            send_when(connection, BlockedOn.PEERS, is_ready, turn_on, START_MS_MAX)
-        else:
-            connection.reply(error(_NO_TARGET))
-
     front.key_events.keep_listening()
-    if not peers:
-        return reply_when(connection, BlockedOn.PEERS, is_ready, turn_on, START_MS_MAX)
-    connection.block(BlockedOn.PEERS)
-    front.peer_clients.ask(peers, Invalidate(options.redirect, []), target_checked)
-    return Reply.LATER
+    find_target = partial(front.peer_clients.ask, peers, Invalidate(options.redirect, []))
+    if peers and wait_for(connection, BlockedOn.PEERS, find_target) != [1]:
+        raise CommandError(_NO_TARGET)
+    return reply_when(
+        connection, BlockedOn.PEERS, lambda: front.node.change_feed.is_complete, turn_on, START_MS_MAX
+    )
 
 
 def _caching(connection: Session, args: list[bytes]) -> Value:

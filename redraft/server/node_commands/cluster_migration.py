@@ -12,20 +12,22 @@ from typing import Final
 from redraft.base.resp import CommandError
 from redraft.commands.errors import wrong_arity
 from redraft.server.cluster.migration_history import Migration
-from redraft.server.node_commands.admin import send_placement
-from redraft.server.protocol.resp_encoder import Value, encode
-from redraft.server.sessions.handler import Reply
+from redraft.server.node_commands.admin import change_topology, send_placement
+from redraft.server.protocol.resp_encoder import Encoded, Value
+from redraft.server.sessions.handler import (
+    in_task,
+)
 from redraft.server.sessions.session import Session
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, SlotRanges, ranges_of, slots_in
-from redraft.topology.state import Refused
 
 _ARITY: Final = wrong_arity(b"cluster|migration")
 _UNKNOWN_ARGUMENT: Final = "ERR unknown argument"
 
 
-def migration(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def migration(connection: Session, args: list[bytes]) -> Value:
     """CLUSTER MIGRATION IMPORT start end [start end ...] | STATUS ID id|ALL | CANCEL ID id|ALL."""
     match args[2].lower():
         case b"import":
@@ -40,25 +42,16 @@ def migration(connection: Session, args: list[bytes]) -> Value | Reply:
 # ---- IMPORT ----
 
 
-def _import(connection: Session, args: Sequence[bytes]) -> Reply:
+def _import(connection: Session, args: Sequence[bytes]) -> Value:
     """Start a migration; reply with its id."""
     slots = _parse_slots(args)
     target, source = _target(connection), _source(connection, slots)
-    command = BeginMigration(slots, source, target)
-    refusal = connection.front.node.objection(command)
-    if isinstance(refusal, Refused):
-        raise CommandError(f"ERR {refusal.reason}")
-
-    def then(replies: list[bytes]) -> None:
-        reply = replies[0]
-        if reply.startswith(b":"):
-            number = int(reply[1:])
-            connection.front.migrations.add_started(MigrationRecord(number, slots, source, target))
-            reply = encode(str(number), connection.proto)
-        connection.reply(reply)
-
-    send_placement(connection, [command], then)
-    return Reply.LATER
+    reply = change_topology(connection, BeginMigration(slots, source, target))
+    if not reply.data.startswith(b":"):
+        return reply
+    number = int(reply.data[1:])
+    connection.front.migrations.add_started(MigrationRecord(number, slots, source, target))
+    return str(number)
 
 
 def _parse_slots(args: Sequence[bytes]) -> SlotRanges:
@@ -148,17 +141,13 @@ def _status(connection: Session, each: Migration) -> Value:
     }
 
 
-def _cancel(connection: Session, selected: Sequence[Migration]) -> Value | Reply:
+def _cancel(connection: Session, selected: Sequence[Migration]) -> Value:
     """Reply with how many were cancelled: none that has ended, or whose target has accepted the slots."""
     commands = [CancelMigration(each.record.migration_id) for each in selected if not each.ended_ms]
     commands = [command for command in commands if connection.front.node.objection(command) is None]
     if not commands:
         return 0
-
-    def then(replies: list[bytes]) -> None:
-        cancelled = sum(reply.startswith(b":") for reply in replies)
-        failed = [reply for reply in replies if not reply.startswith((b":", b"-ERR"))]
-        connection.reply(failed[0] if failed and not cancelled else encode(cancelled, connection.proto))
-
-    send_placement(connection, commands, then)
-    return Reply.LATER
+    replies = send_placement(connection, commands)
+    cancelled = sum(reply.startswith(b":") for reply in replies)
+    failed = [reply for reply in replies if not reply.startswith((b":", b"-ERR"))]
+    return Encoded(failed[0]) if failed and not cancelled else cancelled

@@ -30,8 +30,16 @@ from redraft.server.node_commands.acl import change_users
 from redraft.server.node_commands.cluster_probes import client_port_mode
 from redraft.server.node_commands.server_version import hello_version
 from redraft.server.ports import open_files
-from redraft.server.protocol.resp_encoder import OK, Value, encode
-from redraft.server.sessions.handler import Handler, MachineCommand, Reply, send_when
+from redraft.server.protocol.resp_encoder import OK, Value
+from redraft.server.sessions.handler import (
+    Handler,
+    MachineCommand,
+    Reply,
+    call_groups,
+    in_task,
+    reply_when,
+    wait_for,
+)
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings
@@ -93,17 +101,17 @@ def sets_password(args: list[bytes]) -> bool:
     return any(name.lower() == b"requirepass" for name in args[2::2])
 
 
-def _set_password(connection: Session, args: list[bytes]) -> Reply:
+def _set_password(connection: Session, args: list[bytes]) -> Value:
     if len(args) > 4:
         raise _failed("requirepass", "it changes the whole cluster, so set it by a command of its own")
     return change_users(
         connection,
         args,
         lambda users: users | {DEFAULT_USER: with_password(users[DEFAULT_USER], args[3])},
-        lambda: OK,
     )
 
 
+@in_task
 def _set(connection: Session, args: list[bytes]) -> Value | Reply:
     if len(args) % 2:
         raise CommandError(wrong_arity(b"config|set"))
@@ -119,38 +127,17 @@ def _set(connection: Session, args: list[bytes]) -> Value | Reply:
             if connection.may_wait:
                 raise CommandError(not_upgraded(b"config set " + _public(name).encode()))
             raise _failed(_public(name), "it changes the whole cluster, so it can't be part of a transaction")
-        _change(front, own, ignored)
-        if connection.may_wait and front.siblings.linked():
-            connection.block(BlockedOn.PEERS)
-            front.machine_settings.tell(lambda errors: connection.reply(_refusal(errors) or encode(OK, 2)))
-            return Reply.LATER
-        front.machine_settings.tell()
+        _change(connection, own, ignored)
         return OK
-
-    def wait_until_spread(epoch: int, errors: dict[int, bytes]) -> None:
-        if refusal := _refusal(errors):
-            connection.reply(refusal)
-        else:
-            send_when(
-                connection, BlockedOn.PEERS, partial(_has_spread, front, epoch), lambda: OK, SPREAD_MS_MAX
-            )
-
-    def then(replies: list[bytes]) -> None:
-        try:
-            if replies[0].startswith(b"-"):
-                raise CommandError.of(replies[0])
-            front.machine_settings.changed(stored)
-            _change(front, own, ignored)
-        except CommandError as failure:
-            connection.reply(failure.reply)
-        else:
-            front.machine_settings.tell(partial(wait_until_spread, int(replies[0][1:])))
-
     command = ChangeSettings(
         tuple((name, SETTING_BY_NAME[name].show(value)) for name, value in stored.items())
     )
-    connection.fan_out([(TOPOLOGY_GROUP, topology_request(command))], write=True, then=then)
-    return Reply.LATER
+    [epoch] = call_groups(connection, [(TOPOLOGY_GROUP, topology_request(command))], write=True)
+    front.machine_settings.changed(stored)
+    _change(connection, own, ignored)
+    return reply_when(
+        connection, BlockedOn.PEERS, partial(_has_spread, front, int(epoch[1:])), lambda: OK, SPREAD_MS_MAX
+    )
 
 
 def _has_spread(front: Services, epoch: int) -> bool:
@@ -237,16 +224,18 @@ def _failed(name: str, why: str) -> CommandError:
     return CommandError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
 
 
-def _change(front: Services, changes: dict[str, object], ignored: dict[str, str]) -> None:
+def _change(connection: Session, changes: dict[str, object], ignored: dict[str, str]) -> None:
+    """Change the settings of this process, and then those of the machine's other processes."""
+    front = connection.front
     _apply(front, changes, ignored)
     front.machine_settings.changed([*changes, *(ignored.keys() & IGNORED.keys())])
-
-
-def _refusal(errors: dict[int, bytes]) -> bytes | None:
-    """Return the error reply if another process has not taken a change."""
-    for number, error in errors.items():
-        return b"%b (in process %d; the others have the new value)\r\n" % (error.rstrip(), number)
-    return None
+    if not connection.may_wait:
+        front.machine_settings.tell()
+        return
+    for number, error in wait_for(connection, BlockedOn.PEERS, front.machine_settings.tell).items():
+        raise CommandError(
+            b"%b (in process %d; the others have the new value)" % (error[1:].rstrip(), number)
+        )
 
 
 def take_changes(front: Services, message: ChangedSettings) -> int | bytes:

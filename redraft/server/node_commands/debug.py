@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.errors import NOT_FLOAT, unknown_subcommand
 from redraft.commands.reply import bulk, help_text
-from redraft.node.runtime.scheduler import sleep
+from redraft.node.runtime.scheduler import wait_until
 from redraft.node.snapshots.reloads import Reloads
 from redraft.server.node_commands import config
 from redraft.server.node_commands.debug_keys import KeyInspector
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Push, Text, Value, encode
-from redraft.server.sessions.handler import Reply, run_in_task
+from redraft.server.sessions.handler import (
+    Reply,
+    begin_wait,
+    in_task,
+)
 from redraft.server.sessions.session import Session
 
 _HELP: Final = (
@@ -65,10 +68,12 @@ def debug(connection: Session, args: list[bytes]) -> Value | Reply:
                 time.sleep(float(seconds))
                 return OK
             raise CommandError(NOT_FLOAT)
-    return run_in_task(connection, partial(_in_task, connection, args))
+    return _with_waits(connection, args)
 
 
-def _in_task(connection: Session, args: list[bytes]) -> Value:
+@in_task
+def _with_waits(connection: Session, args: list[bytes]) -> Value:
+    begin_wait(connection)
     keys, node = KeyInspector(connection), connection.front.node
     match [word.lower() for word in args[1:]]:
         case [b"digest"]:
@@ -79,8 +84,7 @@ def _in_task(connection: Session, args: list[bytes]) -> Value:
             return keys.describe(args[2])
         case [b"reload"]:
             node.saves.begin()
-            while node.saves.began_ms is not None:
-                sleep()
+            wait_until(lambda: node.saves.began_ms is None)
             if node.saves.has_failed:
                 raise CommandError("ERR The save has failed: see the node's log")
             return _reload(node.reloads)
@@ -91,8 +95,7 @@ def _in_task(connection: Session, args: list[bytes]) -> Value:
 
 def _reload(reloads: Reloads) -> Value:
     reloads.begin()
-    while reloads.left:
-        sleep()
+    wait_until(lambda: not reloads.left)
     if reloads.failure:
         raise CommandError(f"ERR A replica keeps its state in memory: {reloads.failure}")
     return OK

@@ -20,14 +20,14 @@ from redraft.server.sessions.handler import (
     Handler,
     MachineCommand,
     Reply,
+    call_groups,
+    in_task,
     reply_when,
-    send_when,
     siblings_for,
 )
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
-from redraft.transactions.split_commands import merge_errors
 
 
 def _wait_for_replicas(
@@ -39,28 +39,20 @@ def _wait_for_replicas(
     if wanted <= certain or not connection.may_wait or node.semantics < semantics.RELEASE_0_2:
         return reply(certain)
     groups = [group.group_id for group in node.groups if group.slots]
+    replies = call_groups(connection, [(group, INDEX_REQUEST) for group in groups], write=False)
+    indexes = [(group, decode_answer(each).index) for group, each in zip(groups, replies, strict=True)]
 
-    def then(replies: list[bytes]) -> None:
-        if failure := merge_errors(replies, write=False):
-            connection.reply(failure)
-            return
-        indexes = [(group, decode_answer(each).index) for group, each in zip(groups, replies, strict=True)]
+    def count() -> int:
+        node.progress.ask()
+        nodes = [len(node.progress.nodes_at(*each)) for each in indexes if each[0] in front.leaders.groups]
+        return max(certain, min(nodes, default=0) - 1)
 
-        def count() -> int:
-            node.progress.ask()
-            nodes = [
-                len(node.progress.nodes_at(*each)) for each in indexes if each[0] in front.leaders.groups
-            ]
-            return max(certain, min(nodes, default=0) - 1)
-
-        send_when(
-            connection, BlockedOn.REPLICAS, lambda: count() >= wanted, lambda: reply(count()), timeout_ms
-        )
-
-    connection.fan_out([(group, INDEX_REQUEST) for group in groups], write=False, then=then)
-    return Reply.LATER
+    return reply_when(
+        connection, BlockedOn.REPLICAS, lambda: count() >= wanted, lambda: reply(count()), timeout_ms
+    )
 
 
+@in_task
 def wait(connection: Session, args: list[bytes]) -> Value | Reply:
     """WAIT numreplicas timeout."""
     return _wait_for_replicas(
@@ -68,6 +60,7 @@ def wait(connection: Session, args: list[bytes]) -> Value | Reply:
     )
 
 
+@in_task
 def waitaof(connection: Session, args: list[bytes]) -> Value | Reply:
     """WAITAOF numlocal numreplicas timeout: one of the disks counts as the local one."""
     if arguments.integer(args[1]) not in {0, 1}:

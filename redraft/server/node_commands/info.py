@@ -13,6 +13,7 @@ import resource
 import sys
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -23,7 +24,7 @@ from redraft.base.address import NOT_ANNOUNCED
 from redraft.base.checks import Check, Verdict
 from redraft.base.limits import STATUS_SLICE_GROUPS
 from redraft.base.resp import CommandError
-from redraft.commands.errors import NOT_IN_TRANSACTION, SYNTAX
+from redraft.commands.errors import SYNTAX
 from redraft.commands.table.claims import versions
 from redraft.node.runtime.scheduler import pause_if_due
 from redraft.server.clients.waiting import BlockedOn
@@ -32,9 +33,14 @@ from redraft.server.node_commands.info_memory import memory_fields
 from redraft.server.node_commands.info_zeros import ZERO_FIELDS
 from redraft.server.node_commands.server_version import module_lines
 from redraft.server.ports.known_leaders import endpoints
-from redraft.server.protocol.resp_encoder import Text, Value, encode
+from redraft.server.protocol.resp_encoder import Text, Value
 from redraft.server.pubsub.channels import ChannelKind
-from redraft.server.sessions.handler import Handler, Reply, Requester, run_in_task
+from redraft.server.sessions.handler import (
+    Handler,
+    Requester,
+    in_task,
+    wait_for,
+)
 from redraft.server.sessions.session import Session
 
 Fields = dict[str, object]
@@ -327,7 +333,8 @@ def sections(connection: Requester, wanted: set[str]) -> Iterator[tuple[str, Fie
 _CHECKS = {each.encode(): each for each in Check}
 
 
-def _status(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def _status(connection: Session, args: list[bytes]) -> Value:
     match [word.lower() for word in args[2:]]:
         case []:
             return _whole_status(connection)
@@ -338,35 +345,26 @@ def _status(connection: Session, args: list[bytes]) -> Value | Reply:
     raise CommandError(SYNTAX)
 
 
-def _check(connection: Session, check: Check) -> Reply:
-    if not connection.may_wait:
-        raise CommandError(NOT_IN_TRANSACTION)
+def _check(connection: Session, check: Check) -> Value:
     front = connection.front
-
-    def reply(verdict: Verdict) -> None:
-        subject = {"node": front.node.node_id, "processes": len(front.siblings.numbers)}
-        connection.reply(encode(json.dumps(subject | asdict(verdict)), connection.proto))
-
-    connection.block(BlockedOn.PEERS)
-    front.siblings.check(check, reply)
-    return Reply.LATER
+    verdict: Verdict = wait_for(connection, BlockedOn.PEERS, partial(front.siblings.check, check))
+    return json.dumps(
+        {"node": front.node.node_id, "processes": len(front.siblings.numbers), **asdict(verdict)}
+    )
 
 
-def _whole_status(connection: Session) -> Value | Reply:
-    front = connection.front
-    if len(front.node.cluster.groups) <= STATUS_SLICE_GROUPS or not connection.may_wait:
-        return json.dumps(_with_tls_ports(connection, front.node.status()))
-
-    def in_slices() -> Value:
-        status, groups = front.node.status_in_parts()
-        del status["groups"]
-        head, slices = json.dumps(_with_tls_ports(connection, status)), []
-        while not connection.closed and (rows := list(islice(groups, STATUS_SLICE_GROUPS))):
-            slices.append(json.dumps(rows)[1:-1])
-            pause_if_due()
-        return f'{head[:-1]}, "groups": [{", ".join(slices)}]}}'
-
-    return run_in_task(connection, in_slices)
+def _whole_status(connection: Session) -> Value:
+    """The rows of many groups are made in slices, between which other clients are served."""
+    node = connection.front.node
+    if len(node.cluster.groups) <= STATUS_SLICE_GROUPS or not connection.may_wait:
+        return json.dumps(_with_tls_ports(connection, node.status()))
+    status, groups = node.status_in_parts()
+    del status["groups"]
+    head, slices = json.dumps(_with_tls_ports(connection, status)), []
+    while not connection.closed and (rows := list(islice(groups, STATUS_SLICE_GROUPS))):
+        slices.append(json.dumps(rows)[1:-1])
+        pause_if_due()
+    return f'{head[:-1]}, "groups": [{", ".join(slices)}]}}'
 
 
 def _with_tls_ports(connection: Session, status: dict[str, Any]) -> dict[str, Any]:

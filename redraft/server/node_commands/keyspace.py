@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from functools import partial
 from typing import Final
 
 from redraft.accel.scan import key_slot
@@ -25,13 +24,19 @@ from redraft.commands.reply import NIL
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.slot_stats import parse_slot
-from redraft.server.protocol.resp_encoder import Value, encode
+from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.protocol.selected_database import stored_words
-from redraft.server.sessions.handler import Handler, Reply
+from redraft.server.sessions.handler import (
+    Handler,
+    Reply,
+    ask_groups,
+    call_groups,
+    in_task,
+)
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
 from redraft.transactions.division import ClientCommand
-from redraft.transactions.split_commands import GroupRequest, for_slots, merge_errors, merge_replies
+from redraft.transactions.split_commands import GroupRequest, for_slots, merge_replies
 
 SCAN_COUNT_DEFAULT: Final = 10
 SCAN_REQUESTS_MAX: Final = 64
@@ -55,19 +60,11 @@ def _requests(connection: Session, args: list[bytes], *, write: bool) -> list[Gr
     return [(group.group_id, for_slots(group.slots, args)) for group in in_scope if group.slots]
 
 
-def dbsize(connection: Session, args: list[bytes]) -> int | Reply:
-    """DBSIZE."""
-    return _read(connection, args) or 0
-
-
-def keys(connection: Session, args: list[bytes]) -> list[bytes] | Reply:
-    """KEYS pattern."""
-    return _read(connection, args) or []
-
-
-def _read(connection: Session, args: list[bytes]) -> Reply | None:
-    """Execute DBSIZE or KEYS; return None when no group is in scope."""
+def read_all(connection: Session, args: list[bytes]) -> Value | Reply:
+    """DBSIZE and KEYS."""
     requests = _requests(connection, args, write=False)
+    if not requests:
+        return 0 if args[0].lower() == b"dbsize" else []
     if len(requests) < 2 or not connection.writes_several_groups:
         return _fan_out(connection, args, requests)
     connection.block(BlockedOn.GROUPS)
@@ -83,18 +80,15 @@ def flush(connection: Session, args: list[bytes]) -> Reply:
         command = ClientCommand(encode_request(args), connection.proto)
         connection.front.coordinator.execute([command], lambda outcome: connection.reply(outcome.reply))
         return Reply.LATER
-    reply = _fan_out(connection, args, _requests(connection, args, write=True), write=True)
-    if reply is None:
-        raise CommandError(SLOT_UNSERVED)
-    return reply
+    return _fan_out(connection, args, _requests(connection, args, write=True), write=True)
 
 
 def _fan_out(
     connection: Session, args: list[bytes], requests: list[GroupRequest], *, write: bool = False
-) -> Reply | None:
-    """Send the requests, and reply with the merged replies; return None when there are no requests."""
+) -> Reply:
+    """Send the requests, and reply with the merged replies."""
     if not requests:
-        return None
+        raise CommandError(SLOT_UNSERVED)
     name = args[0].lower()
     connection.fan_out(
         requests, write=write, then=lambda replies: connection.reply(merge_replies(name, replies))
@@ -102,43 +96,32 @@ def _fan_out(
     return Reply.LATER
 
 
-def randomkey(connection: Session, args: list[bytes]) -> Reply | None:
+@in_task
+def randomkey(connection: Session, args: list[bytes]) -> Value:
     """RANDOMKEY: choose a group, weighted by its number of keys, and ask it for a key.
 
     Others are asked if it has none, but only uploads (`redraft.commands.strings.uploads`), or none any more.
     """
     sizes = _requests(connection, [b"DBSIZE", *args[1:]], write=False)
-    if not sizes:
-        return None
     requests = _requests(connection, args, write=False)
-    weights: list[int] = []
-
-    def then(replies: list[bytes]) -> None:
-        failure = merge_errors(replies, write=False)
-        if failure is not None:
-            connection.reply(failure)
-            return
-        weights.extend(int(reply[1:-2]) for reply in replies)
-        choose([encode(None, connection.proto)])
-
-    def choose(replies: list[bytes]) -> None:
-        if replies[0] not in NIL or not any(weights):
-            connection.reply(replies[0])
-            return
+    weights = [int(reply[1:-2]) for reply in call_groups(connection, sizes, write=False)]
+    while any(weights):
         (chosen,) = random.choices(range(len(weights)), weights)
         weights[chosen] = 0
-        connection.fan_out([requests[chosen]], write=False, then=choose)
+        [reply] = call_groups(connection, [requests[chosen]], write=False)
+        if reply not in NIL:
+            return Encoded(reply)
+    return None
 
-    connection.fan_out(sizes, write=False, then=then)
-    return Reply.LATER
 
-
-def scan(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def scan(connection: Session, args: list[bytes]) -> Value:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     return _scan(connection, args, frozenset(_scope(connection, write=False)))
 
 
-def clusterscan(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def clusterscan(connection: Session, args: list[bytes]) -> Value:
     """CLUSTERSCAN cursor [...] [SLOT slot]: a SCAN of all groups, so no port has to redirect it."""
     slot: int | None = None
     options: list[bytes] = []
@@ -165,7 +148,7 @@ def clusterscan(connection: Session, args: list[bytes]) -> Value | Reply:
 
 def _scan(
     connection: Session, args: list[bytes], scope: frozenset[int], only_slot: int | None = None
-) -> Value | Reply:
+) -> Value:
     """Go through the slots of some groups in order; the group that owns the cursor's slot answers.
 
     Until COUNT keys are found the next group is asked, where the slots of one end.  A group also stops at a
@@ -175,44 +158,30 @@ def _scan(
     options = split_database(args)[1][2:]
     found: list[bytes] = []
     asked_twice: set[int] = set()
-    requests_left = SCAN_REQUESTS_MAX
-
-    def ask(cursor: bytes, more_options: list[bytes]) -> None:
-        nonlocal requests_left
-        requests_left -= 1
+    count_option: list[bytes] = []
+    cursor = _skip_unserved(args[1], group_of_slot, scope)
+    for _ in range(SCAN_REQUESTS_MAX):
+        if cursor is None or connection.closed:
+            break
         group = group_of_slot[parse_cursor(cursor)[0]]
-        words = [args[0], cursor, *options, *more_options, *args[2 + len(options) :]]
-        then = partial(received, cursor, is_first=not more_options)
-        connection.fan_out([(group, encode_request(words))], write=False, then=then)
-
-    def received(asked: bytes, replies: list[bytes], *, is_first: bool) -> None:
-        if not replies[0].startswith(b"*2\r\n$"):  # a later group's error comes with the next call
-            connection.reply(replies[0] if is_first else encode([asked, found], connection.proto))
-            return
-        _two, _length, cursor, names = replies[0].split(b"\r\n", 3)
+        words = [args[0], cursor, *options, *count_option, *args[2 + len(options) :]]
+        [reply] = ask_groups(connection, [(group, encode_request(words))], write=False)
+        if not reply.startswith(b"*2\r\n$"):  # A later group's error comes with the next call.
+            return [cursor, found] if count_option else Encoded(reply)
+        _two, _length, following, names = reply.split(b"\r\n", 3)
         if names != _NO_NAMES:
-            found.extend(split_request(names))
-        if only_slot is not None and (cursor == b"0" or parse_cursor(cursor)[0] != only_slot):
-            connection.reply(encode(["0", [each for each in found if key_slot(each) == only_slot]], 2))
-            return
-        group = group_of_slot[parse_cursor(asked)[0]]
-        is_same_group = group_of_slot[parse_cursor(cursor)[0]] == group
-        has_had_its_turn = is_same_group and group in asked_twice
+            found += split_request(names)
+        slot = parse_cursor(following)[0]
+        if only_slot is not None and (following == b"0" or slot != only_slot):
+            return ["0", [each for each in found if key_slot(each) == only_slot]]
+        cursor = None if following == b"0" else _skip_unserved(following, group_of_slot, scope)
+        missing, is_same_group = _scan_count(options) - len(found), group_of_slot[slot] == group
+        if missing <= 0 or (is_same_group and group in asked_twice):
+            break
         if is_same_group:
             asked_twice.add(group)
-        if cursor != b"0":
-            cursor = _skip_unserved(cursor, group_of_slot, scope) or b"0"
-        missing = _scan_count(options) - len(found)
-        if cursor != b"0" and missing > 0 and requests_left and not (has_had_its_turn or connection.closed):
-            ask(cursor, [b"COUNT", b"%d" % missing])
-        else:
-            connection.reply(encode([cursor, found], connection.proto))
-
-    first = _skip_unserved(args[1], group_of_slot, scope)
-    if first is None:
-        return ["0", []]
-    ask(first, [])
-    return Reply.LATER
+        count_option = [b"COUNT", b"%d" % missing]
+    return [b"0" if cursor is None else cursor, found]
 
 
 def _scan_count(options: list[bytes]) -> int:
@@ -235,26 +204,16 @@ def _skip_unserved(cursor: bytes, group_of_slot: Sequence[int], scope: frozenset
     return cursor if served == slot else format_cursor(served, 0)
 
 
-def digest(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def digest(connection: Session, args: list[bytes]) -> Value:
     """REDRAFT DIGEST [group ...]: make every replica compute a digest of its state at the same entry.
 
     Replies with [[group, index of the entry], ...], without the groups that do not exist.
     """
     request, named = encode_request(args[:2]), set(map(arguments.non_negative, args[2:]))
     requests = [(group, request) for group in _scope(connection, write=True) if group in named or not named]
-    if not requests:
-        return []
-
-    def then(replies: list[bytes]) -> None:
-        failure = merge_errors(replies, write=True)
-        if failure is not None:
-            connection.reply(failure)
-            return
-        rows = [[group, int(reply[1:-2])] for (group, _), reply in zip(requests, replies, strict=True)]
-        connection.reply(encode(rows, connection.proto))
-
-    connection.fan_out(requests, write=True, then=then)
-    return Reply.LATER
+    replies = call_groups(connection, requests, write=True)
+    return [[group, int(reply[1:-2])] for (group, _), reply in zip(requests, replies, strict=True)]
 
 
 SUBCOMMANDS: dict[bytes, Handler] = {b"digest": digest}
@@ -262,10 +221,10 @@ SUBCOMMANDS: dict[bytes, Handler] = {b"digest": digest}
 
 HANDLERS: dict[bytes, Handler] = {
     b"clusterscan": clusterscan,
-    b"dbsize": dbsize,
+    b"dbsize": read_all,
     b"flushall": flush,
     b"flushdb": flush,
-    b"keys": keys,
+    b"keys": read_all,
     b"randomkey": randomkey,
     b"scan": scan,
     b"swapdb": flush,

@@ -11,7 +11,6 @@ import threading
 import time
 from collections.abc import Collection
 from contextlib import closing, suppress
-from functools import partial
 from typing import BinaryIO, Final
 
 from redraft.base.databases import has_prefix, name_of, prefix_of
@@ -32,7 +31,10 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.resp_encoder import OK, Encoded, Status, Value
 from redraft.server.protocol.selected_database import RESERVED_NAME
-from redraft.server.sessions.handler import Reply, run_in_task
+from redraft.server.sessions.handler import (
+    begin_wait,
+    in_task,
+)
 from redraft.server.sessions.session import Session
 from redraft.storage.engine.value_record import payload
 from redraft.transactions.attempt import Attempt
@@ -126,7 +128,8 @@ def _refusal(reply: bytes) -> bytes:
     return b"ERR Target instance replied with error: " + reply[1:-2]
 
 
-def migrate(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def migrate(connection: Session, args: list[bytes]) -> Value:
     """MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH ... | AUTH2 ...] [KEYS key ...]."""
     options = {}
     for name, positions in migrate_options(args):
@@ -150,7 +153,8 @@ def migrate(connection: Session, args: list[bytes]) -> Value | Reply:
         if isinstance(where, bytes):
             raise CommandError.of(where)
     keys = dict.fromkeys(prefix_of(connection.database) + name for name in names)
-    return run_in_task(connection, partial(_with_locks, connection.front.coordinator, target, keys, options))
+    begin_wait(connection)
+    return _with_locks(connection.front.coordinator, target, keys, options)
 
 
 def _with_locks(

@@ -1,8 +1,11 @@
-"""SCRIPT and FUNCTION.  All but KILL wait for the topology group, in a task."""
+"""SCRIPT and FUNCTION.  All but KILL wait for the topology group, in a task.
+
+They wait in a transaction too, because EXEC runs them in a task of its own.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
@@ -12,18 +15,17 @@ from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import OVER_MEMORY, subcommand_syntax
 from redraft.server.protocol.resp_encoder import OK, Members, Status, Value
-from redraft.server.sessions.handler import Handler, MachineCommand, Reply, run_in_task
+from redraft.server.sessions.handler import (
+    Handler,
+    MachineCommand,
+    in_task,
+)
 from redraft.server.sessions.services import Services
 from redraft.server.sessions.session import Session
 from redraft.topology.scripts import LibraryRecord
 from redraft.transactions.scripting.programs import dump_libraries, dumped_libraries, sha1hex
 
-_Steps = Callable[["Session", list[bytes]], Value]
 _NO_SHA: Final = b"0" * 40
-
-
-def _in_task(handler: _Steps) -> Handler:
-    return lambda connection, args: run_in_task(connection, lambda: handler(connection, args))
 
 
 def _kill(front: Services, args: list[bytes]) -> bytes | None:
@@ -179,49 +181,32 @@ def _running_functions(front: Services, _args: list[bytes]) -> list[dict[str, An
     ]
 
 
-def _stats(connection: Session, args: list[bytes], of_others: Sequence[Any] = ()) -> Value:
+def _stats(connection: Session, args: list[bytes], parts: list[Any]) -> Value:
     libraries = connection.front.scripts.catalog.libraries()
-    running = chain(_running_functions(connection.front, args), *of_others)
+    running = chain(_running_functions(connection.front, args), *parts[1:])
     oldest = max(running, key=itemgetter("duration_ms"), default=None)
     counts = {"libraries_count": len(libraries.by_name), "functions_count": len(libraries.functions)}
     stats: dict[str, Value] = {"running_script": oldest, "engines": {"LUA": counts}}
     return stats
 
 
-def _stats_of_machine(connection: Session, args: list[bytes], parts: list[Any]) -> Reply:
-    return run_in_task(connection, lambda: _stats(connection, args, parts[1:]))
-
-
-_WAITING: Final[dict[bytes, dict[bytes, _Steps]]] = {
-    b"script": {
-        b"exists": _script_exists,
-        b"flush": _script_flush,
-        b"load": _script_load,
-        b"show": _script_show,
-    },
-    b"function": {
-        b"delete": _delete,
-        b"dump": _dump,
-        b"flush": _flush,
-        b"list": _list,
-        b"load": _load,
-        b"restore": _restore,
-        b"stats": _stats,
-    },
+SCRIPT: Final[dict[bytes, Handler]] = {
+    b"exists": in_task(_script_exists),
+    b"flush": in_task(_script_flush),
+    b"kill": MachineCommand(_kill, _ok_if_killed),
+    b"load": in_task(_script_load),
+    b"show": in_task(_script_show),
 }
-
-
-def subcommands_of(name: bytes) -> dict[bytes, Handler]:
-    """Return the handlers of SCRIPT or FUNCTION."""
-    handlers = {subcommand: _in_task(steps) for subcommand, steps in _WAITING[name].items()}
-    if b"stats" in handlers:
-        handlers[b"stats"] = MachineCommand(_running_functions, _stats_of_machine)
-    return handlers | {b"kill": MachineCommand(_kill, _ok_if_killed)}
-
-
-def waiting_handler(args: list[bytes]) -> Handler | None:
-    """Return a handler that waits in this task and returns the reply; None for commands that never wait."""
-    return _WAITING.get(args[0].lower(), {}).get(args[1].lower()) if len(args) > 1 else None
+FUNCTION: Final[dict[bytes, Handler]] = {
+    b"delete": in_task(_delete),
+    b"dump": in_task(_dump),
+    b"flush": in_task(_flush),
+    b"kill": MachineCommand(_kill, _ok_if_killed),
+    b"list": in_task(_list),
+    b"load": in_task(_load),
+    b"restore": in_task(_restore),
+    b"stats": MachineCommand(_running_functions, _stats),
+}
 
 
 class QueuedScripts:

@@ -12,11 +12,15 @@ from typing import Final, NamedTuple
 from redraft.accel.words import split_request
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.errors import SYNTAX, not_upgraded, subcommand_syntax
+from redraft.commands.errors import SYNTAX, subcommand_syntax
 from redraft.commands.generic.keyspace_commands import SLOT_FIGURES, SLOT_STATS
 from redraft.commands.semantics import RELEASE_0_3
-from redraft.server.protocol.resp_encoder import Value
-from redraft.server.sessions.handler import Reply
+from redraft.server.protocol.resp_encoder import Encoded, Value
+from redraft.server.sessions.handler import (
+    call_groups,
+    in_task,
+    require_semantics,
+)
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
 from redraft.transactions.split_commands import for_slots, merge_replies
@@ -38,11 +42,11 @@ class _Query(NamedTuple):
     limit: int = SLOTS
 
 
-def slot_stats(connection: Session, args: list[bytes]) -> Value | Reply:
+@in_task
+def slot_stats(connection: Session, args: list[bytes]) -> Value:
     """CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT limit] [ASC|DESC]."""
     query = _parse(args)
-    if connection.front.node.semantics < RELEASE_0_3:
-        raise CommandError(not_upgraded(b"cluster slot-stats"))
+    require_semantics(connection, RELEASE_0_3, b"cluster slot-stats")
     connection.front.refresh()
     requests = []
     for group in connection.port.scope():
@@ -55,23 +59,13 @@ def slot_stats(connection: Session, args: list[bytes]) -> Value | Reply:
             requests.append((group, for_slots(ranges, [SLOT_STATS])))
     if not requests:
         return []
-
-    def then(replies: list[bytes]) -> None:
-        merged = merge_replies(SLOT_STATS, replies)
-        connection.reply(merged if merged.startswith(b"-") else _reply(query, merged, connection.proto))
-
-    connection.fan_out(requests, write=False, then=then)
-    return Reply.LATER
-
-
-def _reply(query: _Query, merged: bytes, proto: int) -> bytes:
+    merged = merge_replies(SLOT_STATS, call_groups(connection, requests, write=False))
     rows = sorted(SLOT_FIGURES.iter_unpack(b"".join(split_request(merged))))
     rows.sort(key=itemgetter(query.order_by), reverse=query.is_descending)  # stable: ties stay by slot
     del rows[query.limit :]
-    whole, short = _ROW[proto], _ROW_WITHOUT_BYTES[proto]
-    return b"*%d\r\n" % len(rows) + b"".join(
-        [whole % row if row[2] >= 0 else short % row[:2] for row in rows]
-    )
+    whole, short = _ROW[connection.proto], _ROW_WITHOUT_BYTES[connection.proto]
+    lines = [whole % row if row[2] >= 0 else short % row[:2] for row in rows]
+    return Encoded(b"*%d\r\n" % len(rows) + b"".join(lines))
 
 
 def _parse(args: list[bytes]) -> _Query:

@@ -1,15 +1,17 @@
 """Handlers of local commands: those that a node answers itself, without a group or with several.
 
-`node_commands` has the handlers.  Most return a value, which is encoded in the connection's protocol.
+`node_commands` has the handlers.  Most return a value, which is encoded in the connection's protocol.  A
+handler that waits for groups or peers is marked `in_task`.  A wait that the client can make as long as it
+likes ends the handler with `reply_when`, so that it keeps no task.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import msgspec
 
@@ -17,18 +19,22 @@ from redraft.base.address import Audience
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.command import Command
-from redraft.commands.errors import NOT_IN_TRANSACTION, unknown_subcommand, wrong_arity
+from redraft.commands.errors import NOT_IN_TRANSACTION, not_upgraded, unknown_subcommand, wrong_arity
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.table.unsupported import with_reason
+from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
+from redraft.transactions.split_commands import merge_errors
 
 if TYPE_CHECKING:
     from redraft.server.ports.client_ports import Port
     from redraft.server.sessions.services import Services
     from redraft.server.sessions.session import Session
+
+_Result = TypeVar("_Result")
 
 
 class Requester(Protocol):
@@ -74,21 +80,75 @@ def run_at_once(connection: Session, handler: Handler, args: list[bytes]) -> byt
     return reply
 
 
-def run_in_task(connection: Session, steps: Callable[[], Value]) -> Reply:
-    """Reply with the result of a function that waits in between; it may raise CommandError."""
+def in_task(handler: Handler) -> Handler:
+    """Run a handler as a task, so that it can wait.  In a transaction or a script it is simply called."""
+
+    def execute(connection: Session, args: list[bytes]) -> None:
+        if (reply := run(connection, handler, args)) is not None:
+            connection.reply(reply)
+
+    def start(connection: Session, args: list[bytes]) -> Value | Reply:
+        if not connection.may_wait:
+            return handler(connection, args)
+        task = connection.front.node.scheduler.spawn(execute, connection, args)
+        if task.is_waiting and not connection.blocked_on:
+            connection.block(BlockedOn.GROUPS)
+        return Reply.LATER
+
+    return start
+
+
+def begin_wait(connection: Session, reason: BlockedOn = BlockedOn.GROUPS) -> None:
+    """Say why a handler's task is about to wait.  Raises CommandError in a transaction or a script."""
     if not connection.may_wait:
         raise CommandError(NOT_IN_TRANSACTION)
+    connection.block(reason)
 
-    def reply() -> None:
-        try:
-            data = encode(steps(), connection.proto)
-        except CommandError as error:
-            data = error.reply
-        connection.reply(data)
 
-    connection.block(BlockedOn.GROUPS)
-    connection.front.node.scheduler.spawn(reply)
-    return Reply.LATER
+def wait_for(
+    connection: Session, reason: BlockedOn, start: Callable[[Callable[[_Result], None]], None]
+) -> _Result:
+    """Call a function that takes a callback, and wait for the result that it passes to the callback."""
+    begin_wait(connection, reason)
+    done: Event[_Result] = Event()
+    start(done.set)
+    return done.result()
+
+
+def ask_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, write: bool) -> list[bytes]:
+    """Send a client's commands to groups, and wait for their replies, which may be errors."""
+    if not requests:
+        return []
+    return wait_for(
+        connection, BlockedOn.GROUPS, lambda then: connection.fan_out(requests, write=write, then=then)
+    )
+
+
+def call_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, write: bool) -> list[bytes]:
+    """Do what `ask_groups` does, but raise CommandError if a group replies with an error."""
+    replies = ask_groups(connection, requests, write=write)
+    if failure := merge_errors(replies, write=write):
+        raise CommandError.of(failure)
+    return replies
+
+
+def ask_peers(connection: Session, peers: list[int], args: list[bytes]) -> list[Any]:
+    """Let peers do their parts of a command, and wait for their results.
+
+    A transaction or a script can't wait, so it gets no results.
+    """
+    ask = partial(connection.front.peer_clients.ask, peers, ClientCommand(args))
+    if peers and connection.may_wait:
+        return wait_for(connection, BlockedOn.PEERS, ask)
+    if peers:
+        ask(lambda _results: None)
+    return []
+
+
+def require_semantics(connection: Session, version: int, what: bytes) -> None:
+    """Raise CommandError unless all nodes have been upgraded to a semantics version."""
+    if connection.front.node.semantics < version:
+        raise CommandError(not_upgraded(what))
 
 
 def reply_when(
@@ -101,50 +161,12 @@ def reply_when(
     """Return the result of a handler that replies when a condition holds, or after a time (0: never)."""
     if holds() or not connection.may_wait:
         return reply()
-    send_when(connection, reason, holds, reply, timeout_ms)
-    return Reply.LATER
-
-
-def send_when(
-    connection: Session,
-    reason: BlockedOn,
-    holds: Callable[[], bool],
-    reply: Callable[[], Value],
-    timeout_ms: float,
-) -> None:
-    """Do what `reply_when` does, for a handler that has returned."""
 
     def send() -> None:
         connection.reply(encode(reply(), connection.proto))
 
-    if connection.closed:
-        return
-    if holds():
-        send()
-    else:
-        deadline_ms = connection.front.now_ms + (timeout_ms or math.inf)
-        connection.block(reason, Wait(send, deadline_ms, holds, go_on_waiting if timeout_ms else None))
-
-
-def reply_with_peers(
-    connection: Session, peers: list[int], args: list[bytes], join: Callable[[list[Any]], Value | Reply]
-) -> Value | Reply:
-    """Let peers do their parts of a command, and reply with what `join` makes of their results.
-
-    `join` may raise CommandError.  A transaction or a script can't wait, so it gets no results.
-    """
-    ask = partial(connection.front.peer_clients.ask, peers, ClientCommand(args))
-    if not (peers and connection.may_wait):
-        if peers:
-            ask(lambda _results: None)
-        return join([])
-
-    def reply(results: list[int | bytes]) -> None:
-        if (data := run(connection, lambda _connection, _args: join(results), args)) is not None:
-            connection.reply(data)
-
-    connection.block(BlockedOn.PEERS)
-    ask(reply)
+    deadline_ms = connection.front.now_ms + (timeout_ms or math.inf)
+    connection.block(reason, Wait(send, deadline_ms, holds, go_on_waiting if timeout_ms else None))
     return Reply.LATER
 
 
@@ -168,13 +190,13 @@ class MachineCommand(msgspec.Struct, frozen=True):
 
     def __call__(self, connection: Session, args: list[bytes]) -> Value | Reply:
         """Execute the command for a client."""
+        return in_task(self._execute)(connection, args)
+
+    def _execute(self, connection: Session, args: list[bytes]) -> Value | Reply:
         own = self.part(connection.front, args)
-
-        def join(results: list[int | bytes]) -> Value | Reply:
-            others = [each if isinstance(each, int) else msgspec.msgpack.decode(each) for each in results]
-            return self.join(connection, args, [own, *others])
-
-        return reply_with_peers(connection, siblings_for(connection, self.since), args, join)
+        results = ask_peers(connection, siblings_for(connection, self.since), args)
+        others = [each if isinstance(each, int) else msgspec.msgpack.decode(each) for each in results]
+        return self.join(connection, args, [own, *others])
 
     def answer(self, front: Services, args: list[bytes]) -> int | bytes:
         """Execute this process's part for another one."""
