@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.server.protocol.inline_commands import UnbalancedError, split_line, translate
+from redraft.base.resp import CommandError
+from redraft.server.protocol.inline_commands import split_line, translate
 from tests.server.harness import request
 
 
@@ -29,7 +30,7 @@ def test_split_line_reads_quotes_as_redis_does(line: bytes, words: list[bytes]) 
 @pytest.mark.parametrize("line", [b'"a', b"'a", b'"a"b', b"'a'b", b'"a\\"'])
 def test_split_line_refuses_unbalanced_quotes(line: bytes) -> None:
     """A quote must be closed, and a word ends with it."""
-    with pytest.raises(UnbalancedError):
+    with pytest.raises(CommandError, match="unbalanced quotes"):
         split_line(line)
 
 

@@ -42,7 +42,7 @@ from redraft.base.limits import (
     UNAUTHENTICATED_INPUT_BYTES_MAX,
     WITHHELD_BYTES_MAX,
 )
-from redraft.base.resp import error
+from redraft.base.resp import CommandError, error
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
@@ -354,7 +354,7 @@ class Connection:
             return taken
         for _ in range(CLIENT_READS_PER_TURN):
             begun = reader.partial
-            is_bulk = begun is not None and begun.missing > CLIENT_READ_BYTES
+            is_bulk = begun is not None and begun.needed - len(begun) > CLIENT_READ_BYTES
             wanted = CLIENT_BULK_READ_BYTES if is_bulk else CLIENT_READ_BYTES
             if reader.ahead:
                 data = reader.take_ahead(wanted)
@@ -440,10 +440,11 @@ class Connection:
 
     def keep_unscanned(self, data: bytes, scanned: ScanResult) -> None:
         """Keep bytes in which a scan has found no command, unless they are garbage or too long."""
-        reader = self.reader
-        if text := reader.keep(data, scanned) or (
-            reader.partial and self.exceeded_limit(reader.partial.data)
-        ):
+        try:
+            self.reader.keep(data, scanned)
+        except CommandError as failure:
+            self.reply_and_close(failure.args[0])
+        if self.reader.partial and (text := self.exceeded_limit(self.reader.partial.data)):
             self.reply_and_close(text)
 
     # ---- replies ----
@@ -596,7 +597,7 @@ class Connection:
         """Send the messages that did not go out with a reply."""
         if self._pushed:
             data, self._pushed = b"".join(self._pushed), []
-            self.clients.counters.bytes_out += len(data)  # the rest is as in send_replies, too hot for a call
+            self.clients.counters.bytes_out += len(data)
             try:
                 self.output.write(data)
             except OSError as failure:

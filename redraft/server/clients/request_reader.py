@@ -12,7 +12,8 @@ from contextlib import suppress
 
 from redraft.accel import scan
 from redraft.base.limits import CLIENT_BULK_READ_BYTES, CLIENT_READS_PER_TURN
-from redraft.commands.errors import BIG_INLINE, UNBALANCED_QUOTES, protocol_error
+from redraft.base.resp import CommandError
+from redraft.commands.errors import protocol_error
 from redraft.node.transport.tls_socket import AnySocket
 from redraft.server.clients.client_memory import Holder
 from redraft.server.protocol import inline_commands
@@ -52,29 +53,23 @@ class RequestReader:
         self._memory.buffered_bytes -= len(data)
         return data
 
-    def keep(self, data: bytes, scanned: scan.ScanResult) -> bytes | str | None:
-        """Keep the partial or inline commands at which a scan has stopped.  Return the error for garbage."""
+    def keep(self, data: bytes, scanned: scan.ScanResult) -> None:
+        """Keep the partial or inline commands at which a scan has stopped; raises CommandError."""
         consumed, status, needed, *_, cursor, left = scanned
         if status == scan.OK:
             self._keep_partial(data[consumed:], needed - consumed, cursor - consumed, left)
-            return None
+            return
         if status != scan.INLINE:
-            return protocol_error(status, needed)
-        try:
-            requests, end = inline_commands.translate(data, consumed)
-        except inline_commands.UnbalancedError:
-            return UNBALANCED_QUOTES
-        except inline_commands.LineTooLongError:
-            return BIG_INLINE
+            raise CommandError(protocol_error(status, needed))
+        requests, end = inline_commands.translate(data, consumed)
         if end > consumed:
             self.put_back(requests + data[end:], 0)
         else:
             self._keep_partial(data[end:], len(data) - end + 1, 0, -1)
-        return None
 
     def _keep_partial(self, data: bytes, needed: int, cursor: int, left: int) -> None:
         if data:
-            self.partial = PartialCommand(data, needed, cursor, left)
+            self.partial = PartialCommand(bytearray(data), needed, cursor, left)
             self._memory.buffered_bytes += len(data)
 
     def count_waiting(self, scanned_bytes: int) -> None:

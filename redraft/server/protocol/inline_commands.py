@@ -8,37 +8,40 @@ from __future__ import annotations
 import re
 
 from redraft.accel.scan import LINE_BYTES_MAX
-from redraft.base.resp import encode_request
+from redraft.base.resp import CommandError, encode_request
+from redraft.commands.errors import BIG_INLINE, UNBALANCED_QUOTES
 
 _SPACE = b" \n\r\t\v\f\0"
-_HEX = re.compile(rb"x[0-9a-fA-F]{2}")
-_ESCAPES = {ord("n"): b"\n", ord("r"): b"\r", ord("t"): b"\t", ord("b"): b"\b", ord("a"): b"\a"}
-
-
-class UnbalancedError(ValueError):
-    """A quote that is not closed, or that is followed by something else than white space."""
-
-
-class LineTooLongError(ValueError):
-    """A line longer than Redis allows."""
+_WORD = re.compile(
+    rb"""
+    (?P<plain> [^\s\0"']* )
+    (?: " (?P<double> (?: \\. | [^"\\] )* ) "
+      | ' (?P<single> (?: \\' | \\(?!') | [^'\\] )* ) '
+    )?
+    (?: [\s\0]+ | \Z )  # A closing quote must end the word.
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+_ESCAPE = re.compile(rb"\\(?:x(?P<hex>[0-9a-fA-F]{2})|(?P<letter>.))", re.DOTALL)
+_ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 def translate(data: bytes, at: int) -> tuple[bytes, int]:
     """Translate the complete lines from `at` on, up to a RESP request or an incomplete line.
 
-    Returns the requests, and the offset of the rest.  Raises UnbalancedError or LineTooLongError when the
-    first line is wrong; a wrong line after good ones is left for the next call.
+    Returns the requests, and the offset of the rest.  Raises CommandError if the first line is wrong.  A
+    wrong line after good ones is left for the next call.
     """
     requests: list[bytes] = []
     while at < len(data) and data[at] != 0x2A:
         end = data.find(b"\n", at, at + LINE_BYTES_MAX + 1)
         if end < 0:
             if len(data) - at > LINE_BYTES_MAX and not requests:
-                raise LineTooLongError
+                raise CommandError(BIG_INLINE)
             break
         try:
             words = split_line(data[at:end])
-        except UnbalancedError:
+        except CommandError:
             if requests:
                 break
             raise
@@ -49,50 +52,20 @@ def translate(data: bytes, at: int) -> tuple[bytes, int]:
 
 
 def split_line(line: bytes) -> list[bytes]:
-    """Split a line into words as Redis does; raises UnbalancedError."""
+    """Split a line into words as Redis does; raises CommandError for unbalanced quotes."""
     if b'"' not in line and b"'" not in line and b"\0" not in line:
         return line.split()
     words: list[bytes] = []
-    at, end = 0, len(line)
-    while True:
-        while at < end and line[at] in _SPACE:
-            at += 1
-        if at == end:
-            return words
-        word = bytearray()
-        while at < end and line[at] not in _SPACE:
-            if line[at] in b"\"'":
-                at = _quoted(line, at, word)
-                if at < end and line[at] not in _SPACE:
-                    raise UnbalancedError
-                break
-            word.append(line[at])
-            at += 1
-        words.append(bytes(word))
-
-
-def _quoted(line: bytes, at: int, word: bytearray) -> int:
-    """Append the quoted text that opens at `at` to a word; return the offset after it."""
-    quote = line[at]
-    at += 1
+    at = len(line) - len(line.lstrip(_SPACE))
     while at < len(line):
-        byte = line[at]
-        if byte == quote:
-            return at + 1
-        if byte == 0x5C and at + 1 < len(line):
-            escaped = line[at + 1]
-            if quote == 0x22:
-                if _HEX.match(line, at + 1):
-                    word.append(int(line[at + 2 : at + 4], 16))
-                    at += 4
-                    continue
-                word += _ESCAPES.get(escaped, bytes((escaped,)))
-                at += 2
-                continue
-            if escaped == 0x27:
-                word.append(0x27)
-                at += 2
-                continue
-        word.append(byte)
-        at += 1
-    raise UnbalancedError
+        found = _WORD.match(line, at)
+        if found is None:
+            raise CommandError(UNBALANCED_QUOTES)
+        plain, double, single = found.groups(b"")
+        words.append(plain + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
+        at = found.end()
+    return words
+
+
+def _unescaped(found: re.Match[bytes]) -> bytes:
+    return bytes([int(found["hex"], 16)]) if found["hex"] else _ESCAPED.get(found["letter"], found["letter"])

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from msgspec import Struct
+
 from redraft.accel import scan
 from redraft.accel.scan import Scanner
 from redraft.base.limits import LONG_REQUEST_BYTES
 
 
-class PartialCommand:
+class PartialCommand(Struct):
     """A command that is still arriving: its bytes so far, and how many are needed for the next scan.
 
     However a long command is cut into packets, each byte is scanned once: a scan goes on where the last
@@ -15,39 +17,24 @@ class PartialCommand:
     `left` are those of the scan that found the command incomplete.
     """
 
-    __slots__ = ("_cursor", "_data", "_left", "_needed")
-
-    def __init__(self, data: bytes, needed: int, cursor: int, left: int) -> None:
-        self._data = bytearray(data)
-        self._needed = needed
-        self._cursor = cursor
-        self._left = left
+    data: bytearray
+    needed: int
+    cursor: int
+    left: int
 
     def __len__(self) -> int:
-        return len(self._data)
-
-    @property
-    def data(self) -> bytearray:
-        """The bytes so far."""
-        return self._data
-
-    @property
-    def missing(self) -> int:
-        """How many bytes must arrive at least."""
-        return self._needed - len(self._data)
+        return len(self.data)
 
     def add(self, data: bytes, scanner: Scanner) -> bytes | bytearray | None:
         """Add bytes; return all of them once a scan will find the command complete (or malformed).
 
         Many bytes are returned as a buffer, which costs no copy.
         """
-        self._data += data
-        if len(self._data) < self._needed:
+        self.data += data
+        if len(self.data) < self.needed:
             return None
-        if self._left > 0:
-            status, self._needed, self._cursor, self._left = scanner.probe(
-                self._data, self._cursor, self._left
-            )
-            if status == scan.OK and self._left > 0:
+        if self.left > 0:
+            status, self.needed, self.cursor, self.left = scanner.probe(self.data, self.cursor, self.left)
+            if status == scan.OK and self.left > 0:
                 return None
-        return self._data if len(self._data) >= LONG_REQUEST_BYTES else bytes(self._data)
+        return self.data if len(self.data) >= LONG_REQUEST_BYTES else bytes(self.data)
