@@ -30,7 +30,7 @@ from redraft.topology.users import DEFAULT_USER
 
 if TYPE_CHECKING:
     from redraft.commands.acl.permissions import User
-    from redraft.server.sessions.services import Services
+    from redraft.server.sessions.session import Services
 
 
 async def authorize(

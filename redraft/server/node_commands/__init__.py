@@ -31,7 +31,7 @@ from redraft.server.node_commands import (
 )
 from redraft.server.node_commands.server_version import module_list
 from redraft.server.sessions.handler import Handler, MachineCommand, container
-from redraft.server.sessions.services import Services
+from redraft.server.sessions.session import Services
 
 SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     b"acl": acl.SUBCOMMANDS,

@@ -27,8 +27,7 @@ from redraft.server.sessions.handler import (
     begin_wait,
     in_task,
 )
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import Session
+from redraft.server.sessions.session import Services, Session
 from redraft.topology.users import DEFAULT_USER
 
 GENPASS_BITS_MAX: Final = 4096

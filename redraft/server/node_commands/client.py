@@ -21,8 +21,7 @@ from redraft.server.sessions.handler import (
     in_task,
     siblings_for,
 )
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import REPLIES_OFF, REPLIES_ON, REPLIES_SKIP, Session
+from redraft.server.sessions.session import REPLIES_OFF, REPLIES_ON, REPLIES_SKIP, Services, Session
 
 
 def check_name(name: bytes) -> bytes:

@@ -22,7 +22,7 @@ from redraft.server.sessions.handler import (
     wait_for,
 )
 from redraft.server.sessions.session import Session
-from redraft.server.sessions.tracking import Tracking, forget
+from redraft.server.sessions.tracking import Tracking
 
 START_MS_MAX: Final = 1000.0
 """How long TRACKING ON waits for the leaders of all groups; one that answers later invalidates everything."""
@@ -89,7 +89,7 @@ def _tracking(connection: Session, args: list[bytes]) -> Value | Reply:
     """CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]."""
     front, options = connection.front, _parse(connection, args[3:])
     if args[2].lower() == b"off":
-        forget(connection)
+        connection.stop_tracking()
         return OK
     if args[2].lower() != b"on":
         raise CommandError(SYNTAX)
@@ -101,7 +101,9 @@ def _tracking(connection: Session, args: list[bytes]) -> Value | Reply:
     def turn_on() -> Value:
         if connection.closed:
             return OK
-        tracking = connection.tracking = connection.tracking or Tracking(connection)
+        tracking = connection.tracking = connection.tracking or Tracking(
+            connection, connection.front.tracking, connection.front.peer_clients
+        )
         client, connection.author = tracking.client, connection.number
         tracking.modes, tracking.redirect, client.noloop = (
             options.modes,

@@ -19,8 +19,7 @@ from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.server.protocol.resp_encoder import Value
 from redraft.server.sessions.handler import Handler, Reply
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import Session
+from redraft.server.sessions.session import Services, Session
 
 DISABLED: Final = "ERR This instance has cluster support disabled"
 _SEVERAL_ADDRESSES: Final = ". Give the client one address, or primary ports, or set client_port_mode cluster"

@@ -40,8 +40,7 @@ from redraft.server.sessions.handler import (
     reply_when,
     wait_for,
 )
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import Session
+from redraft.server.sessions.session import Services, Session
 from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings
 from redraft.topology.users import DEFAULT_USER
 

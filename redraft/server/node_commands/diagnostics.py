@@ -17,8 +17,7 @@ from redraft.server.diagnostics.latency import History
 from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.handler import Handler, MachineCommand
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import Session
+from redraft.server.sessions.session import Services, Session
 
 _CAUSES: Final = {
     b"command": "Replies came late: SLOWLOG names the commands. If these are simple, look at the disks and "

@@ -25,8 +25,7 @@ from redraft.server.sessions.handler import (
     reply_when,
     siblings_for,
 )
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import Session
+from redraft.server.sessions.session import Services, Session
 from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
 
 

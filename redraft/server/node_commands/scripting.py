@@ -20,8 +20,7 @@ from redraft.server.sessions.handler import (
     MachineCommand,
     in_task,
 )
-from redraft.server.sessions.services import Services
-from redraft.server.sessions.session import Session
+from redraft.server.sessions.session import Services, Session
 from redraft.topology.scripts import LibraryRecord
 from redraft.transactions.scripting.programs import dump_libraries, dumped_libraries, sha1hex
 

@@ -11,7 +11,7 @@ from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table import claims
 from redraft.server.protocol.resp_encoder import Value
 from redraft.server.sessions.handler import Requester
-from redraft.server.sessions.services import Services
+from redraft.server.sessions.session import Services
 
 
 def hello_version(front: Services) -> str:

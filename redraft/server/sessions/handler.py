@@ -31,8 +31,7 @@ from redraft.transactions.split_commands import merge_errors
 
 if TYPE_CHECKING:
     from redraft.server.ports.client_ports import Port
-    from redraft.server.sessions.services import Services
-    from redraft.server.sessions.session import Session
+    from redraft.server.sessions.session import Services, Session
 
 _Result = TypeVar("_Result")
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from redraft.commands.command import CommandKind
 from redraft.commands.table.all_commands import find_row
+from redraft.server.cluster.peer_clients import PeerClients
 from redraft.server.protocol.resp_encoder import Push, encode
-from redraft.server.pubsub.tracking import Invalidation, TrackingClient
+from redraft.server.pubsub.tracking import Invalidation, TrackingClient, TrackingTable
 
 if TYPE_CHECKING:
     from redraft.server.clients.connection import Connection
@@ -18,8 +19,7 @@ CHANNEL: Final = b"__redis__:invalidate"
 class Tracking:
     """The options of a connection; implements `redraft.server.pubsub.tracking.Receiver`."""
 
-    def __init__(self, connection: Any) -> None:
-        table, peer_clients = connection.front.tracking, connection.front.peer_clients
+    def __init__(self, connection: Connection, table: TrackingTable, peer_clients: PeerClients) -> None:
         self._connection = connection
         self._table, self._peer_clients = table, peer_clients
         self.client = table.clients[connection.number] = TrackingClient(table, connection.number, self)
@@ -96,11 +96,6 @@ class Tracking:
     def _lose_target(self) -> None:
         if data := self._broken_message():
             self._connection.push(data)
-
-
-def forget(connection: Any) -> None:
-    """Transitional."""
-    connection.stop_tracking()
 
 
 def messages(target: Connection, invalidations: list[Invalidation], *, is_redirected: bool) -> bytes:
