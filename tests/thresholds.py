@@ -25,7 +25,7 @@ SCALED_DOWN: dict[str, dict[str, object]] = {
         "SLICE_BYTES": 30, "SLICE_KEYS": 1, "SLICE_MEMBERS": 2, "SMALL_REPLY_BYTES": 10, "UNCOPIED_BYTES": 20,
     },
     "base.long_reply": {"JOINED_BYTES": 20},
-    "commands.collections.collection": {"OPEN_COLLECTIONS_MAX": 2, "TOGETHER_MIN": 2},
+    "commands.collections.collection": {"TOGETHER_MIN": 2},
     "commands.collections.packed": {"PACKED_MEMBERS_MAX": 2},
     "commands.collections.random_members": {"SMALL_MAX": 2, "WINDOW": 2},
     "commands.generic.key_listing": {"KEYS_PER_SLOT": 2},

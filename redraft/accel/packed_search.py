@@ -42,8 +42,6 @@ def entry_offset_python(body: bytes, index: int) -> int:
 
 def find_entry_python(body: bytes, member: bytes) -> int:
     """Return the offset of the first entry with a field or member, 0 if there is none; not for integers."""
-    if member not in body:
-        return 0
     fixed, _ = _LAYOUTS[body[:1]]
     for at, _ in _entries(body):
         if body[at + fixed] == len(member) and body.startswith(member, at + fixed + 1):

@@ -16,9 +16,12 @@ The same registers can have several sparse encodings.  The order of the updates 
 
 from __future__ import annotations
 
+from base64 import b64decode, b64encode
 from collections.abc import Sequence
-from operator import length_hint
-from typing import Final, NamedTuple
+from string import ascii_lowercase, ascii_uppercase, digits
+from typing import Final
+
+from redraft.base.resp import CommandError
 
 INDEX_BITS: Final = 14
 REGISTERS: Final = 1 << INDEX_BITS
@@ -45,37 +48,16 @@ _MERGE_STEPS: Final = 5
 _CUT_OFF: Final = REGISTERS
 """Replaces a missing second byte: no run is that long."""
 
-_SPANS: Final = (*range(1, 65), *[0] * 64, *(1, 2, 3, 4) * 32)
-"""Number of registers in a run, by its first byte; 0 for runs of two bytes."""
 
-_VALUES: Final = (*[0] * 128, *(value for value in range(1, 33) for _ in range(4)))
-"""Value of a run's registers, by its first byte."""
-
-_EXPANDED: Final = tuple(bytes((value,)) * span for value, span in zip(_VALUES, _SPANS, strict=True))
-"""Registers of a run of one byte."""
+_BASE64: Final = f"{ascii_uppercase}{ascii_lowercase}{digits}+/".encode()
+"""Base64 has six bits for each character too, but the highest first: it is the dense encoding backwards."""
 
 
-class CorruptError(Exception):
+class CorruptError(CommandError):
     """The runs do not have exactly 16384 registers."""
 
-
-class RunPosition(NamedTuple):
-    """Where a search may start: the offset of a run, and its first register."""
-
-    at: int
-    first: int
-
-
-START: Final = RunPosition(0, 0)
-
-
-class _Run(NamedTuple):
-    """A run that `_find` returns; `previous` is the run before it, if the search has seen it."""
-
-    at: int
-    first: int
-    span: int
-    previous: RunPosition | None
+    def __init__(self) -> None:
+        super().__init__(b"INVALIDOBJ Corrupted HLL object detected")
 
 
 # ---- functions in C or in Python ----
@@ -98,7 +80,7 @@ def add_elements(
         raised = raise_register(registers, index, value, room)
         if raised is None:
             return changed, number
-        changed |= raised[0]
+        changed |= raised
     return changed, len(elements)
 
 
@@ -107,31 +89,21 @@ def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
 
     Returns False if the result does not fit into `room` bytes; some registers may have changed then.
     """
-    position = START
-    for index, value in enumerate(values):
-        if value:
-            raised = raise_register(registers, index, value, room, position)
-            if raised is None:
-                return False
-            position = raised[1]
-    return True
+    return all(
+        raise_register(registers, index, value, room) is not None
+        for index, value in enumerate(values)
+        if value
+    )
 
 
 def merge_registers(values: bytes, registers: bytes | bytearray, *, dense: bool) -> bytes:
     """Return the larger of the values and those of encoded registers; raises CorruptError."""
-    return _maxima(values, _unpack(bytes(registers)) if dense else _expand(bytes(registers)))
+    return bytes(map(max, values, _unpack(bytes(registers)) if dense else _expand(bytes(registers))))
 
 
 def histogram(values: bytes) -> list[int]:
     """Return how many registers have each value, from 0 to 63."""
-    counts = [0] * _RANKS
-    rest = values
-    for value in range(_RANKS):
-        if value in rest:  # a fast check; counted registers are removed from `rest`
-            fewer = rest.translate(None, bytes((value,)))
-            counts[value] = len(rest) - len(fewer)
-            rest = fewer
-    return counts
+    return [values.count(value) for value in range(_RANKS)]
 
 
 # ---- elements ----
@@ -171,56 +143,14 @@ def _raise_dense(registers: bytearray, index: int, value: int) -> bool:
     return True
 
 
-def _table(shift: int, mask: int) -> bytes:
-    """Return a translation table that shifts each byte (right if `shift` is negative) and applies `mask`."""
-    return bytes((byte << shift if shift >= 0 else byte >> -shift) & mask for byte in range(256))
-
-
-_LOW_6, _HIGH_2, _LOW_4, _HIGH_4, _LOW_2, _HIGH_6 = (
-    _table(0, 63), _table(-6, 63), _table(2, 63), _table(-4, 63), _table(4, 63), _table(-2, 63),
-)  # fmt: skip
-_TO_HIGH_2, _TO_HIGH_4, _TO_HIGH_6 = _table(6, 255), _table(4, 255), _table(2, 255)
-
-
-def _bitwise_or(first: bytes, second: bytes) -> bytes:
-    union = int.from_bytes(first, "little") | int.from_bytes(second, "little")
-    return union.to_bytes(len(first), "little")
-
-
 def _unpack(packed: bytes) -> bytes:
     """Return the registers stored in `PACKED_BYTES` bytes: four in three bytes, the lowest bits first."""
-    first, second, third = packed[0::3], packed[1::3], packed[2::3]
-    registers = bytearray(REGISTERS)
-    registers[0::4] = first.translate(_LOW_6)
-    registers[1::4] = _bitwise_or(first.translate(_HIGH_2), second.translate(_LOW_4))
-    registers[2::4] = _bitwise_or(second.translate(_HIGH_4), third.translate(_LOW_2))
-    registers[3::4] = third.translate(_HIGH_6)
-    return bytes(registers)
+    return b64encode(packed[::-1])[::-1].translate(bytes.maketrans(_BASE64, bytes(range(_RANKS))))
 
 
 def pack(registers: bytes) -> bytes:
     """Return what dense registers with these values are."""
-    packed = bytearray(PACKED_BYTES)
-    packed[0::3] = _bitwise_or(registers[0::4], registers[1::4].translate(_TO_HIGH_2))
-    packed[1::3] = _bitwise_or(registers[1::4].translate(_HIGH_6), registers[2::4].translate(_TO_HIGH_4))
-    packed[2::3] = _bitwise_or(registers[2::4].translate(_HIGH_4), registers[3::4].translate(_TO_HIGH_6))
-    return bytes(packed)
-
-
-def _maxima(first: bytes, second: bytes) -> bytes:
-    """Return the larger value for each register.
-
-    Registers leave the highest bit of their bytes free.  It is set in `first` before `second` is subtracted.
-    Afterwards it is still set exactly where the register of `first` is not the smaller one.  From this bit
-    follows a mask for the other seven.
-    """
-    one, other = int.from_bytes(first, "little"), int.from_bytes(second, "little")
-    chosen = ((one | _HIGHEST) - other) & _HIGHEST
-    mask = chosen - (chosen >> 7)
-    return (other ^ ((one ^ other) & mask)).to_bytes(REGISTERS, "little")
-
-
-_HIGHEST: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
+    return b64decode(registers[::-1].translate(bytes.maketrans(bytes(range(_RANKS)), _BASE64)))[::-1]
 
 
 # ---- sparse registers ----
@@ -228,42 +158,26 @@ _HIGHEST: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
 def _expand(runs: bytes) -> bytes:
     """Return the registers, one byte each; raises CorruptError."""
-    walk = iter(runs)
-    parts = []
-    left = REGISTERS
-    for byte in walk:
-        span = _SPANS[byte] or ((byte & 0x3F) << 8 | next(walk, _CUT_OFF)) + 1
-        left -= span
-        if left < 0:
-            break
-        parts.append(_EXPANDED[byte] or bytes(span))
-    if left:
+    at, values = 0, bytearray()
+    while at < len(runs) and len(values) <= REGISTERS:
+        value, span, at = _read_run(runs, at)
+        values += value.to_bytes() * span
+    if len(values) != REGISTERS:
         raise CorruptError
-    return b"".join(parts)
+    return bytes(values)
 
 
-def _find(runs: bytearray, index: int, start: RunPosition) -> _Run:
-    """Return the run of a register that is not before `start`; raises CorruptError."""
-    first = start.first
-    walk = iter(runs[start.at :])
-    previous = None
-    for byte in walk:
-        span = _SPANS[byte] or ((byte & 0x3F) << 8 | next(walk, _CUT_OFF)) + 1
-        if first + span > REGISTERS:
-            break
-        if first + span > index:
-            at = len(runs) - length_hint(walk) - (1 if _SPANS[byte] else 2)
-            if previous is None:
-                return _Run(at, first, span, None)
-            before = at - (1 if _SPANS[previous] else 2)
-            return _Run(at, first, span, RunPosition(before, first - _span_at(runs, before)))
-        first += span
-        previous = byte
-    raise CorruptError
-
-
-def _span_at(runs: bytearray, at: int) -> int:
-    return _SPANS[runs[at]] or ((runs[at] & 0x3F) << 8 | runs[at + 1]) + 1
+def _read_run(runs: bytes | bytearray, at: int) -> tuple[int, int, int]:
+    """Return the value of the run at an offset, the number of its registers, and where it ends."""
+    if at >= len(runs):
+        raise CorruptError
+    byte = runs[at]
+    if byte >= _VALUE:
+        return (byte >> 2 & 31) + 1, (byte & 3) + 1, at + 1
+    if byte < _LONG:
+        return 0, byte + 1, at + 1
+    low = runs[at + 1] if at + 1 < len(runs) else _CUT_OFF
+    return 0, ((byte & 0x3F) << 8 | low) + 1, at + 2
 
 
 def _encode_run(value: int, span: int) -> bytes:
@@ -275,31 +189,32 @@ def _encode_run(value: int, span: int) -> bytes:
     return bytes((span - 1,)) if span <= _ZEROS_MAX else (_LONG << 8 | span - 1).to_bytes(2, "big")
 
 
-def raise_register(
-    runs: bytearray, index: int, value: int, room: int, start: RunPosition = START
-) -> tuple[bool, RunPosition] | None:
-    """Raise a register to at least `value`.
+def raise_register(runs: bytearray, index: int, value: int, room: int) -> bool | None:
+    """Raise a register to at least `value`, and return whether it changed.
 
-    Returns whether it changed, and where the search for a later register may start.  Returns None, without
-    any change, if the result does not fit into `room` bytes or the value into this encoding.
+    Returns None, without any change, if the result does not fit into `room` bytes or the value into this
+    encoding.
     """
     if value > VALUE_MAX:
         return None
-    run = _find(runs, index, start)
-    if run.previous is None and start is not START:  # the run before it is needed
-        run = _find(runs, index, START)
-    restart = run.previous or START
-    old = _VALUES[runs[run.at]]
+    previous = at = first = 0
+    old, span, end = _read_run(runs, at)
+    while first + span <= index:
+        previous, at = at, end
+        first += span
+        old, span, end = _read_run(runs, at)
+    if first + span > REGISTERS:
+        raise CorruptError
     if old >= value:
-        return False, restart
-    left, right = index - run.first, run.first + run.span - 1 - index
+        return False
+    left, right = index - first, first + span - 1 - index
     pieces = _encode_run(old, left) + _encode_run(value, 1) + _encode_run(old, right)
-    size = 1 if _SPANS[runs[run.at]] else 2
-    if len(pieces) > size and len(runs) + len(pieces) - size > room:
+    growth = len(pieces) - (end - at)
+    if growth > 0 and len(runs) + growth > room:
         return None
-    runs[run.at : run.at + size] = pieces
-    _merge(runs, restart.at)
-    return True, restart
+    runs[at:end] = pieces
+    _merge(runs, previous)
+    return True
 
 
 def _merge(runs: bytearray, at: int) -> None:
@@ -307,10 +222,9 @@ def _merge(runs: bytearray, at: int) -> None:
     for _ in range(_MERGE_STEPS):
         if at + 1 >= len(runs):
             break
-        here, there = runs[at], runs[at + 1]
-        if here < _VALUE:
-            at += 1 if _SPANS[here] else 2
-        elif here >> 2 == there >> 2 and _SPANS[here] + _SPANS[there] <= _VALUES_MAX:
-            runs[at : at + 2] = _encode_run(_VALUES[here], _SPANS[here] + _SPANS[there])
+        value, span, end = _read_run(runs, at)
+        next_value, next_span, _ = _read_run(runs, at + 1)
+        if value and value == next_value and span + next_span <= _VALUES_MAX:
+            runs[at : at + 2] = _encode_run(value, span + next_span)
         else:
-            at += 1
+            at = end

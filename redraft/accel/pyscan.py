@@ -192,7 +192,6 @@ class Scanner:
         - `group`: the group of all commands; 0 if they belong to several groups; -1 if one has to take the
           slow path (it is slow, unknown, has the wrong arity, no key, a reserved one, or several groups).
         """
-        groups = self.groups
         found: list[int] = []
         kinds: list[int] = []
         all_group, last_id, at = 0, -1, start
@@ -213,8 +212,8 @@ class Scanner:
                 break
             if argc <= 0:
                 continue
-            slots: list[int] = []
-            command, kind, keys, is_reserved = -1, KIND_SLOW, range(0), False
+            names: list[bytes] = []
+            command, kind, keys = -1, KIND_SLOW, range(0)
             try:
                 for position in range(argc):
                     cursor, left = at, argc - position
@@ -222,21 +221,18 @@ class Scanner:
                     if position == 0:
                         command, kind, keys = _keys(data[body:end], argc)
                     elif position in keys:
-                        slots.append(key_slot(data[body:end]))
-                        is_reserved |= has_prefix(data[body:end])
+                        names.append(data[body:end])
             except _StoppedError as stopped:
                 status, needed = stopped.status, stopped.needed
                 break
-            group = _common([groups[slot] for slot in slots])
-            if self.one_slot and _common(slots) == SEVERAL:
-                group = SEVERAL
-            if kind == KIND_SLOW or group <= 0 or is_reserved:
+            slot, group = self.locate(names)
+            if kind == KIND_SLOW or group <= 0 or any(map(has_prefix, names)):
                 all_group = -1
             elif all_group >= 0:
                 all_group = group if not kinds or all_group == group else 0
             last_id = command
             kinds.append(kind)
-            found += (at, command, kind, _common(slots), argc, group)
+            found += (at, command, kind, slot, argc, group)
             consumed, needed, cursor, left = at, len(data) + 1, at, -1
         self._found = found
         writes = int(KIND_WRITE in kinds)

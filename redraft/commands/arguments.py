@@ -6,17 +6,20 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from redraft.base.resp import CommandError
 from redraft.commands import long_double, semantics
 from redraft.commands.errors import (
+    COUNT_NOT_POSITIVE,
     INTERNAL_ERROR,
     INVALID_CURSOR,
     NOT_BETWEEN,
     NOT_INTEGER,
     NOT_POSITIVE,
     NUMKEYS_NOT_POSITIVE,
+    SYNTAX,
 )
 
 INT64_MAX: Final = 2**63 - 1
@@ -38,10 +41,7 @@ def parse_integer(text: bytes) -> int | None:
 
 def integer(text: bytes) -> int:
     """Return a 64-bit integer."""
-    number = parse_integer(text)
-    if number is None:
-        raise CommandError(NOT_INTEGER)
-    return number
+    return in_range(text, NOT_INTEGER)
 
 
 def int32(text: bytes) -> int:
@@ -52,19 +52,76 @@ def int32(text: bytes) -> int:
     return number
 
 
-def non_negative(text: bytes, complaint: bytes = NOT_POSITIVE) -> int:
-    """Return a 64-bit integer that is not negative; `complaint` is the command's own error text."""
+def in_range(text: bytes, complaint: bytes, low: int = INT64_MIN, high: int = INT64_MAX) -> int:
+    """Return an integer from `low` to `high`; `complaint` is the command's error for any other text."""
     number = parse_integer(text)
-    if number is None or number < 0:
+    if number is None or not low <= number <= high:
         raise CommandError(complaint)
     return number
 
 
+def non_negative(text: bytes, complaint: bytes = NOT_POSITIVE) -> int:
+    """Return a 64-bit integer that is not negative."""
+    return in_range(text, complaint, 0)
+
+
+def negatable(text: bytes) -> int:
+    """Return a 64-bit integer whose sign may be inverted."""
+    number = integer(text)
+    if number == INT64_MIN:
+        raise CommandError(NOT_BETWEEN % (-INT64_MAX, INT64_MAX))
+    return number
+
+
+def choice(word: bytes, *allowed: bytes) -> bytes:
+    """Return a word in lower case, if it is one of the allowed ones."""
+    if word.lower() not in allowed:
+        raise CommandError(SYNTAX)
+    return word.lower()
+
+
+def options(
+    words: Iterable[bytes], with_argument: bytes, flags: bytes = b"", complaint: bytes = SYNTAX
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield each option in lower case with its argument, which is empty for a flag.
+
+    The known names are separated by spaces.  A wrong word raises only when it is reached, so that the
+    caller's errors for earlier options come first, as in Redis.
+    """
+    rest = iter(words)
+    for word in rest:
+        option = word.lower()
+        if option in flags.split():
+            yield option, b""
+        elif option in with_argument.split() and (argument := next(rest, None)) is not None:
+            yield option, argument
+        else:
+            raise CommandError(complaint)
+
+
+def index_range(first: int, last: int, size: int) -> tuple[int, int]:
+    """Return (start, stop) for two inclusive indexes that may count from the end; (0, 0) if it is empty."""
+    start = max(first if first >= 0 else size + first, 0)
+    stop = min(last if last >= 0 else size + last, size - 1) + 1
+    return (start, stop) if start < stop else (0, 0)
+
+
+def multi_pop(words: list[bytes], *ends: bytes) -> tuple[list[bytes], bytes, int]:
+    """Parse numkeys key [key ...] end [COUNT count] of LMPOP and ZMPOP; return the keys, end and count."""
+    end_at = 1 + in_range(words[0], NUMKEYS_NOT_POSITIVE, 1)
+    if end_at >= len(words):
+        raise CommandError(SYNTAX)
+    end, count = choice(words[end_at], *ends), 0
+    for _, argument in options(words[end_at + 1 :], b"count"):
+        if count:
+            raise CommandError(SYNTAX)
+        count = in_range(argument, COUNT_NOT_POSITIVE, 1)
+    return words[1:end_at], end, count or 1
+
+
 def key_count(words: list[bytes], at: int) -> int:
     """Return the number of keys given at a position; as many arguments must follow."""
-    number = parse_integer(words[at])
-    if number is None or number <= 0:
-        raise CommandError(NUMKEYS_NOT_POSITIVE)
+    number = in_range(words[at], NUMKEYS_NOT_POSITIVE, 1)
     if number > len(words) - at - 1:
         raise CommandError(b"ERR Number of keys can't be greater than number of args")
     return number
@@ -108,9 +165,7 @@ def timeout_in_seconds(text: bytes, now_ms: int) -> int:
 
 def timeout_in_milliseconds(text: bytes, now_ms: int) -> int:
     """Return a timeout that is given in milliseconds."""
-    timeout_ms = parse_integer(text)
-    if timeout_ms is None:
-        raise CommandError(b"ERR timeout is not an integer or out of range")
+    timeout_ms = in_range(text, b"ERR timeout is not an integer or out of range")
     return _checked_timeout(timeout_ms, now_ms)
 
 

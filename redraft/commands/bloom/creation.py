@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from redraft.base.resp import CommandError
-from redraft.commands.arguments import parse_integer
+from redraft.commands import arguments
 from redraft.commands.bloom.layout import Layout
 from redraft.commands.command import Executed, Words
 from redraft.commands.errors import SYNTAX, wrong_arity
@@ -136,9 +136,7 @@ def _error_rate(text: bytes, if_invalid: bytes, if_outside: bytes) -> float:
 
 
 def _ranged(text: bytes, name: bytes, least: int, most: int, complaint: bytes = b"") -> int:
-    number = parse_integer(text)
-    if number is None:
-        raise CommandError(complaint or b"ERR bad " + name)
+    number = arguments.in_range(text, complaint or b"ERR bad " + name)
     if not least <= number <= most:
         raise CommandError(complaint or b"ERR %b must be in the range [%d, %d]" % (name, least, most))
     return number

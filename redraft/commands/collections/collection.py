@@ -1,8 +1,7 @@
 """A key's collection: its members by name, and the record that counts them.
 
 A command opens a collection, reads and writes members, and saves it once.  A collection without members is
-deleted with its key.  After a change the command must save the collection or fail: the object is cached and
-used by the next command on the key, as long as the key's record is the one that it saved.  All writes are
+deleted with its key.  After a change the command must save the collection or fail.  All writes are
 in the keyspace's journal, so they can be undone.
 
 A small hash, list, set or sorted set is packed: `packed` is the body of its record, which has all members,
@@ -20,7 +19,7 @@ from binascii import crc32
 from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import compress
-from operator import is_, is_not, not_
+from operator import is_not
 from typing import ClassVar, Final, Self, cast
 
 from redraft.accel.packed_search import ENTRIES_AT, find_entry
@@ -34,12 +33,12 @@ from redraft.commands.errors import WRONG_TYPE
 from redraft.storage.engine.interface import MemberMap
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
-    EXPIRING,
     HEADER_BYTES,
     MEMBER_BYTES,
     PACKED_TYPES,
     body_of,
     collection_size,
+    memory_bytes,
     pack_header,
     packed_header,
     unpack_header,
@@ -51,14 +50,12 @@ from redraft.storage.keyspace.keyspace import Keyspace
 NAME_HASH_BYTES: Final = 4
 """Length of the hash with which a hashed name begins."""
 
-OPEN_COLLECTIONS_MAX: Final = 4096
-"""Size of the cache of opened collections."""
 
 TOGETHER_MIN: Final = 32
-"""So many members in one command are written together, which is faster for them."""
+"""A command with at least this many members handles them together, which is faster."""
 
 DECODED_PER_SEARCH: Final = 4
-"""A search in a packed body costs about as much as decoding so many members."""
+"""A search in a packed body costs about as much as decoding this many members."""
 
 _pack_hash: Final = struct.Struct(">I").pack
 
@@ -85,7 +82,6 @@ class Collection:
         "_letter",
         "_record",
         "_slot",
-        "_weight",
         "extra",
         "flags",
         "members",
@@ -136,7 +132,6 @@ class Collection:
             body = body_of(record)
             _, self.flags, self._id, self.size, self._bytes = unpack_header(body)
             self.extra = body[HEADER_BYTES:]
-        self._weight = self._bytes + self.size * MEMBER_BYTES
         self.members = keyspace.engine.members(slot, self._id)
 
     @property
@@ -152,21 +147,14 @@ class Collection:
         record = keyspace.find(slot, key)
         if record is None:
             return None
-        body = body_of(record) if record[0] == EXPIRING else record
-        if body[0] != value_type:
-            if PACKED_TYPES.get(body[0]) == value_type:
-                return cls(keyspace, slot, key, value_type, record, body)
-            if body[0] not in cls.variants:
-                raise CommandError(WRONG_TYPE)
-            return cast("Self", cls.variants[body[0]](keyspace, slot, key, value_type, record))
-        opened = keyspace.open_collections
-        found: Self | None = opened.get(key)
-        if found is not None and found._record == record and type(found) is cls:
-            return found
-        if len(opened) >= OPEN_COLLECTIONS_MAX:
-            opened.clear()
-        found = opened[key] = cls(keyspace, slot, key, value_type, record)
-        return found
+        body = body_of(record)
+        if body[0] == value_type:
+            return cls(keyspace, slot, key, value_type, record)
+        if PACKED_TYPES.get(body[0]) == value_type:
+            return cls(keyspace, slot, key, value_type, record, body)
+        if body[0] not in cls.variants:
+            raise CommandError(WRONG_TYPE)
+        return cast("Self", cls.variants[body[0]](keyspace, slot, key, value_type, record))
 
     @classmethod
     def open_(cls, ctx: Context, key: bytes, value_type: int) -> Self:
@@ -215,7 +203,7 @@ class Collection:
         return size // (count or 1)
 
     def is_long(self, count: int | None = None) -> bool:
-        """Whether so many members, by default all, would take long to read: by number, or by average size."""
+        """Whether `count` members, by default all, would take long to read: by number, or by average size."""
         if self.packed:
             return False
         size = self.size
@@ -240,7 +228,7 @@ class Collection:
         return list(map(frozenset(self.packed_columns(0, self.size)[0]).__contains__, members))
 
     def decodes_for(self, searches: int) -> bool:
-        """Whether to decode the whole packed body is cheaper than so many searches."""
+        """Whether to decode the whole packed body is cheaper than this number of searches."""
         return searches >= TOGETHER_MIN and searches * DECODED_PER_SEARCH > self.size
 
     def candidates(self, members: list[bytes]) -> list[bytes]:
@@ -266,7 +254,7 @@ class Collection:
         """Move the members out of the record, given the names and values that the engine is to store."""
         keyspace, record = self._keyspace, self._record
         self.packed = b""
-        self.size = self._bytes = self._weight = 0
+        self.size = self._bytes = 0
         self._id = keyspace.new_collection()
         self.members = keyspace.engine.members(self._slot, self._id)
         if record is None and not names:
@@ -365,24 +353,14 @@ class Collection:
         self.size -= len(names)
         self._bytes -= sum(map(len, names)) + sum(map(len, values))
 
-    def put_many(self, values: dict[bytes, bytes]) -> int:
-        """Store members, given by name; return how many are new."""
-        names, new_values = list(values), list(values.values())
-        old = self.members.get_many(names)
-        if None not in old:
-            self.put_known_many(names, new_values, cast("list[bytes]", old))
-            return 0
-        new = list(map(partial(is_, None), old))
-        self.put_new_many(list(compress(names, new)), list(compress(new_values, new)))
-        known = list(map(not_, new))
-        before = cast("list[bytes]", list(compress(old, known)))
-        self.put_known_many(list(compress(names, known)), list(compress(new_values, known)), before)
-        return len(names) - len(before)
+    def put_many(self, values: dict[bytes, bytes]) -> None:
+        """Store members, given by name, and take the existing ones out of `values`."""
+        known, old = self.find_many(list(values))
+        self.put_known_many(known, list(map(values.pop, known)), old)
+        self.put_new_many(list(values), list(values.values()))
 
     def discard_many(self, names: list[bytes]) -> int:
         """Delete members, which may be missing or repeated; return how many existed."""
-        if len(names) < TOGETHER_MIN:
-            return sum([self.delete(name) is not None for name in names])
         found, values = self.find_many(names)
         self.delete_many(found, values)
         return len(found)
@@ -397,7 +375,7 @@ class Collection:
     # ---- the key ----
 
     def notify(self, event: bytes) -> None:
-        """See `Keyspace.notify`."""
+        """Add an event for the key."""
         self._keyspace.notify(event, self._key)
 
     def delete_key(self) -> None:
@@ -406,34 +384,19 @@ class Collection:
 
     def save(self, *, even_if_empty: bool = False) -> None:
         """Write the record and keep the key's deadline; delete the key if there are no members."""
-        record = self._record
         if not self.size and not even_if_empty:
-            self._keyspace.remove(self._slot, self._key)
+            self.delete_key()
             return
-        if self.packed:
-            self._save_packed()
-            return
-        body = pack_header(self._letter, self.flags, self._id, self.size, self._bytes) + self.extra
-        weight = self._bytes + self.size * MEMBER_BYTES
-        if record is None:
-            self._record = body
-            self._keyspace.put(self._slot, self._key, body)
-        else:
-            changed = with_body_of(record, body) if record[0] == EXPIRING else body
-            if changed != record:
-                grown = weight - self._weight + len(changed) - len(record)
-                self._record = changed
-                self._keyspace.put_collection(self._slot, self._key, changed, record, grown)
-            elif self._journal and self._journal[-1][0] is self.members:
-                self._keyspace.note_members(self._slot, self._key, record)
-        self._weight = weight
-
-    def _save_packed(self) -> None:
-        old, record = self._record, self.packed
+        old = self._record
+        body = (
+            self.packed
+            or pack_header(self._letter, self.flags, self._id, self.size, self._bytes) + self.extra
+        )
+        self._record = record = body if old is None else with_body_of(old, body)
         if old is None:
             self._keyspace.put(self._slot, self._key, record)
-        else:
-            if old[0] == EXPIRING:
-                record = with_body_of(old, record)
-            self._keyspace.put_collection(self._slot, self._key, record, old, len(record) - len(old))
-        self._record = record
+        elif self.packed or record != old:
+            grown = memory_bytes(record) - memory_bytes(old)
+            self._keyspace.put_collection(self._slot, self._key, record, old, grown)
+        elif self._journal and self._journal[-1][0] is self.members:
+            self._keyspace.note_members(self._slot, self._key, old)

@@ -8,13 +8,11 @@ it has to start again (`MembersGoneError`).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from types import TracebackType
-from typing import Self
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import LONG_READ_KEYS, SLICE_BYTES, SLICE_KEYS
 from redraft.commands.collections.long_read import LongRead, Slices, long_read
-from redraft.commands.collections.member_reader import MembersGoneError
+from redraft.commands.collections.member_reader import MembersGoneError, SlicedReader
 from redraft.commands.context import Context
 from redraft.storage.engine.interface import is_durable
 from redraft.storage.engine.store_reader import NotCachedError
@@ -51,19 +49,14 @@ def read_many_keys(
     return read
 
 
-class KeyReader:
-    """A context manager, which sees the writes.  Implements `storage.keyspace.observers.MemberObserver`."""
-
-    __slots__ = (
-        "_at", "_emptied", "_expired", "_keyspace", "_missing", "_now_ms", "_old", "_owned", "_slots",
-        "_wanted", "keys", "slots",
-    )  # fmt: skip
+class KeyReader(SlicedReader):
+    """Reads the records of a command's keys."""
 
     def __init__(self, keyspace: Keyspace, keys: list[bytes]) -> None:
-        self._keyspace = keyspace
-        self._owned, self._emptied, self._now_ms = keyspace.slots, keyspace.emptied, keyspace.now_ms
         self.keys, self._slots = keys, slots_of_keys(keys)
-        self._wanted, self.slots = set(keys), set(self._slots)
+        super().__init__(keyspace, set(self._slots))
+        self._now_ms = keyspace.now_ms
+        self._wanted = set(keys)
         self._at = 0
         self._old: dict[bytes, bytes | None] = {}
         """The first records of the keys that were written since the start, read or not."""
@@ -71,17 +64,8 @@ class KeyReader:
         self._expired: dict[bytes, int] = {}
         """The deadlines that had passed at the start."""
 
-    def __enter__(self) -> Self:
-        self._keyspace.readers.append(self)
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._keyspace.readers.remove(self)
-
     def on_write(self, journal: Journal) -> None:
-        """See `MemberObserver.on_write`."""
+        """Keep the old records of the keys."""
         for slot, key, old in journal:
             if type(slot) is int and key in self._wanted:
                 self._old.setdefault(key, old)
@@ -94,11 +78,7 @@ class KeyReader:
     def read(self) -> list[Row]:
         """Return the next keys; perhaps none although there are more.  Raises MembersGoneError."""
         keyspace = self._keyspace
-        if keyspace.emptied != self._emptied or (
-            keyspace.slots is not self._owned and keyspace.slots != self._owned
-        ):
-            raise MembersGoneError
-        self._owned = keyspace.slots
+        self._check_slots()
         rows = keyspace.read_slice(self._load) or []
         self._at += len(rows)
         for _slot, key, record in rows:

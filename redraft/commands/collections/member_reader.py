@@ -7,6 +7,7 @@ replaced its members are gone (`MembersGoneError`).
 
 from __future__ import annotations
 
+from collections import abc
 from functools import partial
 from itertools import repeat
 from types import TracebackType
@@ -20,6 +21,7 @@ from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.value_record import collection_id
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 
 Rows = tuple[list[bytes], list[bytes]]
@@ -30,30 +32,15 @@ class MembersGoneError(Exception):
     """The collection was deleted while it was read: the command has to start again."""
 
 
-class MemberReader:
-    """Reads the members between two names; a context manager, which sees the writes."""
+class SlicedReader:
+    """The base of readers that see the writes to `slots` while they are entered as a context manager."""
 
-    __slots__ = ("_key", "_keyspace", "_members", "_old", "_rest", "_reverse", "_with_values", "slot")
+    __slots__ = ("_emptied", "_keyspace", "_owned", "slots")
 
-    def __init__(
-        self,
-        ctx: Context,
-        key: bytes,
-        collection: Collection,
-        bounds: Bounds = (b"", None),
-        *,
-        reverse: bool = False,
-        with_values: bool = True,
-    ) -> None:
-        self._keyspace = ctx.keyspace
-        self.slot = key_slot(key)  # in a later slice, `ctx.slot` is that of another command
-        self._key = key
-        self._members = collection.members
-        self._rest: Bounds | None = bounds
-        self._reverse = reverse
-        self._with_values = with_values
-        self._old: SortedDict[bytes, bytes | None] | None = None
-        """The first values, by name, of what was written since the start; None: there was none."""
+    def __init__(self, keyspace: Keyspace, slots: abc.Collection[int]) -> None:
+        self._keyspace = keyspace
+        self._owned, self._emptied = keyspace.slots, keyspace.emptied
+        self.slots = slots
 
     def __enter__(self) -> Self:
         self._keyspace.readers.append(self)
@@ -65,7 +52,46 @@ class MemberReader:
         self._keyspace.readers.remove(self)
 
     def on_write(self, journal: Journal) -> None:
-        """See `redraft.storage.keyspace.observers.MemberObserver`."""
+        """Keep what a command has overwritten."""
+        raise NotImplementedError
+
+    def _check_slots(self) -> None:
+        """Raise MembersGoneError if slots were emptied or have changed their owner since the start."""
+        keyspace = self._keyspace
+        if keyspace.emptied != self._emptied or (
+            keyspace.slots is not self._owned and keyspace.slots != self._owned
+        ):
+            raise MembersGoneError
+        self._owned = keyspace.slots
+
+
+class MemberReader(SlicedReader):
+    """Reads the members between two names."""
+
+    __slots__ = ("_key", "_members", "_old", "_rest", "_reverse", "_with_values", "slot")
+
+    def __init__(
+        self,
+        ctx: Context,
+        key: bytes,
+        collection: Collection,
+        bounds: Bounds = (b"", None),
+        *,
+        reverse: bool = False,
+        with_values: bool = True,
+    ) -> None:
+        self.slot = key_slot(key)  # in a later slice, `ctx.slot` is that of another command
+        super().__init__(ctx.keyspace, (self.slot,))
+        self._key = key
+        self._members = collection.members
+        self._rest: Bounds | None = bounds
+        self._reverse = reverse
+        self._with_values = with_values
+        self._old: SortedDict[bytes, bytes | None] | None = None
+        """The first values, by name, of what was written since the start; None: there was none."""
+
+    def on_write(self, journal: Journal) -> None:
+        """Keep the old values of the collection's members."""
         for target, name, old in journal:
             if type(target) is int or target.id != self._members.id or target.slot != self.slot:
                 continue
@@ -77,11 +103,6 @@ class MemberReader:
                     keep(each, value)
             else:
                 keep(name, old)
-
-    @property
-    def slots(self) -> tuple[int]:
-        """See `redraft.storage.keyspace.observers.MemberObserver`."""
-        return (self.slot,)
 
     @property
     def finished(self) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from redraft.accel.packed_search import ENTRIES_AT, entry_offset
+from redraft.accel.packed_search import entry_offset
 from redraft.storage.engine.value_record import (
     HASH,
     LIST,
@@ -55,7 +55,7 @@ def string_at(body: bytes, at: int) -> bytes:
 
 def unpack_strings(body: bytes, index: int, count: int) -> list[bytes]:
     """Return `count` strings, from the entry with an index on."""
-    at = entry_offset(body, index) if index else ENTRIES_AT
+    at = entry_offset(body, index)
     strings = []
     for _ in range(count):
         begin = at + 1

@@ -13,10 +13,10 @@ from typing import Final, TypeVar, cast
 
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
-from redraft.commands.arguments import INT64_MAX, INT64_MIN
+from redraft.commands.arguments import INT64_MAX
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.context import Context
-from redraft.commands.errors import NOT_BETWEEN, OUT_OF_RANGE
+from redraft.commands.errors import OUT_OF_RANGE, SYNTAX
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 DRAW_STEPS: Final = 64
@@ -57,12 +57,15 @@ def pick(ctx: Context, collection: Collection) -> Member:
     return name[collection.name_at :], value
 
 
-def random_count(text: bytes) -> int:
-    """Return the count argument of a request for random members; raises CommandError."""
-    count = arguments.integer(text)
-    if count == INT64_MIN:
-        raise CommandError(NOT_BETWEEN % (-INT64_MAX, INT64_MAX))
-    return count
+def count_and_option(words: list[bytes], option: bytes) -> tuple[int, bool]:
+    """Parse count [WITHVALUES] or count [WITHSCORES]; raises CommandError."""
+    count = arguments.negatable(words[0])
+    has_option = len(words) > 1
+    if has_option and (len(words) > 2 or words[1].lower() != option):
+        raise CommandError(SYNTAX)
+    if has_option and abs(count) > INT64_MAX // 2:
+        raise CommandError(OUT_OF_RANGE)
+    return count, has_option
 
 
 def pick_many(ctx: Context, collection: Collection, count: int) -> list[Member]:

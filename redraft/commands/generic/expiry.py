@@ -32,13 +32,14 @@ def _conditions(words: list[bytes]) -> set[bytes]:
     return seen
 
 
-def _expire(ctx: Context, args: list[bytes], name: bytes, unit_ms: int, base_ms: int | None = None) -> bytes:
-    """Set a deadline relative to `base_ms`, or at a Unix time."""
+def expire(ctx: Context, args: list[bytes], unit_ms: int, *, is_relative: bool) -> bytes:
+    """EXPIRE|PEXPIRE|EXPIREAT|PEXPIREAT key time [NX|XX|GT|LT]."""
+    base_ms = ctx.now_ms if is_relative else 0
     conditions = _conditions(args[3:])
     deadline_ms = arguments.integer(args[2]) * unit_ms
-    if not INT64_MIN <= deadline_ms <= INT64_MAX - (base_ms or 0):
-        raise CommandError(invalid_expire_time(name))
-    deadline_ms = ctx.from_unix(deadline_ms) if base_ms is None else deadline_ms + base_ms
+    if not INT64_MIN <= deadline_ms <= INT64_MAX - base_ms:
+        raise CommandError(invalid_expire_time(args[0].lower()))
+    deadline_ms = deadline_ms + base_ms if is_relative else ctx.from_unix(deadline_ms)
     key, slot = args[1], ctx.slot_of(args[1])
     record = ctx.keyspace.find(slot, key)
     if record is None or not arguments.allows_deadline(conditions, deadline_of(record), deadline_ms):
@@ -50,55 +51,16 @@ def _expire(ctx: Context, args: list[bytes], name: bytes, unit_ms: int, base_ms:
     return ONE
 
 
-def expire(ctx: Context, args: list[bytes]) -> bytes:
-    """EXPIRE key seconds [NX|XX|GT|LT]."""
-    return _expire(ctx, args, b"expire", 1000, ctx.now_ms)
-
-
-def pexpire(ctx: Context, args: list[bytes]) -> bytes:
-    """PEXPIRE key milliseconds [NX|XX|GT|LT]."""
-    return _expire(ctx, args, b"pexpire", 1, ctx.now_ms)
-
-
-def expireat(ctx: Context, args: list[bytes]) -> bytes:
-    """EXPIREAT key unix-time-seconds [NX|XX|GT|LT]."""
-    return _expire(ctx, args, b"expireat", 1000)
-
-
-def pexpireat(ctx: Context, args: list[bytes]) -> bytes:
-    """PEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT]."""
-    return _expire(ctx, args, b"pexpireat", 1)
-
-
-def _remaining(ctx: Context, key: bytes, unit_ms: int, base_ms: int) -> bytes:
-    """Return the reply for a key's deadline relative to `base_ms`, rounded to the unit as in Redis."""
-    record = ctx.keyspace.find(ctx.slot_of(key), key)
+def ttl(ctx: Context, args: list[bytes], unit_ms: int, *, is_relative: bool) -> bytes:
+    """TTL|PTTL|EXPIRETIME|PEXPIRETIME key: the time is rounded to the unit, as in Redis."""
+    record = ctx.keyspace.find(ctx.slot_of(args[1]), args[1])
     if record is None:
         return _MISSING
     deadline_ms = deadline_of(record)
     if deadline_ms is None:
         return _FOREVER
+    base_ms = ctx.now_ms if is_relative else ctx.clock_offset_ms
     return integer((deadline_ms - base_ms + unit_ms // 2) // unit_ms)
-
-
-def ttl(ctx: Context, args: list[bytes]) -> bytes:
-    """TTL key."""
-    return _remaining(ctx, args[1], 1000, ctx.now_ms)
-
-
-def pttl(ctx: Context, args: list[bytes]) -> bytes:
-    """PTTL key."""
-    return _remaining(ctx, args[1], 1, ctx.now_ms)
-
-
-def expiretime(ctx: Context, args: list[bytes]) -> bytes:
-    """EXPIRETIME key."""
-    return _remaining(ctx, args[1], 1000, ctx.clock_offset_ms)
-
-
-def pexpiretime(ctx: Context, args: list[bytes]) -> bytes:
-    """PEXPIRETIME key."""
-    return _remaining(ctx, args[1], 1, ctx.clock_offset_ms)
 
 
 def persist(ctx: Context, args: list[bytes]) -> bytes:

@@ -8,7 +8,7 @@ from redraft.commands import arguments
 from redraft.commands.collections.key_reader import KeyReader, has_many_keys, read_many_keys
 from redraft.commands.collections.long_read import Slices
 from redraft.commands.context import Context
-from redraft.commands.errors import DB_OUT_OF_RANGE, NO_SUCH_KEY, SAME_OBJECTS, SYNTAX
+from redraft.commands.errors import DB_OUT_OF_RANGE, NO_SUCH_KEY, SAME_OBJECTS
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.reply import OK, ONE, ZERO, integer, simple
 
@@ -83,16 +83,11 @@ def move(_ctx: Context, args: list[bytes]) -> bytes:
 def copy(ctx: Context, args: list[bytes]) -> bytes:
     """COPY source destination [DB destination-db] [REPLACE]: the node has replaced a valid DB by a prefix."""
     replace = False
-    rest = iter(args[3:])
-    for word in rest:
-        option = word.lower()
+    for option, argument in arguments.options(args[3:], b"db", b"replace"):
         if option == b"replace":
             replace = True
-        elif option == b"db" and (argument := next(rest, None)) is not None:
-            if arguments.int32(argument) != 0:
-                raise CommandError(DB_OUT_OF_RANGE)
-        else:
-            raise CommandError(SYNTAX)
+        elif arguments.int32(argument) != 0:
+            raise CommandError(DB_OUT_OF_RANGE)
     if args[1] == args[2]:
         raise CommandError(SAME_OBJECTS)
     slot, destination_slot = ctx.slot_of(args[1]), ctx.slot_of(args[2])

@@ -14,7 +14,7 @@ from redraft.accel.glob import matching_texts
 from redraft.base.databases import PREFIX_BYTES
 from redraft.base.limits import SLICE_BYTES, SLICE_MEMBERS
 from redraft.commands.collections.long_read import Slices, reply_of
-from redraft.commands.collections.member_reader import MembersGoneError
+from redraft.commands.collections.member_reader import SlicedReader
 from redraft.commands.generic.database_commands import keys_in
 from redraft.commands.reply import array_head, encode_pieces
 from redraft.storage.engine.interface import POSITION_END, is_durable
@@ -28,11 +28,9 @@ KEYS_PER_SLOT: Final = 16
 
 def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: bytes) -> Slices:
     """Make the reply with the matching keys that a database has now in some slots, which are ascending."""
-    listing = _Listing(keyspace, slots)
     pieces: list[bytes] = []
     count = 0
-    keyspace.readers.append(listing)
-    try:
+    with _Listing(keyspace, slots) as listing:
         while True:
             names = list(keys_in(database, listing.read()))
             if database:
@@ -44,23 +42,19 @@ def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: byte
             if not listing.slots:
                 return reply_of(array_head(count), pieces)
             yield
-    finally:
-        keyspace.readers.remove(listing)
 
 
-class _Listing:
-    """Implements `redraft.storage.keyspace.observers.MemberObserver`."""
+class _Listing(SlicedReader):
+    """Lists the keys of some slots."""
 
-    __slots__ = ("_at", "_emptied", "_existed", "_keyspace", "_listed", "_owned", "_position", "slots")
+    slots: range
+    """The slots that the listing has not passed."""
 
     def __init__(self, keyspace: Keyspace, slots: list[int]) -> None:
-        self._keyspace = keyspace
-        self._owned, self._emptied = keyspace.slots, keyspace.emptied
+        super().__init__(keyspace, range(slots[0] if slots else SLOTS, SLOTS))
         self._listed = slots
         self._at = self._position = 0
         """The index of the slot, and the scan position, from which it goes on."""
-        self.slots = range(slots[0] if slots else SLOTS, SLOTS)
-        """Those that it has not passed."""
         self._existed: dict[int, dict[bytes, bool]] = {}
         """By slot: whether the keys existed at the start that were written before it has passed them."""
 
@@ -74,11 +68,7 @@ class _Listing:
     def read(self) -> list[bytes]:
         """Return the next keys; perhaps none although there are more."""
         keyspace = self._keyspace
-        if keyspace.emptied != self._emptied or (
-            keyspace.slots is not self._owned and keyspace.slots != self._owned
-        ):
-            raise MembersGoneError
-        self._owned = keyspace.slots
+        self._check_slots()
         found: list[bytes] = []
         for slot, keys, position in keyspace.read_slice(self._scan) or ():
             existed = self._existed.get(slot, {})

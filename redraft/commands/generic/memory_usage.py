@@ -44,10 +44,8 @@ def memory(ctx: Context, args: list[bytes]) -> bytes:
 
 
 def _usage(ctx: Context, args: list[bytes]) -> bytes:
-    rest = iter(args[3:])
-    for word in rest:
-        count = next(rest, None)
-        if word.lower() != b"samples" or count is None or arguments.integer(count) < 0:
+    for _, count in arguments.options(args[3:], b"samples"):
+        if arguments.integer(count) < 0:
             raise CommandError(SYNTAX)
     record = ctx.keyspace.find(ctx.slot_of(args[2]), args[2])
     if record is None:

@@ -9,7 +9,7 @@ executed on a workspace then (`redraft.transactions.optimistic`).
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Final, cast
 
@@ -22,9 +22,9 @@ from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import SLOT_LOCKED, SYNTAX, WRONG_TYPE
 from redraft.commands.hashes.fields import field_of
-from redraft.commands.lists.elements import Elements, find_list
+from redraft.commands.lists.elements import Elements, open_list
 from redraft.commands.reply import NIL, array, bulk, bulk_array, integer
-from redraft.commands.sets.members import find_set
+from redraft.commands.sets.members import open_set
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import parse_score
 from redraft.commands.strings.string_value import string_of
@@ -146,38 +146,23 @@ def _parse(words: list[bytes], *, may_store: bool) -> _Options:
 # ---- elements ----
 
 
-def _list_elements(ctx: Context, key: bytes) -> list[bytes]:
-    found = find_list(ctx, key)
-    assert found is not None
-    return found.values(0, found.size)
-
-
-def _set_elements(ctx: Context, key: bytes) -> list[bytes]:
-    found = find_set(ctx, key)
-    assert found is not None
-    names, member_at = found.names()
-    return [name[member_at:] for name in names]
-
-
-def _sorted_set_elements(ctx: Context, key: bytes) -> list[bytes]:
-    found = sorted_set.find(ctx, key)
-    assert found is not None
-    return sorted_set.members_of(found.rows(0, found.member_count))
-
-
-_SOURCES: Final[dict[int, Callable[[Context, bytes], list[bytes]]]] = {
-    LIST: _list_elements,
-    SET: _set_elements,
-    ZSET: _sorted_set_elements,
-}
-"""Return the elements of a collection, by its type."""
+def _elements(ctx: Context, key: bytes, value_type: int) -> list[bytes]:
+    """Return the elements of an existing list, set or sorted set."""
+    if value_type == LIST:
+        elements = open_list(ctx, key)
+        return elements.values(0, elements.size)
+    if value_type == SET:
+        names, member_at = open_set(ctx, key).names()
+        return [name[member_at:] for name in names]
+    zset = sorted_set.open_(ctx, key)
+    return sorted_set.members_of(zset.rows(0, zset.member_count))
 
 
 def _select_elements(ctx: Context, key: bytes, options: _Options) -> list[bytes]:
     """Return the requested elements in the requested order."""
     record = ctx.keyspace.find(ctx.slot_of(key), key)
     value_type = type_of(record) if record is not None else LIST
-    if value_type not in _SOURCES:
+    if value_type not in {LIST, SET, ZSET}:
         raise CommandError(WRONG_TYPE)
     if record is not None:
         patterns = (options.by is not None) + len(options.gets)
@@ -188,7 +173,7 @@ def _select_elements(ctx: Context, key: bytes, options: _Options) -> list[bytes]
         ctx.keyspace.budget.need(
             count * (LOADED_MEMBER_BYTES * (2 + patterns) + longest) + size * (2 + itself)
         )
-    elements = _SOURCES[value_type](ctx, key) if record is not None else []
+    elements = _elements(ctx, key, value_type) if record is not None else []
     if options.unsorted and value_type == SET and (options.store is not None or ctx.in_script):
         options.alpha, options.by = True, None  # such a result must not depend on the order of a set
     if not options.unsorted:

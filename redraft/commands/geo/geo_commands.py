@@ -120,10 +120,6 @@ def _unit(text: bytes) -> float:
     return unit
 
 
-def _number(text: bytes, otherwise: bytes) -> float:
-    return parsed_number(text, otherwise)
-
-
 def _position(longitude: bytes, latitude: bytes) -> tuple[float, float]:
     x, y = parsed_number(longitude), parsed_number(latitude)
     if not (abs(x) <= LONGITUDE_MAX and abs(y) <= LATITUDE_MAX):
@@ -221,8 +217,6 @@ def _find_matches(ctx: Context, found: SortedSet | None, search: GeoSearch) -> M
     is_full = search.any and count == search.count
     if search.sorts and (newer or not is_full):
         order = sorted(order, key=matches.distances.__getitem__, reverse=search.sorts < 0)
-    elif not search.count or count <= search.count:
-        return matches
     return matches.at(order[: search.count] if search.count else order)
 
 
@@ -296,14 +290,17 @@ class _Words:
 
 
 def _radius(search: GeoSearch, radius: bytes, unit: bytes) -> None:
-    search.radius = _number(radius, b"ERR need numeric radius")
+    search.radius = parsed_number(radius, b"ERR need numeric radius")
     if search.radius < 0:
         raise CommandError(b"ERR radius cannot be negative")
     search.unit = _unit(unit)
 
 
 def _box(search: GeoSearch, width: bytes, height: bytes, unit: bytes) -> None:
-    search.box = _number(width, b"ERR need numeric width"), _number(height, b"ERR need numeric height")
+    search.box = (
+        parsed_number(width, b"ERR need numeric width"),
+        parsed_number(height, b"ERR need numeric height"),
+    )
     if min(search.box) < 0:
         raise CommandError(b"ERR height or width cannot be negative")
     search.unit = _unit(unit)
@@ -312,9 +309,7 @@ def _box(search: GeoSearch, width: bytes, height: bytes, unit: bytes) -> None:
 def _polygon(words: _Words) -> Polygon:
     if len(words) < 2:
         raise CommandError(SYNTAX)
-    count = arguments.parse_integer(words.take())
-    if count is None:
-        raise CommandError(b"ERR invalid number of vertices")
+    count = arguments.in_range(words.take(), b"ERR invalid number of vertices")
     if not 3 <= count <= len(words) // 2:
         raise CommandError(b"ERR GEOSEARCH BYPOLYGON must have at least 3 vertices")
     if count > VERTICES_MAX:
@@ -429,7 +424,8 @@ def _georadius(
     return _execute_search(ctx, key, search)
 
 
-def _georadius_at(ctx: Context, args: list[bytes], *, may_store: bool) -> bytes:
+def georadius(ctx: Context, args: list[bytes], *, may_store: bool) -> bytes:
+    """GEORADIUS|GEORADIUS_RO key longitude latitude radius unit [options] [STORE key|STOREDIST key]."""
     find(ctx, args[1])
     search = GeoSearch()
     search.longitude, search.latitude = _position(args[2], args[3])
@@ -437,28 +433,9 @@ def _georadius_at(ctx: Context, args: list[bytes], *, may_store: bool) -> bytes:
     return _georadius(ctx, args[1], search, args[6:], may_store=may_store)
 
 
-def _georadius_by_member(ctx: Context, args: list[bytes], *, may_store: bool) -> bytes:
+def georadiusbymember(ctx: Context, args: list[bytes], *, may_store: bool) -> bytes:
+    """GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO key member radius unit [options] [STORE key|STOREDIST key]."""
     search = GeoSearch()
     _from_member(ctx, search, find(ctx, args[1]), args[2])
     _radius(search, args[3], args[4])
     return _georadius(ctx, args[1], search, args[5:], may_store=may_store)
-
-
-def georadius(ctx: Context, args: list[bytes]) -> bytes:
-    """GEORADIUS key longitude latitude radius unit [options] [STORE key|STOREDIST key]."""
-    return _georadius_at(ctx, args, may_store=True)
-
-
-def georadius_ro(ctx: Context, args: list[bytes]) -> bytes:
-    """GEORADIUS_RO key longitude latitude radius unit [options]."""
-    return _georadius_at(ctx, args, may_store=False)
-
-
-def georadiusbymember(ctx: Context, args: list[bytes]) -> bytes:
-    """GEORADIUSBYMEMBER key member radius unit [options] [STORE key|STOREDIST key]."""
-    return _georadius_by_member(ctx, args, may_store=True)
-
-
-def georadiusbymember_ro(ctx: Context, args: list[bytes]) -> bytes:
-    """GEORADIUSBYMEMBER_RO key member radius unit [options]."""
-    return _georadius_by_member(ctx, args, may_store=False)

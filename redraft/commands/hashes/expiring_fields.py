@@ -238,12 +238,6 @@ class ExpiringFields(Fields):
         self._prepare([field])
         return super().update(field, value)
 
-    def set(self, field: bytes, value: bytes) -> bool:
-        """See `Fields.set`."""
-        is_new = self.update(field, value)
-        self._clear_deadlines((field,))
-        return is_new
-
     def set_many(self, fields: list[bytes], values: list[bytes]) -> int:
         """See `Fields.set_many`; the fields lose their deadlines."""
         self._prepare(fields)

@@ -53,9 +53,7 @@ def _last_fields(args: list[bytes]) -> list[bytes]:
     """Parse <command> key FIELDS count field ..."""
     if args[2].lower() != b"fields":
         raise CommandError(b"ERR Mandatory argument FIELDS is missing or not at the right position")
-    count = arguments.parse_integer(args[3])
-    if count is None or count < 1:
-        raise CommandError(b"ERR Number of fields must be a positive integer")
+    count = arguments.in_range(args[3], b"ERR Number of fields must be a positive integer", 1)
     if count != len(args) - 4:
         raise CommandError(b"ERR The `numfields` parameter must match the number of arguments")
     return args[4:]
@@ -63,9 +61,7 @@ def _last_fields(args: list[bytes]) -> list[bytes]:
 
 def _counted_words(args: list[bytes], at: int, per_field: int, complaint: bytes) -> list[bytes]:
     """Return the words of the fields whose number is at a position."""
-    count = arguments.parse_integer(args[at])
-    if count is None or not 1 <= count <= INT32_MAX:
-        raise CommandError(complaint)
+    count = arguments.in_range(args[at], complaint, 1, INT32_MAX)
     if count * per_field >= len(args) - at:
         raise CommandError(b"ERR wrong number of arguments")
     return args[at + 1 : at + 1 + count * per_field]
@@ -176,7 +172,8 @@ def _save_deadline(
 # ---- setting deadlines ----
 
 
-def _expire(ctx: Context, args: list[bytes], unit_ms: int, *, is_relative: bool) -> bytes:
+def hexpire(ctx: Context, args: list[bytes], unit_ms: int, *, is_relative: bool) -> bytes:
+    """HEXPIRE|HPEXPIRE|HEXPIREAT|HPEXPIREAT key time [NX|XX|GT|LT] FIELDS count field [field ...]."""
     found = ExpiringFields.find_for(ctx, args[1], len(args))
     deadline_ms = _deadline_ms(ctx, args[0], args[2], unit_ms, is_relative=is_relative)
     fields, conditions = _fields_and_condition(args)
@@ -201,26 +198,6 @@ def _expire(ctx: Context, args: list[bytes], unit_ms: int, *, is_relative: bool)
     return array(replies)
 
 
-def hexpire(ctx: Context, args: list[bytes]) -> bytes:
-    """HEXPIRE key seconds [NX|XX|GT|LT] FIELDS count field [field ...]."""
-    return _expire(ctx, args, 1000, is_relative=True)
-
-
-def hpexpire(ctx: Context, args: list[bytes]) -> bytes:
-    """HPEXPIRE key milliseconds [NX|XX|GT|LT] FIELDS count field [field ...]."""
-    return _expire(ctx, args, 1, is_relative=True)
-
-
-def hexpireat(ctx: Context, args: list[bytes]) -> bytes:
-    """HEXPIREAT key unix-time-seconds [NX|XX|GT|LT] FIELDS count field [field ...]."""
-    return _expire(ctx, args, 1000, is_relative=False)
-
-
-def hpexpireat(ctx: Context, args: list[bytes]) -> bytes:
-    """HPEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT] FIELDS count field [field ...]."""
-    return _expire(ctx, args, 1, is_relative=False)
-
-
 def hpersist(ctx: Context, args: list[bytes]) -> bytes:
     """HPERSIST key FIELDS count field [field ...]."""
     found = ExpiringFields.find(ctx, args[1], HASH)
@@ -241,35 +218,16 @@ def hpersist(ctx: Context, args: list[bytes]) -> bytes:
 # ---- reading deadlines ----
 
 
-def _remaining(ctx: Context, args: list[bytes], unit_ms: int, base_ms: int) -> bytes:
-    """Return the deadlines relative to `base_ms`, rounded up to the unit as in Redis."""
+def httl(ctx: Context, args: list[bytes], unit_ms: int, *, is_relative: bool) -> bytes:
+    """HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME key FIELDS count field [...]: as in Redis, times round up."""
     found = find_hash(ctx, args[1])
     fields = _last_fields(args)
+    base_ms = ctx.now_ms if is_relative else ctx.clock_offset_ms
     replies = {
         field: _FOREVER if at is None else integer((at - base_ms + unit_ms - 1) // unit_ms)
         for field, at in _current_deadlines(found, fields).items()
     }
     return array([replies.get(field, _MISSING) for field in fields])
-
-
-def httl(ctx: Context, args: list[bytes]) -> bytes:
-    """HTTL key FIELDS count field [field ...]."""
-    return _remaining(ctx, args, 1000, ctx.now_ms)
-
-
-def hpttl(ctx: Context, args: list[bytes]) -> bytes:
-    """HPTTL key FIELDS count field [field ...]."""
-    return _remaining(ctx, args, 1, ctx.now_ms)
-
-
-def hexpiretime(ctx: Context, args: list[bytes]) -> bytes:
-    """HEXPIRETIME key FIELDS count field [field ...]."""
-    return _remaining(ctx, args, 1000, ctx.clock_offset_ms)
-
-
-def hpexpiretime(ctx: Context, args: list[bytes]) -> bytes:
-    """HPEXPIRETIME key FIELDS count field [field ...]."""
-    return _remaining(ctx, args, 1, ctx.clock_offset_ms)
 
 
 # ---- with values ----

@@ -122,11 +122,8 @@ class Fields(Collection):
             self.flags |= LARGE
         return is_new
 
-    set = update
-    """Likewise, but the field loses its deadline."""
-
     def set_many(self, fields: list[bytes], values: list[bytes]) -> int:
-        """Set fields, one after the other; return how many are new."""
+        """Set fields, one after the other, which lose their deadlines; return how many are new."""
         before = self.size
         if len(fields) < TOGETHER_MIN and before:
             return sum(map(self.update, fields, values))

@@ -19,9 +19,9 @@ from redraft.commands.collections.long_read import (
     value_pieces,
 )
 from redraft.commands.collections.member_scan import scan_members
-from redraft.commands.collections.random_members import Member, pick, pick_from, pick_many, random_count
+from redraft.commands.collections.random_members import Member, count_and_option, pick, pick_from, pick_many
 from redraft.commands.context import Context
-from redraft.commands.errors import NOT_FINITE, NOT_FLOAT, OUT_OF_RANGE, OVERFLOW, SYNTAX, wrong_arity
+from redraft.commands.errors import NOT_FINITE, NOT_FLOAT, OVERFLOW, wrong_arity
 from redraft.commands.hashes.fields import Fields, find_hash, open_hash
 from redraft.commands.reply import (
     NIL,
@@ -53,9 +53,7 @@ def hset(ctx: Context, args: list[bytes]) -> bytes:
     if len(args) % 2:
         raise CommandError(wrong_arity(args[0].lower()))
     collection = open_hash(ctx, args[1])
-    added = (
-        collection.set(args[2], args[3]) if len(args) == 4 else collection.set_many(args[2::2], args[3::2])
-    )
+    added = collection.set_many(args[2::2], args[3::2])
     collection.save()
     return integer(added)
 
@@ -71,7 +69,7 @@ def hsetnx(ctx: Context, args: list[bytes]) -> bytes:
     collection = open_hash(ctx, args[1])
     if collection.get(args[2]) is not None:
         return ZERO
-    collection.set(args[2], args[3])
+    collection.set_many([args[2]], [args[3]])
     collection.save()
     return ONE
 
@@ -92,9 +90,7 @@ def hincrby(ctx: Context, args: list[bytes]) -> bytes:
     increment = arguments.integer(args[3])
     collection = open_hash(ctx, args[1])
     text = collection.get(args[2])
-    value = arguments.parse_integer(text) if text is not None else 0
-    if value is None:
-        raise CommandError(b"ERR hash value is not an integer")
+    value = arguments.in_range(text, b"ERR hash value is not an integer") if text is not None else 0
     value += increment
     if not INT64_MIN <= value <= INT64_MAX:
         raise CommandError(OVERFLOW)
@@ -230,12 +226,7 @@ def hrandfield(ctx: Context, args: list[bytes]) -> bytes:
         if collection is None:
             return NIL[ctx.proto]
         return bulk((_pick_many(ctx, collection, 1)[0] if collection.hidden else pick(ctx, collection))[0])
-    count = random_count(args[2])
-    with_values = len(args) == 4 and args[3].lower() == b"withvalues"
-    if len(args) > 4 or (len(args) == 4 and not with_values):
-        raise CommandError(SYNTAX)
-    if with_values and not -(INT64_MAX // 2) <= count <= INT64_MAX // 2:
-        raise CommandError(OUT_OF_RANGE)
+    count, with_values = count_and_option(args[2:], b"withvalues")
     collection = find_hash(ctx, args[1])
     chosen = _pick_many(ctx, collection, count) if collection is not None else []
     if not with_values:

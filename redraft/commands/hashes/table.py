@@ -121,22 +121,23 @@ _NOTED = b""
 _EXPIRY_COMMANDS = (
     _expiry(
         "hexpire", -6, "write fast", key_flags="RW update", usage=f"key seconds {_IF}", event=_NOTED,
-        summary="Sets the time to live of hash fields in seconds", handler=field_expiry_commands.hexpire,
+        summary="Sets the time to live of hash fields in seconds",
+        handler=partial(field_expiry_commands.hexpire, unit_ms=1000, is_relative=True),
     ),
     _expiry(
         "hpexpire", -6, "write fast", key_flags="RW update", usage=f"key milliseconds {_IF}", event=_NOTED,
         summary="Sets the time to live of hash fields in milliseconds",
-        handler=field_expiry_commands.hpexpire,
+        handler=partial(field_expiry_commands.hexpire, unit_ms=1, is_relative=True),
     ),
     _expiry(
         "hexpireat", -6, "write fast", key_flags="RW update", usage=f"key unix-time-seconds {_IF}",
         summary="Sets the expiry time of hash fields to a Unix time in seconds", event=_NOTED,
-        handler=field_expiry_commands.hexpireat,
+        handler=partial(field_expiry_commands.hexpire, unit_ms=1000, is_relative=False),
     ),
     _expiry(
         "hpexpireat", -6, "write fast", key_flags="RW update", usage=f"key unix-time-milliseconds {_IF}",
         summary="Sets the expiry time of hash fields to a Unix time in milliseconds", event=_NOTED,
-        handler=field_expiry_commands.hpexpireat, idempotent=True,
+        handler=partial(field_expiry_commands.hexpire, unit_ms=1, is_relative=False), idempotent=True,
     ),
     _expiry(
         "hpersist", -5, "write fast", key_flags="RW update", usage=f"key {_FIELDS}", event=_NOTED,
@@ -146,22 +147,22 @@ _EXPIRY_COMMANDS = (
     _expiry(
         "httl", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}",
         summary="Returns the seconds until fields of a hash expire", tips="nondeterministic_output",
-        handler=field_expiry_commands.httl,
+        handler=partial(field_expiry_commands.httl, unit_ms=1000, is_relative=True),
     ),
     _expiry(
         "hpttl", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}",
         summary="Returns the milliseconds until fields of a hash expire", tips="nondeterministic_output",
-        handler=field_expiry_commands.hpttl,
+        handler=partial(field_expiry_commands.httl, unit_ms=1, is_relative=True),
     ),
     _expiry(
         "hexpiretime", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}",
         summary="Returns the Unix times in seconds at which fields of a hash expire",
-        handler=field_expiry_commands.hexpiretime,
+        handler=partial(field_expiry_commands.httl, unit_ms=1000, is_relative=False),
     ),
     _expiry(
         "hpexpiretime", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}",
         summary="Returns the Unix times in milliseconds at which fields of a hash expire",
-        handler=field_expiry_commands.hpexpiretime,
+        handler=partial(field_expiry_commands.httl, unit_ms=1, is_relative=False),
     ),
     _expiry(
         "hgetex", -5, "write fast", key_flags="RW access update", since="8.0.0", event=_NOTED,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from redraft.accel.hyperloglog import CorruptError
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.hyperloglog.sketch import Sketch, count, is_sketch
@@ -19,7 +18,6 @@ SKETCH_VISITS: Final = 10
 """Reading the registers of a sketch takes as long as visiting so many members of a collection."""
 
 _NOT_A_SKETCH: Final = b"WRONGTYPE Key is not a valid HyperLogLog string value."
-_CORRUPT: Final = b"INVALIDOBJ Corrupted HLL object detected"
 
 
 def _find(ctx: Context, key: bytes) -> tuple[bytes, Sketch] | None:
@@ -33,7 +31,7 @@ def _find(ctx: Context, key: bytes) -> tuple[bytes, Sketch] | None:
 
 
 def _find_all(ctx: Context, keys: list[bytes]) -> list[tuple[bytes, Sketch] | None]:
-    """Return the sketches of several keys; raises CommandError or CorruptError.
+    """Return the sketches of several keys; raises CommandError.
 
     As in Redis, a corrupt sketch is reported before an invalid key that comes after it.
     """
@@ -58,10 +56,7 @@ def pfadd(ctx: Context, args: list[bytes]) -> bytes:
     """PFADD key [element ...]."""
     found = _find(ctx, args[1])
     record, sketch = found if found is not None else (b"$", Sketch())
-    try:
-        changed = sketch.add(args[2:], ctx.keyspace.settings.hll_sparse_max_bytes)
-    except CorruptError:
-        raise CommandError(_CORRUPT) from None
+    changed = sketch.add(args[2:], ctx.keyspace.settings.hll_sparse_max_bytes)
     if changed or found is None:
         sketch.invalidate_cache()
     elif is_raw(record):
@@ -75,20 +70,14 @@ def pfcount(ctx: Context, args: list[bytes]) -> bytes:
 
     In an entry, the estimate for a single key is stored in its sketch.  A read cannot store it.
     """
-    try:
-        found = [each for each in _find_all(ctx, args[1:]) if each is not None]
-    except CorruptError:
-        raise CommandError(_CORRUPT) from None
+    found = [each for each in _find_all(ctx, args[1:]) if each is not None]
     if not found:
         return ZERO
     record, sketch = found[0]
     single = len(args) == 2
     elements = sketch.cached if single else None
     if elements is None:
-        try:
-            elements = count([each for _, each in found])
-        except CorruptError:
-            raise CommandError(_CORRUPT) from None
+        elements = count([each for _, each in found])
         if single:
             sketch.cache(elements)
     elif is_raw(record):
@@ -100,14 +89,11 @@ def pfcount(ctx: Context, args: list[bytes]) -> bytes:
 
 def pfmerge(ctx: Context, args: list[bytes]) -> bytes:
     """PFMERGE destkey [sourcekey ...]."""
-    try:
-        own, *sources = _find_all(ctx, args[1:])
-        record, sketch = own if own is not None else (b"$", Sketch())
-        sketch.merge(
-            [source[1] for source in sources if source is not None],
-            ctx.keyspace.settings.hll_sparse_max_bytes,
-        )
-    except CorruptError:
-        raise CommandError(_CORRUPT) from None
+    own, *sources = _find_all(ctx, args[1:])
+    record, sketch = own if own is not None else (b"$", Sketch())
+    sketch.merge(
+        [source[1] for source in sources if source is not None],
+        ctx.keyspace.settings.hll_sparse_max_bytes,
+    )
     _put(ctx, args[1], record, sketch)
     return OK

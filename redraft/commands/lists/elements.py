@@ -15,11 +15,10 @@ from collections.abc import Iterator
 from itertools import compress
 from typing import Final, cast
 
-from redraft.accel.packed_search import ENTRIES_AT, entry_offset
+from redraft.accel.packed_search import entry_offset
 from redraft.base.entry_settings import EntrySettings
 from redraft.commands.collections.collection import Collection
 from redraft.commands.collections.packed import (
-    LENGTHS,
     PACKED_MEMBERS_MAX,
     pack_strings,
     string_at,
@@ -81,7 +80,7 @@ class Elements(Collection):
     def get(self, index: int) -> bytes:
         """Return the element at a valid index."""
         if self.packed:
-            return string_at(self.packed, self._offset(index))
+            return string_at(self.packed, entry_offset(self.packed, index))
         value = self.members.get(_name(self.head + index))
         assert value is not None, "a list has a gap"
         return value
@@ -116,18 +115,7 @@ class Elements(Collection):
 
     # ---- both ends ----
 
-    def push(self, value: bytes, *, left: bool) -> None:
-        """Add an element at one end."""
-        if self.packed and self._stays_packed(1, len(value)):
-            at = ENTRIES_AT if left else len(self.packed)
-            self.splice(at, at, LENGTHS[len(value)] + value, 1)
-        elif left:
-            self.head -= 1
-            self.put_new(_name(self.head), value)
-        else:
-            self.put_new(_name(self.head + self.size), value)
-
-    def push_many(self, values: list[bytes], *, left: bool) -> None:
+    def push(self, values: list[bytes], *, left: bool) -> None:
         """Add elements at one end, one after the other."""
         if self.packed and self._stays_packed(len(values), max(map(len, values))):
             index = 0 if left else self.size
@@ -140,14 +128,8 @@ class Elements(Collection):
 
     def pop(self, *, left: bool) -> bytes:
         """Remove and return the element at one end; the list must not be empty."""
-        if body := self.packed:
-            at = ENTRIES_AT if left else entry_offset(body, self.size - 1)
-            self.splice(at, at + 1 + body[at], b"", -1)
-            return string_at(body, at)
-        value = self.delete(_name(self.head if left else self.head + self.size - 1))
-        assert value is not None, "a list has a gap"
-        if left:
-            self.head += 1
+        value = self.get(0 if left else self.size - 1)
+        self._remove([value], left=left)
         return value
 
     def pop_many(self, count: int, *, left: bool) -> list[bytes]:
@@ -224,20 +206,8 @@ class Elements(Collection):
 
     def _replace_end(self, old: list[bytes], new: list[bytes], *, left: bool) -> None:
         """Replace the elements at one end, given in their order, by others."""
-        common = min(len(old), len(new))
-        if left:
-            at, old_at, new_at = len(old) - common, len(old) - common, len(new) - common
-        else:
-            at, old_at, new_at = self.size - len(old), 0, 0
-        self.put_known_many(
-            self._names(at, at + common), new[new_at : new_at + common], old[old_at : old_at + common]
-        )
-        if len(old) > common:
-            self._remove(old[:old_at] if left else old[common:], left=left)
-        elif left:
-            self.push_many(new[:new_at][::-1], left=True)
-        else:
-            self.push_many(new[common:], left=False)
+        self._remove(old, left=left)
+        self.push(new[::-1] if left else new, left=left)
 
     # ---- packed ----
 
@@ -251,13 +221,11 @@ class Elements(Collection):
     def _replace_packed(self, start: int, stop: int, values: list[bytes]) -> None:
         """Replace the elements from `start` up to, but not including, `stop`."""
         self.splice(
-            self._offset(start), self._offset(stop), pack_strings(values), len(values) - (stop - start)
+            entry_offset(self.packed, start),
+            entry_offset(self.packed, stop),
+            pack_strings(values),
+            len(values) - (stop - start),
         )
-
-    def _offset(self, index: int) -> int:
-        if index == self.size:
-            return len(self.packed)
-        return entry_offset(self.packed, index) if index else ENTRIES_AT
 
 
 def find_list(ctx: Context, key: bytes) -> Elements | None:

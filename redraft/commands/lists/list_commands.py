@@ -13,20 +13,14 @@ from redraft.base.databases import name_of
 from redraft.base.limits import LONG_READ_BYTES
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.arguments import INT64_MAX, INT64_MIN
 from redraft.commands.collections.long_read import long_read, read_slices, value_pieces
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.errors import (
-    COUNT_NOT_POSITIVE,
     NO_SUCH_KEY,
-    NOT_BETWEEN,
-    NOT_POSITIVE,
-    NUMKEYS_NOT_POSITIVE,
-    SYNTAX,
     wrong_arity,
 )
-from redraft.commands.lists.elements import Elements, find_list, open_list
+from redraft.commands.lists.elements import find_list, open_list
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ZERO, array, array_head, bulk, bulk_array, integer
 
 _EMPTY_ARRAY: Final = array([])
@@ -36,76 +30,29 @@ _MINUS_ONE: Final = integer(-1)
 # ---- adding and removing at the ends ----
 
 
-def _push(elements: Elements, values: list[bytes], *, left: bool) -> bytes:
-    if len(values) == 1:
-        elements.push(values[0], left=left)
-    else:
-        elements.push_many(values, left=left)
+def push(ctx: Context, args: list[bytes], *, left: bool, creates: bool = True) -> bytes:
+    """LPUSH|RPUSH|LPUSHX|RPUSHX key element [element ...]."""
+    elements = open_list(ctx, args[1]) if creates else find_list(ctx, args[1])
+    if elements is None:
+        return ZERO
+    elements.push(args[2:], left=left)
     elements.save()
     return integer(elements.size)
 
 
-def lpush(ctx: Context, args: list[bytes]) -> bytes:
-    """LPUSH key element [element ...]."""
-    return _push(open_list(ctx, args[1]), args[2:], left=True)
-
-
-def rpush(ctx: Context, args: list[bytes]) -> bytes:
-    """RPUSH key element [element ...]."""
-    return _push(open_list(ctx, args[1]), args[2:], left=False)
-
-
-def lpushx(ctx: Context, args: list[bytes]) -> bytes:
-    """LPUSHX key element [element ...]."""
-    elements = find_list(ctx, args[1])
-    return _push(elements, args[2:], left=True) if elements is not None else ZERO
-
-
-def rpushx(ctx: Context, args: list[bytes]) -> bytes:
-    """RPUSHX key element [element ...]."""
-    elements = find_list(ctx, args[1])
-    return _push(elements, args[2:], left=False) if elements is not None else ZERO
-
-
-def lpop(ctx: Context, args: list[bytes]) -> bytes:
-    """LPOP key [count]."""
-    return _pop(ctx, args, left=True)
-
-
-def rpop(ctx: Context, args: list[bytes]) -> bytes:
-    """RPOP key [count]."""
-    return _pop(ctx, args, left=False)
-
-
-def _pop(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
-    if len(args) > 2:
-        return _pop_counted(ctx, args, left=left)
-    elements = find_list(ctx, args[1])
-    if elements is None:
-        return NIL[ctx.proto]
-    value = elements.pop(left=left)
-    elements.save()
-    return bulk(value)
-
-
-def _pop_counted(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
+def pop(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
+    """LPOP|RPOP key [count]."""
     if len(args) > 3:
         raise CommandError(wrong_arity(args[0].lower()))
-    count = arguments.parse_integer(args[2])
-    if count is None or count < 0:
-        raise CommandError(NOT_POSITIVE)
+    count = arguments.non_negative(args[2]) if len(args) == 3 else None
     elements = find_list(ctx, args[1])
     if elements is None:
-        return NULL_ARRAY[ctx.proto]
-    if not count:
+        return NIL[ctx.proto] if count is None else NULL_ARRAY[ctx.proto]
+    if count == 0:
         return _EMPTY_ARRAY
-    return bulk_array(_pop_and_save(elements, count, left=left))
-
-
-def _pop_and_save(elements: Elements, count: int, *, left: bool) -> list[bytes]:
-    values = elements.pop_many(count, left=left)
+    reply = bulk_array(elements.pop_many(count, left=left)) if count else bulk(elements.pop(left=left))
     elements.save()
-    return values
+    return reply
 
 
 def pop_first(ctx: Context, keys: list[bytes], count: int, *, left: bool) -> tuple[bytes, list[bytes]] | None:
@@ -116,38 +63,19 @@ def pop_first(ctx: Context, keys: list[bytes], count: int, *, left: bool) -> tup
     for key in keys:
         elements = find_list(ctx, key)
         if elements is not None:
-            return key, _pop_and_save(elements, count, left=left)
+            values = elements.pop_many(count, left=left)
+            elements.save()
+            return key, values
     return None
 
 
 def lmpop(ctx: Context, args: list[bytes]) -> bytes:
     """LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
-    keys, count, left = parse_lmpop(args[1:])
-    popped = pop_first(ctx, keys, count, left=left)
+    keys, end, count = arguments.multi_pop(args[1:], b"left", b"right")
+    popped = pop_first(ctx, keys, count, left=end == b"left")
     if popped is None:
         return NULL_ARRAY[ctx.proto]
     return array([bulk(name_of(popped[0])), bulk_array(popped[1])])
-
-
-def parse_lmpop(words: list[bytes]) -> tuple[list[bytes], int, bool]:
-    """Return the keys, the count and whether LEFT is given, from numkeys on; raises CommandError."""
-    number = arguments.parse_integer(words[0])
-    if number is None or number < 1:
-        raise CommandError(NUMKEYS_NOT_POSITIVE)
-    if number > len(words) - 2:
-        raise CommandError(SYNTAX)
-    keys, options = words[1 : number + 1], words[number + 1 :]
-    left = is_left(options[0])
-    if len(options) == 1:
-        return keys, 1, left
-    if len(options) == 2 or options[1].lower() != b"count":
-        raise CommandError(SYNTAX)
-    count = arguments.parse_integer(options[2])
-    if count is None or count < 1:
-        raise CommandError(COUNT_NOT_POSITIVE)
-    if len(options) > 3:
-        raise CommandError(SYNTAX)
-    return keys, count, left
 
 
 # ---- from one list to another ----
@@ -155,36 +83,31 @@ def parse_lmpop(words: list[bytes]) -> tuple[list[bytes], int, bool]:
 
 def is_left(word: bytes) -> bool:
     """Return True for LEFT, False for RIGHT; raises CommandError for other words."""
-    end = word.lower()
-    if end not in (b"left", b"right"):
-        raise CommandError(SYNTAX)
-    return end == b"left"
+    return arguments.choice(word, b"left", b"right") == b"left"
 
 
 def lmove(ctx: Context, args: list[bytes]) -> bytes:
     """LMOVE source destination LEFT|RIGHT LEFT|RIGHT."""
-    moved = move(ctx, args[1], args[2], from_left=is_left(args[3]), to_left=is_left(args[4]))
-    return bulk(moved) if moved is not None else NIL[ctx.proto]
+    return move(ctx, args[1], args[2], from_left=is_left(args[3]), to_left=is_left(args[4]))
 
 
 def rpoplpush(ctx: Context, args: list[bytes]) -> bytes:
     """RPOPLPUSH source destination."""
-    moved = move(ctx, args[1], args[2], from_left=False, to_left=True)
-    return bulk(moved) if moved is not None else NIL[ctx.proto]
+    return move(ctx, args[1], args[2], from_left=False, to_left=True)
 
 
-def move(ctx: Context, source: bytes, destination: bytes, *, from_left: bool, to_left: bool) -> bytes | None:
-    """Move an element from a list to another or the same one; return it, None without a source."""
+def move(ctx: Context, source: bytes, destination: bytes, *, from_left: bool, to_left: bool) -> bytes:
+    """Move an element from a list to another or the same one; return the reply."""
     elements = find_list(ctx, source)
     if elements is None:
-        return None
+        return NIL[ctx.proto]
     target = open_list(ctx, destination) if destination != source else elements
     value = elements.pop(left=from_left)
-    target.push(value, left=to_left)
+    target.push([value], left=to_left)
     elements.save()
     if target is not elements:
         target.save()
-    return value
+    return bulk(value)
 
 
 # ---- reading ----
@@ -196,25 +119,13 @@ def llen(ctx: Context, args: list[bytes]) -> bytes:
     return integer(elements.size) if elements is not None else ZERO
 
 
-def _range(first: bytes, last: bytes) -> tuple[int, int]:
-    return arguments.integer(first), arguments.integer(last)
-
-
-def _bounds(elements: Elements, first: int, last: int) -> tuple[int, int]:
-    """Return the range of two indexes as (start, stop), with `stop` excluded; (0, 0) if it is empty."""
-    size = elements.size
-    start = max(first if first >= 0 else size + first, 0)
-    stop = min(last if last >= 0 else size + last, size - 1) + 1
-    return (start, stop) if start < stop else (0, 0)
-
-
 def lrange(ctx: Context, args: list[bytes]) -> bytes:
     """LRANGE key start stop."""
-    first, last = _range(args[2], args[3])
+    first, last = map(arguments.integer, args[2:])
     elements = find_list(ctx, args[1])
     if elements is None:
         return _EMPTY_ARRAY
-    start, stop = _bounds(elements, first, last)
+    start, stop = arguments.index_range(first, last, elements.size)
     if not ctx.allows_long_reads or not elements.is_long():
         return bulk_array(elements.values(start, stop))
     if not elements.is_long(stop - start):
@@ -250,39 +161,24 @@ def lpos(ctx: Context, args: list[bytes]) -> bytes:
 def _lpos_options(words: list[bytes]) -> tuple[int, int | None, int]:
     """Return RANK, COUNT (None if missing) and MAXLEN."""
     rank, count, limit = 1, None, 0
-    rest = iter(words)
-    for word in rest:
-        option, argument = word.lower(), next(rest, None)
-        if argument is None:
-            raise CommandError(SYNTAX)
+    for option, argument in arguments.options(words, b"rank count maxlen"):
         if option == b"rank":
             rank = _rank(argument)
         elif option == b"count":
-            count = _not_negative(argument, b"COUNT")
-        elif option == b"maxlen":
-            limit = _not_negative(argument, b"MAXLEN")
+            count = arguments.non_negative(argument, b"ERR COUNT can't be negative")
         else:
-            raise CommandError(SYNTAX)
+            limit = arguments.non_negative(argument, b"ERR MAXLEN can't be negative")
     return rank, count, limit
 
 
 def _rank(text: bytes) -> int:
-    rank = arguments.integer(text)
+    rank = arguments.negatable(text)
     if not rank:
         raise CommandError(
             b"ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use "
             b"negative to start from the end of the list"
         )
-    if rank == INT64_MIN:
-        raise CommandError(NOT_BETWEEN % (-INT64_MAX, INT64_MAX))
     return rank
-
-
-def _not_negative(text: bytes, option: bytes) -> int:
-    number = arguments.parse_integer(text)
-    if number is None or number < 0:
-        raise CommandError(b"ERR %b can't be negative" % option)
-    return number
 
 
 # ---- the middle ----
@@ -303,9 +199,7 @@ def lset(ctx: Context, args: list[bytes]) -> bytes:
 
 def linsert(ctx: Context, args: list[bytes]) -> bytes:
     """LINSERT key BEFORE|AFTER pivot element."""
-    where = args[2].lower()
-    if where not in (b"before", b"after"):
-        raise CommandError(SYNTAX)
+    where = arguments.choice(args[2], b"before", b"after")
     elements = find_list(ctx, args[1])
     if elements is None:
         return ZERO
@@ -333,27 +227,18 @@ def lrem(ctx: Context, args: list[bytes]) -> bytes:
 
 def ltrim(ctx: Context, args: list[bytes]) -> bytes:
     """LTRIM key start stop."""
-    first, last = _range(args[2], args[3])
+    first, last = map(arguments.integer, args[2:])
     elements = find_list(ctx, args[1])
     if elements is None:
         return OK
-    start, stop = _bounds(elements, first, last)
+    start, stop = arguments.index_range(first, last, elements.size)
     elements.trim(start, stop)
     elements.save()
     return OK
 
 
-def blpop(ctx: Context, args: list[bytes]) -> bytes:
-    """BLPOP key [key ...] timeout."""
-    return _blocking_pop(ctx, args, left=True)
-
-
-def brpop(ctx: Context, args: list[bytes]) -> bytes:
-    """BRPOP key [key ...] timeout."""
-    return _blocking_pop(ctx, args, left=False)
-
-
-def _blocking_pop(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
+def blocking_pop(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
+    """BLPOP|BRPOP key [key ...] timeout."""
     arguments.timeout_in_seconds(args[-1], ctx.now_ms)
     popped = pop_first(ctx, args[1:-1], 1, left=left)
     return bulk_array([name_of(popped[0]), *popped[1]]) if popped is not None else NULL_ARRAY[ctx.proto]
@@ -361,7 +246,7 @@ def _blocking_pop(ctx: Context, args: list[bytes], *, left: bool) -> bytes:
 
 def blmpop(ctx: Context, args: list[bytes]) -> bytes:
     """BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
-    parse_lmpop(args[2:])  # as in Redis, these errors come before those of the timeout
+    arguments.multi_pop(args[2:], b"left", b"right")  # As in Redis, these errors precede the timeout's.
     arguments.timeout_in_seconds(args[1], ctx.now_ms)
     return lmpop(ctx, args[1:])
 
@@ -370,12 +255,10 @@ def blmove(ctx: Context, args: list[bytes]) -> bytes:
     """BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout."""
     from_left, to_left = is_left(args[3]), is_left(args[4])
     arguments.timeout_in_seconds(args[5], ctx.now_ms)
-    moved = move(ctx, args[1], args[2], from_left=from_left, to_left=to_left)
-    return bulk(moved) if moved is not None else NIL[ctx.proto]
+    return move(ctx, args[1], args[2], from_left=from_left, to_left=to_left)
 
 
 def brpoplpush(ctx: Context, args: list[bytes]) -> bytes:
     """BRPOPLPUSH source destination timeout."""
     arguments.timeout_in_seconds(args[3], ctx.now_ms)
-    moved = move(ctx, args[1], args[2], from_left=False, to_left=True)
-    return bulk(moved) if moved is not None else NIL[ctx.proto]
+    return move(ctx, args[1], args[2], from_left=False, to_left=True)

@@ -7,6 +7,7 @@ from functools import partial
 
 from redraft.base.changes import KeyEvent
 from redraft.commands import costs
+from redraft.commands.arguments import multi_pop
 from redraft.commands.command import Blocking, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys
@@ -50,34 +51,36 @@ _COMMANDS = (
     _list(
         "lpush", -3, "write denyoom fast", _ONE, "RW insert",
         since="1.0.0", summary="Prepends elements to a list", usage="key element [element ...]",
-        complexity=_BY_ADDED, handler=list_commands.lpush, only_adds=True, verbatim=True,
+        complexity=_BY_ADDED, handler=partial(list_commands.push, left=True), only_adds=True, verbatim=True,
     ),
     _list(
         "rpush", -3, "write denyoom fast", _ONE, "RW insert",
         since="1.0.0", summary="Appends elements to a list", usage="key element [element ...]",
-        complexity=_BY_ADDED, handler=list_commands.rpush, only_adds=True, verbatim=True,
+        complexity=_BY_ADDED, handler=partial(list_commands.push, left=False), only_adds=True, verbatim=True,
     ),
     _list(
         "lpushx", -3, "write denyoom fast", _ONE, "RW insert",
         since="2.2.0", summary="Prepends elements to a list, if the list exists",
-        usage="key element [element ...]", complexity=_BY_ADDED, handler=list_commands.lpushx, event=b"lpush",
+        usage="key element [element ...]", complexity=_BY_ADDED,
+        handler=partial(list_commands.push, left=True, creates=False), event=b"lpush",
         verbatim=True,
     ),
     _list(
         "rpushx", -3, "write denyoom fast", _ONE, "RW insert",
         since="2.2.0", summary="Appends elements to a list, if the list exists",
-        usage="key element [element ...]", complexity=_BY_ADDED, handler=list_commands.rpushx, event=b"rpush",
+        usage="key element [element ...]", complexity=_BY_ADDED,
+        handler=partial(list_commands.push, left=False, creates=False), event=b"rpush",
         verbatim=True,
     ),
     _list(
         "lpop", -2, "write fast", _ONE, "RW access delete",
         since="1.0.0", summary="Removes and returns the first elements of a list", usage="key [count]",
-        complexity=_BY_REMOVED, handler=list_commands.lpop, verbatim=True,
+        complexity=_BY_REMOVED, handler=partial(list_commands.pop, left=True), verbatim=True,
     ),
     _list(
         "rpop", -2, "write fast", _ONE, "RW access delete",
         since="1.0.0", summary="Removes and returns the last elements of a list", usage="key [count]",
-        complexity=_BY_REMOVED, handler=list_commands.rpop, verbatim=True,
+        complexity=_BY_REMOVED, handler=partial(list_commands.pop, left=False), verbatim=True,
     ),
     _pop_many(
         "lmpop", -4, "write movablekeys", key_specs=(counted_keys(1, "RW access delete"),),
@@ -142,13 +145,15 @@ _COMMANDS = (
     _blocking_pop(
         "blpop", -3, "write noscript blocking", _ALL_BUT_LAST, "RW access delete",
         since="2.0.0", summary="Removes and returns the first element of the first non-empty list, or blocks",
-        usage="key [key ...] timeout", complexity=_BY_KEYS, handler=list_commands.blpop,
+        usage="key [key ...] timeout", complexity=_BY_KEYS,
+        handler=partial(list_commands.blocking_pop, left=True),
         blocks=Blocking(LIST, push_behind=b"rpush"), event=b"lpop",
     ),
     _blocking_pop(
         "brpop", -3, "write noscript blocking", _ALL_BUT_LAST, "RW access delete",
         since="2.0.0", summary="Removes and returns the last element of the first non-empty list, or blocks",
-        usage="key [key ...] timeout", complexity=_BY_KEYS, handler=list_commands.brpop,
+        usage="key [key ...] timeout", complexity=_BY_KEYS,
+        handler=partial(list_commands.blocking_pop, left=False),
         blocks=Blocking(LIST, push_behind=b"lpush"), event=b"rpop",
     ),
     _pop_many(
@@ -157,7 +162,7 @@ _COMMANDS = (
         usage="timeout numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
         complexity="O(N+M) where N is the number of keys, M that of elements removed",
         handler=list_commands.blmpop,
-        blocks=Blocking(LIST, timeout_at=1, check=lambda words: list_commands.parse_lmpop(words[2:])),
+        blocks=Blocking(LIST, timeout_at=1, check=lambda words: multi_pop(words[2:], b"left", b"right")),
     ),
     _blocking_move(
         "blmove", 6, "write denyoom noscript blocking", (1, 2, 1), "RW access delete/RW insert",

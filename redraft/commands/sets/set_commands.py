@@ -9,7 +9,7 @@ from redraft.commands import arguments
 from redraft.commands.collections.long_read import long_read, name_pieces, read_slices
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.collections.member_scan import scan_members
-from redraft.commands.collections.random_members import pick, pick_distinct, pick_many, random_count
+from redraft.commands.collections.random_members import pick, pick_distinct, pick_many
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import NIL, ONE, ZERO, array, bulk, bulk_array, bulk_members, integer, set_head
@@ -23,7 +23,7 @@ def sadd(ctx: Context, args: list[bytes]) -> bytes:
     """SADD key member [member ...]."""
     collection = open_set(ctx, args[1])
     flags = collection.flags
-    added = collection.add(args[2]) if len(args) == 3 else collection.add_many(args[2:])
+    added = collection.add(args[2:])
     if added or collection.flags != flags:
         collection.save()
     return integer(added)
@@ -46,12 +46,12 @@ def smove(ctx: Context, args: list[bytes]) -> bytes:
     if source is None:
         return ZERO
     if args[1] == args[2]:
-        return integer(source.has(args[3]))
+        return integer(source.has_many(args[3:])[0])
     destination = open_set(ctx, args[2])
     if not source.remove_many([args[3]]):
         return ZERO
     source.save()
-    if destination.add(args[3]):
+    if destination.add(args[3:]):
         destination.save()
     return ONE
 
@@ -91,7 +91,7 @@ def _spop_many(ctx: Context, args: list[bytes]) -> bytes:
 def sismember(ctx: Context, args: list[bytes]) -> bytes:
     """SISMEMBER key member."""
     collection = find_set(ctx, args[1])
-    return ONE if collection is not None and collection.has(args[2]) else ZERO
+    return ONE if collection is not None and collection.has_many(args[2:])[0] else ZERO
 
 
 def smismember(ctx: Context, args: list[bytes]) -> bytes:
@@ -132,7 +132,7 @@ def srandmember(ctx: Context, args: list[bytes]) -> bytes:
         return bulk(pick(ctx, collection)[0]) if collection is not None else NIL[ctx.proto]
     if len(args) > 3:
         raise CommandError(SYNTAX)
-    count = random_count(args[2])
+    count = arguments.negatable(args[2])
     collection = find_set(ctx, args[1])
     chosen = pick_many(ctx, collection, count) if collection is not None else []
     return bulk_array([member for member, _ in chosen])

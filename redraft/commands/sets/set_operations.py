@@ -13,13 +13,12 @@ from itertools import compress, repeat
 from operator import attrgetter, is_not, not_
 from typing import Final, NamedTuple
 
-from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection, hashed_name
 from redraft.commands.collections.long_read import Slices, long_read, name_pieces, reply_of
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
-from redraft.commands.errors import NEGATIVE_LIMIT, SYNTAX
+from redraft.commands.errors import NEGATIVE_LIMIT
 from redraft.commands.reply import bulk_members, integer, set_head
 from redraft.commands.sets.members import as_added, find_set, store_set
 
@@ -298,17 +297,7 @@ def sdiffstore(ctx: Context, args: list[bytes]) -> bytes:
 def sintercard(ctx: Context, args: list[bytes]) -> bytes:
     """SINTERCARD numkeys key [key ...] [LIMIT limit]."""
     end = 2 + arguments.key_count(args, 1)
-    limit = cardinality_limit(args[end:])
-    return integer(count_up_to([find_set(ctx, key) for key in args[2:end]], limit))
-
-
-def cardinality_limit(words: list[bytes]) -> int:
-    """Return SINTERCARD's LIMIT, 0 if there is none; raises CommandError."""
     limit = 0
-    rest = iter(words)
-    for word in rest:
-        argument = next(rest, None)
-        if word.lower() != b"limit" or argument is None:
-            raise CommandError(SYNTAX)
+    for _, argument in arguments.options(args[end:], b"limit"):
         limit = arguments.non_negative(argument, NEGATIVE_LIMIT)
-    return limit
+    return integer(count_up_to([find_set(ctx, key) for key in args[2:end]], limit))

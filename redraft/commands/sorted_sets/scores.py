@@ -42,17 +42,13 @@ def unpack(packed: bytes) -> float:
 
 
 def pack_many(scores: Sequence[float]) -> list[bytes]:
-    """Return `pack` of each score, faster."""
-    return _cut(struct.pack(f">{len(scores)}d", *scores))
+    """Return `pack` of each score."""
+    return list(map(pack, scores))
 
 
 def unpack_many(packed: Sequence[bytes]) -> tuple[float, ...]:
     """Return `unpack` of each score, faster."""
     return struct.unpack(f">{len(packed)}d", b"".join(packed))
-
-
-def _cut(data: bytes) -> list[bytes]:
-    return [data[at : at + SCORE_BYTES] for at in range(0, len(data), SCORE_BYTES)]
 
 
 def sortable_bits(score_argument: float) -> int:

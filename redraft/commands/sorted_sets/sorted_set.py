@@ -14,12 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import chain
-from typing import Final, cast
+from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,
-    TOGETHER_MIN,
     Collection,
     deleted_members,
     hashed_name,
@@ -33,10 +32,8 @@ from redraft.commands.sorted_sets.scores import (
     from_sortable,
     from_sortable_many,
     pack,
-    pack_bits,
     pack_many,
     sortable,
-    sortable_bits,
     unpack,
     unpack_many,
 )
@@ -52,8 +49,6 @@ LARGE: Final = 1
 _ENTRY_BYTES: Final = SCORE_BYTES + 1
 """The length of a packed entry without its member."""
 _NEGATIVE_ZERO: Final = pack(-0.0)
-_ZERO_SCORE: Final = SCORE_PREFIX + sortable(0.0)
-_ZERO_SCORE_END: Final = SCORE_PREFIX + pack_bits(sortable_bits(0.0) + 1)
 
 Rows = tuple[list[bytes], list[bytes]]
 """Names in the order of scores, and their values."""
@@ -121,39 +116,30 @@ class SortedSet(Collection):
         names, encoded = self.members.columns(self.prefix, self.end)
         return names, unpack_many(encoded)
 
-    def set_score(self, member: bytes, score: float) -> float | None:
-        """Set a member's score, which must not be NaN; return the old one, None for a new member.
-
-        A score that equals the old one changes nothing, even 0 instead of -0.
-        """
-        if self.packed:
-            at = find_entry(self.packed, member)
-            if at or (self.is_compact(self.size + 1, len(member)) and may_pack(self.size + 1, len(member))):
-                return self._set_packed(at, member, score)
+    def set_score(self, member: bytes, score: float, old: float | None) -> None:
+        """Give a member another score, which must not be NaN; `old` is None for a new member."""
+        if old is None and not self.is_compact(self.member_count + 1, len(member)):
+            self.convert()
+        elif old is None and not may_pack(self.member_count + 1, len(member)):
             self.convert(0)
+        if self.packed:
+            self._remove_packed(member)
+            at = entry_offset(self.packed, entry_rank(self.packed, sortable(score) + member))
+            self.splice(at, at, _entry(sortable(score), member), 1)
+            return
         name = MEMBER_PREFIX + hashed_name(member)
-        encoded = self.members.get(name)
-        if encoded is None:
-            if not self.is_compact(self.size // 2 + 1, len(member)):
-                self.flags |= LARGE
-            self._store(name, member, score)
-            return None
-        old = unpack(encoded)
-        if old != score:
-            self.delete(SCORE_PREFIX + sortable(old) + member)
-            self._store(name, member, score, encoded)
-        return old
-
-    def _store(self, name: bytes, member: bytes, score: float, old: bytes | None = None) -> None:
-        value = b""
-        if score == 0:
-            negative = pack(score)[0] and self.flags & LARGE
-            score, value = (-0.0, b"-") if negative else (0.0, b"")
+        encoded = pack(score if self.flags & LARGE else score + 0.0)  # The sum turns -0 into 0.
         if old is None:
-            self.put_new(name, pack(score))
+            self.put_new(name, encoded)
         else:
-            self.put_known(name, pack(score), old)
-        self.put_new(SCORE_PREFIX + sortable(score) + member, value)
+            self.delete(SCORE_PREFIX + sortable(old) + member)
+            self.put_known(name, encoded, pack(old))
+        self.put_new(SCORE_PREFIX + sortable(score) + member, b"-" if encoded == _NEGATIVE_ZERO else b"")
+
+    def _remove_packed(self, member: bytes) -> bool:
+        if at := find_entry(self.packed, member):
+            self.splice(at, at + _ENTRY_BYTES + len(member), b"", -1)
+        return at != 0
 
     def set_scores(self, scores: dict[bytes, float]) -> tuple[int, int]:
         """Set the scores of members, given by their names for lookup; return how many are new and changed.
@@ -161,52 +147,23 @@ class SortedSet(Collection):
         The set must be `LARGE`.  A score that equals the old one changes nothing.
         """
         assert self.flags & LARGE
-        names = list(scores)
-        old = self.members.get_many(names)
-        changed = [
-            (name, encoded)
-            for name, encoded, score in zip(names, old, scores.values(), strict=True)
-            if encoded is not None and unpack(encoded) != score
-        ]
-        if changed:
-            before = [encoded for _, encoded in changed]
-            in_order = score_names([name for name, _ in changed], before)
-            self.delete_many(in_order, cast("list[bytes]", self.members.get_many(in_order)))
-            self._put_scores({name: scores[name] for name, _ in changed}, before)
-        new = {name: scores[name] for name, encoded in zip(names, old, strict=True) if encoded is None}
-        self._put_scores(new, None)
-        return len(new), len(changed)
-
-    def _put_scores(self, scores: dict[bytes, float], old: list[bytes] | None) -> None:
-        names, encoded = list(scores), pack_many(list(scores.values()))
-        if old is None:
-            self.put_new_many(names, encoded)
-        else:
-            self.put_known_many(names, encoded, old)
+        old = dict(zip(*self.find_many(list(scores)), strict=True))
+        names = [name for name, score in scores.items() if name not in old or unpack(old[name]) != score]
+        changed = self._remove_named([name for name in names if name in old])
+        encoded = [pack(scores[name]) for name in names]
         in_order = score_names(names, encoded)
-        self.put_new_many(in_order, _values_of(names, encoded, in_order))
-
-    def remove(self, member: bytes) -> bool:
-        """Remove a member; return whether it existed."""
-        if self.packed:
-            if at := find_entry(self.packed, member):
-                self.splice(at, at + _ENTRY_BYTES + len(member), b"", -1)
-            return at != 0
-        encoded = self.delete(MEMBER_PREFIX + hashed_name(member))
-        if encoded is None:
-            return False
-        self.delete(SCORE_PREFIX + sortable(unpack(encoded)) + member)
-        return True
+        self.put_new_many(names + in_order, encoded + _values_of(names, encoded, in_order))
+        return len(names) - changed, changed
 
     def remove_many(self, members: list[bytes]) -> int:
         """Remove members, which may be missing or repeated; return how many existed."""
         if self.packed:
-            return sum(map(self.remove, self.candidates(members)))
-        if len(members) < TOGETHER_MIN:
-            return sum([self.remove(member) for member in members])
-        names, encoded = self.find_many(member_names(members))
-        in_order = score_names(names, encoded)
-        self.delete_many(in_order, cast("list[bytes]", self.members.get_many(in_order)))
+            return sum(map(self._remove_packed, self.candidates(members)))
+        return self._remove_named(member_names(members))
+
+    def _remove_named(self, names: list[bytes]) -> int:
+        names, encoded = self.find_many(names)
+        self.discard_many(score_names(names, encoded))
         self.delete_many(names, encoded)
         return len(names)
 
@@ -248,14 +205,7 @@ class SortedSet(Collection):
             self.visit(count)
             names, values = self._packed_rows(end - offset - count if reverse else first + offset, count)
             return names[::-1] if reverse else names, values
-        members, limit = self.members, self.affordable(limit)
-        if (limit is not None and limit < TOGETHER_MIN) or (
-            self.flags & LARGE and members.names(_ZERO_SCORE, _ZERO_SCORE_END, limit=1)
-        ):
-            rows = members.columns(low, high, offset=offset, limit=limit, reverse=reverse)
-        else:  # only names with a score of 0 can have a value
-            names = members.names(low, high, offset=offset, limit=limit, reverse=reverse)
-            rows = names, [b""] * len(names)
+        rows = self.members.columns(low, high, offset=offset, limit=self.affordable(limit), reverse=reverse)
         self.visit(len(rows[0]))
         return rows
 
@@ -269,7 +219,7 @@ class SortedSet(Collection):
     # ---- packed ----
 
     def is_compact(self, members: int, longest: int) -> bool:
-        """Whether the settings give so many members, and one of this length, the compact encoding."""
+        """Whether the settings give this many members, and one of this length, the compact encoding."""
         settings = self._keyspace.settings
         return members <= settings.zset_max_listpack_entries and longest <= settings.zset_max_listpack_value
 
@@ -298,17 +248,6 @@ class SortedSet(Collection):
             names.append(SCORE_PREFIX + body[at:length_at] + body[length_at + 1 : end])
             at = end
         return names, [b""] * count
-
-    def _set_packed(self, at: int, member: bytes, score: float) -> float | None:
-        """Do what `set_score` does, given the offset of the member's entry, 0 for a new member."""
-        old = from_sortable(self.packed, at) if at else None
-        if old != score:
-            if at:
-                self.splice(at, at + _ENTRY_BYTES + len(member), b"", -1)
-            encoded = sortable(score)
-            at = entry_offset(self.packed, entry_rank(self.packed, encoded + member))
-            self.splice(at, at, _entry(encoded, member), 1)
-        return old
 
 
 def _entry(score: bytes, member: bytes) -> bytes:

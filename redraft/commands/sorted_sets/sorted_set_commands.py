@@ -16,16 +16,12 @@ from msgspec import Struct
 from redraft.base.databases import name_of
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.arguments import INT64_MAX
 from redraft.commands.collections.collection import TOGETHER_MIN, Collection, hashed_name
 from redraft.commands.collections.long_read import count_range
 from redraft.commands.collections.member_scan import scan_members
-from redraft.commands.collections.random_members import pick, pick_many, random_count
+from redraft.commands.collections.random_members import count_and_option, pick, pick_many
 from redraft.commands.context import Context
 from redraft.commands.errors import (
-    COUNT_NOT_POSITIVE,
-    NUMKEYS_NOT_POSITIVE,
-    OUT_OF_RANGE,
     SYNTAX,
     wrong_arity,
 )
@@ -117,14 +113,11 @@ def add_one(
 
     The score is None if the options prevented the change.  Raises CommandError if it would be NaN.
     """
-    if options is _PLAIN:
-        old = zset.set_score(member, score)
-        return old is None, old is not None and old != score, score
     old = zset.score(member)
     if old is None:
         if options.present:
             return False, False, None
-        zset.set_score(member, score)
+        zset.set_score(member, score, old)
         return True, False, score
     if options.absent:
         return False, False, None
@@ -136,33 +129,31 @@ def add_one(
         return False, False, None
     if score == old:
         return False, False, score
-    zset.set_score(member, score)
+    zset.set_score(member, score, old)
     return False, True, score
 
 
 def add(
     ctx: Context, key: bytes, options: AddOptions, elements: list[tuple[float, bytes]]
 ) -> tuple[int, int, float | None]:
-    """Add members, given as (score, member); return (added, changed, score of the last one)."""
+    """Add members, given as (score, member); return (added, changed, the result of INCR)."""
     zset = sorted_set.open_(ctx, key)
     if options.present and not zset.size:
         return 0, 0, None
     flags = zset.flags
     if not zset.is_compact(len(elements), 0):
         zset.convert()
-    if options is _PLAIN and zset.flags & LARGE and len(elements) >= TOGETHER_MIN:
-        scores = {MEMBER_PREFIX + hashed_name(member): score for score, member in elements}
-        if len(scores) == len(elements):
-            added, changed = zset.set_scores(scores)
-            if added or changed or zset.flags != flags:
-                zset.save()
-            return added, changed, elements[-1][0]
     added = changed = 0
     last = None
-    for score, member in elements:
-        new, other, last = add_one(zset, options, member, score)
-        added += new
-        changed += other
+    is_bulk = options is _PLAIN and zset.flags & LARGE and len(elements) >= TOGETHER_MIN
+    scores = {MEMBER_PREFIX + hashed_name(member): score for score, member in elements} if is_bulk else {}
+    if is_bulk and len(scores) == len(elements):
+        added, changed = zset.set_scores(scores)
+    else:
+        for score, member in elements:
+            new, other, last = add_one(zset, options, member, score)
+            added += new
+            changed += other
     if added or changed or zset.flags != flags:
         zset.save()
     return added, changed, last
@@ -191,10 +182,9 @@ def zadd(ctx: Context, args: list[bytes]) -> bytes:
     pairs = len(args) - at
     if not pairs or pairs % 2:
         raise CommandError(SYNTAX)
-    if options is not _PLAIN:
-        check_add_options(options)
-        if options.increment and pairs > 2:
-            raise CommandError(b"ERR INCR option supports a single increment-element pair")
+    check_add_options(options)
+    if options.increment and pairs > 2:
+        raise CommandError(b"ERR INCR option supports a single increment-element pair")
     elements = [(parsed_score(args[n]), args[n + 1]) for n in range(at, len(args), 2)]
     added, changed, last = add(ctx, args[1], options, elements)
     if options.increment:
@@ -223,7 +213,8 @@ def zrem(ctx: Context, args: list[bytes]) -> bytes:
     return integer(deleted)
 
 
-def _pop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
+def zpop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
+    """ZPOPMIN|ZPOPMAX key [count]."""
     if len(args) > 3:
         raise CommandError(SYNTAX)
     count = arguments.non_negative(args[2]) if len(args) == 3 else 1
@@ -237,33 +228,14 @@ def _pop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
     return array([bulk(members_of(rows)[0]), ctx.double(scores_of(rows)[0])])
 
 
-def zpopmin(ctx: Context, args: list[bytes]) -> bytes:
-    """ZPOPMIN key [count]."""
-    return _pop(ctx, args, reverse=False)
-
-
-def zpopmax(ctx: Context, args: list[bytes]) -> bytes:
-    """ZPOPMAX key [count]."""
-    return _pop(ctx, args, reverse=True)
-
-
 def zmpop(ctx: Context, args: list[bytes]) -> bytes:
     """ZMPOP numkeys key [key ...] <MIN|MAX> [COUNT count]."""
-    keys, count, reverse = parse_zmpop(args)
-    popped = pop_first(ctx, keys, count, reverse=reverse)
+    keys, end, count = arguments.multi_pop(args[1:], b"min", b"max")
+    popped = pop_first(ctx, keys, count, reverse=end == b"max")
     if popped is None:
         return NULL_ARRAY[ctx.proto]
     pairs = [array([bulk(member), ctx.double(score)]) for member, score in popped[1]]
     return array([bulk(name_of(popped[0])), array(pairs)])
-
-
-def parse_zmpop(args: list[bytes]) -> tuple[list[bytes], int, bool]:
-    """Return the keys, the count and whether MAX is given; raises CommandError."""
-    end = 2 + _key_count(args)
-    where = args[end].lower()
-    if where not in {b"min", b"max"}:
-        raise CommandError(SYNTAX)
-    return args[2:end], _pop_count(args[end + 1 :]), where == b"max"
 
 
 def pop_first(
@@ -280,29 +252,6 @@ def pop_first(
             zset.remove_rows(rows)
             return key, list(zip(members_of(rows), scores_of(rows), strict=True))
     return None
-
-
-def _key_count(args: list[bytes]) -> int:
-    """Return the number of keys, which another word must follow; raises CommandError."""
-    number = arguments.parse_integer(args[1])
-    if number is None or number <= 0:
-        raise CommandError(NUMKEYS_NOT_POSITIVE)
-    if number > len(args) - 3:
-        raise CommandError(SYNTAX)
-    return number
-
-
-def _pop_count(words: list[bytes]) -> int:
-    if not words:
-        return 1
-    if len(words) == 1 or words[0].lower() != b"count":
-        raise CommandError(SYNTAX)
-    count = arguments.parse_integer(words[1])
-    if count is None or count <= 0:
-        raise CommandError(COUNT_NOT_POSITIVE)
-    if len(words) > 2:
-        raise CommandError(SYNTAX)
-    return count
 
 
 # ---- reading ----
@@ -331,7 +280,8 @@ def zmscore(ctx: Context, args: list[bytes]) -> bytes:
     ])  # fmt: skip
 
 
-def _rank(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
+def zrank(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
+    """ZRANK|ZREVRANK key member [WITHSCORE]."""
     if len(args) > 4:
         raise CommandError(wrong_arity(args[0].lower()))
     if len(args) == 4 and args[3].lower() != b"withscore":
@@ -349,27 +299,12 @@ def _rank(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
     return count_range(ctx, args[1], zset, before, reply) or reply(zset.count_between(*before))
 
 
-def zrank(ctx: Context, args: list[bytes]) -> bytes:
-    """ZRANK key member [WITHSCORE]."""
-    return _rank(ctx, args, reverse=False)
-
-
-def zrevrank(ctx: Context, args: list[bytes]) -> bytes:
-    """ZREVRANK key member [WITHSCORE]."""
-    return _rank(ctx, args, reverse=True)
-
-
 def zrandmember(ctx: Context, args: list[bytes]) -> bytes:
     """ZRANDMEMBER key [count [WITHSCORES]]: with a negative count, members can be repeated."""
     if len(args) == 2:
         zset = find(ctx, args[1])
         return bulk(pick(ctx, zset)[0]) if zset is not None else NIL[ctx.proto]
-    count = random_count(args[2])
-    with_scores = len(args) == 4 and args[3].lower() == b"withscores"
-    if len(args) > 4 or (len(args) == 4 and not with_scores):
-        raise CommandError(SYNTAX)
-    if with_scores and not -(INT64_MAX // 2) <= count <= INT64_MAX // 2:
-        raise CommandError(OUT_OF_RANGE)
+    count, with_scores = count_and_option(args[2:], b"withscores")
     zset = find(ctx, args[1])
     chosen = pick_many(ctx, zset, count) if zset is not None else []
     if zset is not None and zset.packed and count >= zset.member_count:
@@ -394,17 +329,8 @@ def _scan_reply(ctx: Context, zset: Collection, member: bytes, packed: bytes) ->
     return bulk(member), double(2, score, shortest=ctx.shortest_doubles)
 
 
-def bzpopmin(ctx: Context, args: list[bytes]) -> bytes:
-    """BZPOPMIN key [key ...] timeout."""
-    return _blocking_pop(ctx, args, reverse=False)
-
-
-def bzpopmax(ctx: Context, args: list[bytes]) -> bytes:
-    """BZPOPMAX key [key ...] timeout."""
-    return _blocking_pop(ctx, args, reverse=True)
-
-
-def _blocking_pop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
+def bzpop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
+    """BZPOPMIN|BZPOPMAX key [key ...] timeout."""
     arguments.timeout_in_seconds(args[-1], ctx.now_ms)
     popped = pop_first(ctx, args[1:-1], 1, reverse=reverse)
     if popped is None:
@@ -415,6 +341,6 @@ def _blocking_pop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
 
 def bzmpop(ctx: Context, args: list[bytes]) -> bytes:
     """BZMPOP timeout numkeys key [key ...] <MIN|MAX> [COUNT count]."""
-    parse_zmpop(args[1:])
+    arguments.multi_pop(args[2:], b"min", b"max")
     arguments.timeout_in_seconds(args[1], ctx.now_ms)
     return zmpop(ctx, args[1:])

@@ -8,7 +8,7 @@ from itertools import takewhile
 
 from redraft.base.changes import KeyEvent
 from redraft.commands import costs
-from redraft.commands.arguments import parse_integer
+from redraft.commands.arguments import multi_pop, parse_integer
 from redraft.commands.collections.member_scan import NAMES_ONLY_OPTIONS
 from redraft.commands.command import Blocking, make_command
 from redraft.commands.data_type import DataType
@@ -21,6 +21,7 @@ from redraft.commands.sorted_sets import (
     sorted_set_operations,
     sorted_set_payload,
 )
+from redraft.commands.sorted_sets.range_commands import RangeType
 from redraft.storage.engine.value_record import PACKED_ZSET, ZSET
 
 _sorted = partial(make_command, group="sorted-set", cost=costs.PLAIN)
@@ -102,23 +103,27 @@ _COMMANDS = (
     _sorted(
         "zrank", -3, "readonly fast", _ONE, "RO access",
         since="2.0.0", summary="Returns the rank of a member, in ascending order of scores",
-        usage="key member [WITHSCORE]", complexity="O(log(N))", handler=sorted_set_commands.zrank,
+        usage="key member [WITHSCORE]", complexity="O(log(N))",
+        handler=partial(sorted_set_commands.zrank, reverse=False),
     ),
     _sorted(
         "zrevrank", -3, "readonly fast", _ONE, "RO access",
         since="2.0.0", summary="Returns the rank of a member, in descending order of scores",
-        usage="key member [WITHSCORE]", complexity="O(log(N))", handler=sorted_set_commands.zrevrank,
+        usage="key member [WITHSCORE]", complexity="O(log(N))",
+        handler=partial(sorted_set_commands.zrank, reverse=True),
     ),
     _sorted(
         "zpopmin", -2, "write fast", _ONE, "RW access delete",
         since="5.0.0", summary="Removes and returns the lowest-scored members of a sorted set",
-        usage="key [count]", complexity="O(log(N)) for each member", handler=sorted_set_commands.zpopmin,
+        usage="key [count]", complexity="O(log(N)) for each member",
+        handler=partial(sorted_set_commands.zpop, reverse=False),
         verbatim=True,
     ),
     _sorted(
         "zpopmax", -2, "write fast", _ONE, "RW access delete",
         since="5.0.0", summary="Removes and returns the highest-scored members of a sorted set",
-        usage="key [count]", complexity="O(log(N)) for each member", handler=sorted_set_commands.zpopmax,
+        usage="key [count]", complexity="O(log(N)) for each member",
+        handler=partial(sorted_set_commands.zpop, reverse=True),
         verbatim=True,
     ),
     _pop_many(
@@ -166,44 +171,47 @@ _COMMANDS = (
     _sorted(
         "zrevrange", -4, "readonly", _ONE, "RO access",
         since="1.2.0", summary="Returns the members in a range of ranks, in descending order of scores",
-        usage="key start stop [WITHSCORES]", complexity=_RANGE, handler=range_commands.zrevrange,
+        usage="key start stop [WITHSCORES]", complexity=_RANGE,
+        handler=partial(range_commands.zrange, by=RangeType.RANK, reverse=True),
     ),
     _sorted(
         "zrangebyscore", -4, "readonly", _ONE, "RO access",
         since="1.0.5", summary="Returns the members in a range of scores",
         usage="key min max [WITHSCORES] [LIMIT <offset count>]", complexity=_RANGE,
-        handler=range_commands.zrangebyscore,
+        handler=partial(range_commands.zrange, by=RangeType.SCORE),
     ),
     _sorted(
         "zrevrangebyscore", -4, "readonly", _ONE, "RO access",
         since="2.2.0", summary="Returns the members in a range of scores, in descending order",
         usage="key max min [WITHSCORES] [LIMIT <offset count>]", complexity=_RANGE,
-        handler=range_commands.zrevrangebyscore,
+        handler=partial(range_commands.zrange, by=RangeType.SCORE, reverse=True),
     ),
     _sorted(
         "zrangebylex", -4, "readonly", _ONE, "RO access",
         since="2.8.9", summary="Returns the members in a lexicographical range",
-        usage="key min max [LIMIT <offset count>]", complexity=_RANGE, handler=range_commands.zrangebylex,
+        usage="key min max [LIMIT <offset count>]", complexity=_RANGE,
+        handler=partial(range_commands.zrange, by=RangeType.LEX),
     ),
     _sorted(
         "zrevrangebylex", -4, "readonly", _ONE, "RO access",
         since="2.8.9", summary="Returns the members in a lexicographical range, in descending order",
-        usage="key max min [LIMIT <offset count>]", complexity=_RANGE, handler=range_commands.zrevrangebylex,
+        usage="key max min [LIMIT <offset count>]", complexity=_RANGE,
+        handler=partial(range_commands.zrange, by=RangeType.LEX, reverse=True),
     ),
     _sorted(
         "zremrangebyrank", 4, "write", _ONE, "RW delete",
         since="2.0.0", summary="Removes the members in a range of ranks", usage="key start stop",
-        complexity=_RANGE, handler=range_commands.zremrangebyrank, verbatim=True,
+        complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.RANK), verbatim=True,
     ),
     _sorted(
         "zremrangebyscore", 4, "write", _ONE, "RW delete",
         since="1.2.0", summary="Removes the members in a range of scores", usage="key min max",
-        complexity=_RANGE, handler=range_commands.zremrangebyscore, verbatim=True,
+        complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.SCORE), verbatim=True,
     ),
     _sorted(
         "zremrangebylex", 4, "write", _ONE, "RW delete",
         since="2.8.9", summary="Removes the members in a lexicographical range", usage="key min max",
-        complexity=_RANGE, handler=range_commands.zremrangebylex,
+        complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.LEX),
     ),
     _sorted(
         "zunion", -3, "readonly movablekeys", key_specs=_COUNTED,
@@ -252,14 +260,16 @@ _COMMANDS = (
         "bzpopmin", -3, "write noscript blocking fast", _ALL_BUT_LAST, "RW access delete",
         since="5.0.0",
         summary="Removes and returns the lowest-scored member of the first non-empty sorted set, or blocks",
-        usage="key [key ...] timeout", complexity="O(log(N))", handler=sorted_set_commands.bzpopmin,
+        usage="key [key ...] timeout", complexity="O(log(N))",
+        handler=partial(sorted_set_commands.bzpop, reverse=False),
         event=b"zpopmin",
     ),
     _blocking_pop(
         "bzpopmax", -3, "write noscript blocking fast", _ALL_BUT_LAST, "RW access delete",
         since="5.0.0",
         summary="Removes and returns the highest-scored member of the first non-empty sorted set, or blocks",
-        usage="key [key ...] timeout", complexity="O(log(N))", handler=sorted_set_commands.bzpopmax,
+        usage="key [key ...] timeout", complexity="O(log(N))",
+        handler=partial(sorted_set_commands.bzpop, reverse=True),
         event=b"zpopmax",
     ),
     _pop_many(
@@ -268,7 +278,7 @@ _COMMANDS = (
         usage="timeout numkeys key [key ...] <MIN|MAX> [COUNT count]",
         complexity="O(K) + O(M*log(N)) where K is the number of keys, M that of members removed",
         handler=sorted_set_commands.bzmpop,
-        blocks=Blocking(ZSET, timeout_at=1, check=lambda words: sorted_set_commands.parse_zmpop(words[1:])),
+        blocks=Blocking(ZSET, timeout_at=1, check=lambda words: multi_pop(words[2:], b"min", b"max")),
     ),
 )  # fmt: skip
 

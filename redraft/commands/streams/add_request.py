@@ -37,8 +37,6 @@ class AddRequest(Struct):
 def parse_add(args: list[bytes], version: int = semantics.NEWEST) -> AddRequest:
     """Return a parsed XADD; raises CommandError."""
     request = AddRequest()
-    if args[2] == b"*":
-        return request
     options, at = TrimOptions(version), 2
     while at < len(args) and args[at] != b"*":
         option = args[at].lower()

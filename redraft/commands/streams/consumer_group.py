@@ -117,6 +117,12 @@ class ConsumerGroup:
         consumer = self._changed[name] = Consumer(name, now_ms)
         return consumer
 
+    def see_consumer(self, name: bytes, now_ms: int) -> Consumer:
+        """Return the consumer that sends a command, which is created if it is new."""
+        consumer = self.consumer(name) or self.create_consumer(name, now_ms)
+        consumer.seen_ms = now_ms
+        return consumer
+
     def all_consumers(self) -> list[Consumer]:
         """Return the consumers in the order of their names, for reading only."""
         start = self._consumer_name(b"")

@@ -70,17 +70,16 @@ def xgroup_setid(ctx: Context, args: list[bytes]) -> bytes:
 def _group_options(args: list[bytes]) -> tuple[bool, int]:
     """Return MKSTREAM and ENTRIESREAD; raises CommandError."""
     create_stream, entries_read = False, UNKNOWN
-    rest = iter(args[5:])
-    for word in rest:
-        option = word.lower()
-        if option == b"mkstream" and args[1].lower() == b"create":
+    flags = b"mkstream" if args[1].lower() == b"create" else b""
+    for option, argument in arguments.options(
+        args[5:], b"entriesread", flags, subcommand_syntax(b"XGROUP", args[1])
+    ):
+        if option == b"mkstream":
             create_stream = True
-        elif option == b"entriesread" and (argument := next(rest, None)) is not None:
+        else:
             entries_read = arguments.integer(argument)
             if entries_read < 0 and entries_read != UNKNOWN:
                 raise CommandError(b"ERR value for ENTRIESREAD must be positive or -1")
-        else:
-            raise CommandError(subcommand_syntax(b"XGROUP", args[1]))
     return create_stream, entries_read
 
 
@@ -209,8 +208,7 @@ def _read_for(
     ctx: Context, request: ReadRequest, stream: Stream, group: ConsumerGroup, start: bytes | None
 ) -> bytes | None:
     """Return the reply with a consumer's entries of one stream, None if there are no new ones."""
-    consumer = group.consumer(request.consumer) or group.create_consumer(request.consumer, ctx.now_ms)
-    consumer.seen_ms = ctx.now_ms
+    consumer = group.see_consumer(request.consumer, ctx.now_ms)
     if start is not None:
         return _history(ctx, stream, group, consumer, start, request.limit)
     claimed = _claim_idle(ctx, request, group, consumer)

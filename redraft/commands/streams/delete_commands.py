@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from redraft.base.resp import CommandError
-from redraft.commands.arguments import parse_integer
+from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import ZERO, array, integer
@@ -74,9 +74,7 @@ def _parse(args: list[bytes], at: int) -> tuple[Rule, list[bytes]]:
         if rule is None and option in RULES:
             rule, at = RULES[option], at + 1
         elif option == b"ids" and at + 1 < len(args):
-            count = parse_integer(args[at + 1])
-            if count is None or count < 1:
-                raise CommandError(b"ERR Number of IDs must be a positive integer")
+            count = arguments.in_range(args[at + 1], b"ERR Number of IDs must be a positive integer", 1)
             texts, at = args[at + 2 : at + 2 + count], at + 2 + count
             if len(texts) < count:
                 raise CommandError(b"ERR The `numids` parameter must match the number of arguments")

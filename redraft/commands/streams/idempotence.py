@@ -26,7 +26,6 @@ from redraft.base.entry_settings import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import OK
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.stream import Stream
@@ -203,11 +202,7 @@ def xcfgset(ctx: Context, args: list[bytes]) -> bytes:
     """XCFGSET key [IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]."""
     stream = Stream.existing(ctx, args[1])
     given: dict[bytes, int] = {}
-    rest = iter(args[2:])
-    for word in rest:
-        option, argument = word.lower(), next(rest, None)
-        if option not in _OPTIONS or argument is None:
-            raise CommandError(SYNTAX)
+    for option, argument in arguments.options(args[2:], b" ".join(_OPTIONS)):
         if option in given:
             raise CommandError(b"ERR %b specified multiple times" % option.upper())
         given[option], (most, unit) = arguments.integer(argument), _OPTIONS[option]

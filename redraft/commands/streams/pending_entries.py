@@ -40,13 +40,6 @@ def _open(ctx: Context, key: bytes, name: bytes) -> tuple[Stream, ConsumerGroup]
     return stream, group
 
 
-def _idle_argument(text: bytes, of: bytes) -> int:
-    number = arguments.parse_integer(text)
-    if number is None:
-        raise CommandError(b"ERR Invalid %b" % of)
-    return number
-
-
 # ---- XPENDING ----
 
 
@@ -122,10 +115,10 @@ class _Claim(Struct):
 def xclaim(ctx: Context, args: list[bytes]) -> bytes:
     """XCLAIM key group consumer min-idle-time id [id ...] [options]."""
     stream, group = _open(ctx, args[1], args[2])
-    idle_ms = _idle_argument(args[4], b"min-idle-time argument for XCLAIM")
+    idle_ms = arguments.in_range(args[4], b"ERR Invalid min-idle-time argument for XCLAIM")
     claim = _parse_claim(ctx, args)
     group.last_id = max(group.last_id, claim.last)
-    consumer = _claimer(ctx, group, args[3])
+    consumer = group.see_consumer(args[3], ctx.now_ms)
     replies, size = [], 0
     for entry_id in claim.ids:
         pending, fields = group.find_pending(entry_id), stream.entry(entry_id)
@@ -166,7 +159,9 @@ def _parse_claim(ctx: Context, args: list[bytes]) -> _Claim:
         elif option == b"lastid":
             claim.last = stream_id.parse(argument)
         else:
-            number = _idle_argument(argument, b"%b option argument for XCLAIM" % option.upper())
+            number = arguments.in_range(
+                argument, b"ERR Invalid %b option argument for XCLAIM" % option.upper()
+            )
             if option == b"retrycount":
                 claim.deliveries = number if number >= 0 else None
             else:
@@ -175,12 +170,6 @@ def _parse_claim(ctx: Context, args: list[bytes]) -> _Claim:
 
 
 _CLAIM_OPTIONS: Final = frozenset((b"idle", b"time", b"retrycount", b"lastid"))
-
-
-def _claimer(ctx: Context, group: ConsumerGroup, name: bytes) -> Consumer:
-    consumer = group.consumer(name) or group.create_consumer(name, ctx.now_ms)
-    consumer.seen_ms = ctx.now_ms
-    return consumer
 
 
 def _claim(
@@ -210,11 +199,11 @@ def _claimed_reply(entry_id: bytes, fields: bytes, *, just_id: bool) -> bytes:
 
 def xautoclaim(ctx: Context, args: list[bytes]) -> bytes:
     """XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]."""
-    idle_ms = _idle_argument(args[4], b"min-idle-time argument for XAUTOCLAIM")
+    idle_ms = arguments.in_range(args[4], b"ERR Invalid min-idle-time argument for XAUTOCLAIM")
     start = stream_id.parse_start(args[5])
     count, just_id = _autoclaim_options(args[6:])
     stream, group = _open(ctx, args[1], args[2])
-    consumer = _claimer(ctx, group, args[3])
+    consumer = group.see_consumer(args[3], ctx.now_ms)
     claim = _Claim(just_id=just_id)
     claimed: list[bytes] = []
     gone: list[bytes] = []
@@ -241,18 +230,11 @@ def xautoclaim(ctx: Context, args: list[bytes]) -> bytes:
 def _autoclaim_options(words: list[bytes]) -> tuple[int, bool]:
     """Return COUNT and JUSTID; raises CommandError."""
     count, just_id = 100, False
-    rest = iter(words)
-    for word in rest:
-        option = word.lower()
+    for option, argument in arguments.options(words, b"count", b"justid"):
         if option == b"justid":
             just_id = True
-        elif option == b"count" and (argument := next(rest, None)) is not None:
-            number = arguments.parse_integer(argument)
-            if number is None or not 1 <= number <= _CLAIMED_MAX:
-                raise CommandError(COUNT_NOT_ABOVE_ZERO)
-            count = number
         else:
-            raise CommandError(SYNTAX)
+            count = arguments.in_range(argument, COUNT_NOT_ABOVE_ZERO, 1, _CLAIMED_MAX)
     return count, just_id
 
 
@@ -295,9 +277,9 @@ def _parse_release(args: list[bytes]) -> _Claim:
             if claim.deliveries < 0:
                 raise CommandError(b"ERR Invalid RETRYCOUNT value, must be >= 0")
         elif option == b"ids" and has_argument:
-            count = arguments.parse_integer(args[at + 1])
-            if count is None or not 1 <= count < 2**31:
-                raise CommandError(b"ERR numids must be a positive integer")
+            count = arguments.in_range(
+                args[at + 1], b"ERR numids must be a positive integer", 1, arguments.INT32_MAX
+            )
             texts, at = args[at + 2 : at + 2 + count], at + 2 + count
             if len(texts) < count:
                 raise CommandError(b"ERR number of IDs doesn't match numids")

@@ -85,9 +85,7 @@ def options_of(words: Sequence[bytes]) -> Iterator[bytes]:
 
 
 def _parse_idle(text: bytes) -> int:
-    idle_ms = arguments.parse_integer(text)
-    if idle_ms is None:
-        raise CommandError(b"ERR min-idle-time is not an integer or out of range")
+    idle_ms = arguments.in_range(text, b"ERR min-idle-time is not an integer or out of range")
     if idle_ms < 0:
         raise CommandError(b"ERR min-idle-time must be a positive integer")
     return idle_ms

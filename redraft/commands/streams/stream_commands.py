@@ -13,7 +13,7 @@ from redraft.commands import arguments, semantics
 from redraft.commands.collections.long_read import is_long_range, long_read, read_slices
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX, wrong_arity
+from redraft.commands.errors import wrong_arity
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ZERO, array, array_head, integer
 from redraft.commands.streams import stream_id, stream_trim
 from redraft.commands.streams.add_request import IDEMPOTENT, AddRequest, options_of, parse_add
@@ -125,21 +125,17 @@ def xsetid(ctx: Context, args: list[bytes]) -> bytes:
 def _parse_setid(args: list[bytes], last: bytes) -> tuple[int | None, bytes]:
     """Return the given number of added entries and largest deleted ID; raises CommandError."""
     added, max_deleted = None, stream_id.MIN_ID
-    rest = iter(args[3:])
-    for word in rest:
-        option, argument = word.lower(), next(rest, None)
-        if argument is not None and option == b"entriesadded":
+    for option, argument in arguments.options(args[3:], b"entriesadded maxdeletedid"):
+        if option == b"entriesadded":
             added = arguments.integer(argument)
             if added < 0:
                 raise CommandError(b"ERR entries_added must be positive")
-        elif argument is not None and option == b"maxdeletedid":
+        else:
             max_deleted = stream_id.parse(argument)
             if last < max_deleted:
                 raise CommandError(
                     b"ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"
                 )
-        else:
-            raise CommandError(SYNTAX)
     return added, max_deleted
 
 
@@ -165,11 +161,7 @@ def xrevrange(ctx: Context, args: list[bytes]) -> bytes:
 def _range(ctx: Context, args: list[bytes], start_text: bytes, end_text: bytes, *, reverse: bool) -> bytes:
     start, end = stream_id.parse_start(start_text), stream_id.parse_end(end_text)
     limit = None
-    rest = iter(args[4:])
-    for word in rest:
-        argument = next(rest, None)
-        if argument is None or word.lower() != b"count":
-            raise CommandError(SYNTAX)
+    for _, argument in arguments.options(args[4:], b"count"):
         limit = max(0, arguments.integer(argument))
     stream = Stream.find(ctx, args[1])
     if stream is None:

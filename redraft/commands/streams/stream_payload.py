@@ -29,6 +29,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
+from redraft.accel.words import split_request
 from redraft.base.entry_settings import DEFAULT_SETTINGS, IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
 from redraft.base.limits import MIB
 from redraft.commands.arguments import INT64_MAX, parse_integer
@@ -113,7 +114,7 @@ def write(ctx: Context, key: bytes) -> bytes:
     """Return the type and value of a key."""
     stream = Stream.find(ctx, key)
     assert stream is not None
-    entries = [(entry_id, _words(value)) for entry_id, value in stream.entries()]
+    entries = [(entry_id, split_request(value)) for entry_id, value in stream.entries()]
     groups = [*map(_described, groups_of(stream))]
     metadata = StreamMetadata(
         stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, groups, stream.first_id
@@ -208,18 +209,6 @@ def _encode_metadata(type_: int, metadata: StreamMetadata) -> Iterator[bytes]:
             yield encode_string(producer) + encode_length(len(ids))
             yield from (encode_string(iid) + _encode_id(entry_id) for iid, entry_id in ids.items())
         yield from map(encode_length, (idmp.added, idmp.duplicates))
-
-
-def _words(value: bytes) -> list[bytes]:
-    """Return the strings of an entry, which is stored as a RESP array."""
-    words = []
-    at = value.index(b"\n") + 1
-    while at < len(value):
-        start = value.index(b"\n", at) + 1
-        end = start + int(value[at + 1 : start - 2])
-        words.append(value[start:end])
-        at = end + 2
-    return words
 
 
 def _nodes(entries: list[tuple[bytes, list[bytes]]]) -> Iterator[bytes]:

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import NIL, array, integer
@@ -75,9 +74,7 @@ class _Operation(NamedTuple):
 
 
 def _field(text: bytes) -> Field:
-    width = parse_integer(text[1:])
-    if width is None or not 1 <= width <= _WIDTH_MAX.get(text[:1], 0):
-        raise CommandError(_BAD_TYPE)
+    width = arguments.in_range(text[1:], _BAD_TYPE, 1, _WIDTH_MAX.get(text[:1], 0))
     return Field(text[:1] == b"i", width)
 
 
@@ -85,9 +82,7 @@ def _field_offset(text: bytes, width: int) -> int:
     """Return an offset in bits; after `#` it counts fields of this width."""
     if text[:1] != b"#":
         return bit_offset(text)
-    index = parse_integer(text[1:])
-    if index is None:
-        raise CommandError(BAD_OFFSET)
+    index = arguments.in_range(text[1:], BAD_OFFSET)
     return bit_offset(b"%d" % (index * width))
 
 

@@ -11,7 +11,6 @@ from typing import Final
 from redraft.base.limits import VALUE_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
-from redraft.commands.arguments import parse_integer
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import ONE, ZERO, integer
@@ -30,10 +29,7 @@ NEWER_OPERATIONS: Final = (*_WITH_OTHERS, b"one")
 
 def bit_offset(text: bytes) -> int:
     """Return a bit offset; raises CommandError if no string can have it."""
-    offset = parse_integer(text)
-    if offset is None or not 0 <= offset >> 3 < VALUE_BYTES_MAX:
-        raise CommandError(BAD_OFFSET)
-    return offset
+    return arguments.in_range(text, BAD_OFFSET, 0, 8 * VALUE_BYTES_MAX - 1)
 
 
 def setbit(ctx: Context, args: list[bytes]) -> bytes:
@@ -63,10 +59,7 @@ def getbit(ctx: Context, args: list[bytes]) -> bytes:
 
 def _scale(unit: bytes) -> int:
     """Return the number of bits for BYTE or BIT; raises CommandError for other words."""
-    scale = {b"byte": 8, b"bit": 1}.get(unit.lower())
-    if scale is None:
-        raise CommandError(SYNTAX)
-    return scale
+    return 8 if arguments.choice(unit, b"byte", b"bit") == b"byte" else 1
 
 
 def _range(start: int, end: int, scale: int, size: int) -> tuple[int, int]:
@@ -104,8 +97,6 @@ def bitcount(ctx: Context, args: list[bytes]) -> bytes:
     found = find_value(ctx, args[1])
     if found is None:
         return ZERO
-    if len(args) == 2:
-        return integer(sum(map(bits.count_ones, found.views(0, len(found)))))
     start, end, scale = parsed or _older_count_range(args[2:])
     if end < start < 0:  # as in Redis, checked before the range is limited to the string
         return ZERO

@@ -93,10 +93,7 @@ def _named_deadline_ms(ctx: Context, options: Options) -> int | None:
 
 
 def _integer(text: bytes, what: bytes) -> int:
-    number = arguments.parse_integer(text)
-    if number is None:
-        raise CommandError(b"ERR %b is not an integer or out of range" % what)
-    return number
+    return arguments.in_range(text, b"ERR %b is not an integer or out of range" % what)
 
 
 def _decimal(text: bytes, what: bytes) -> LongDouble:

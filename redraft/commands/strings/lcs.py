@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
-from redraft.commands.errors import SYNTAX
 from redraft.commands.reply import array, bulk, integer, mapping
 from redraft.commands.strings.string_commands import find_string
 
@@ -79,37 +78,27 @@ def lcs(ctx: Context, args: list[bytes]) -> bytes:
         first, second = ((find_string(ctx, key, BYTES_MAX) or (b"", b""))[1] for key in args[1:3])
     except CommandError:
         raise CommandError(b"ERR The specified keys must contain string values") from None
-    only_length = indexes = with_lengths = False
-    length_min = 0
-    rest = iter(args[3:])
-    for word in rest:
-        option = word.lower()
-        if option == b"len":
-            only_length = True
-        elif option == b"idx":
-            indexes = True
-        elif option == b"withmatchlen":
-            with_lengths = True
-        elif option == b"minmatchlen" and (argument := next(rest, None)) is not None:
+    given, length_min = set(), 0
+    for option, argument in arguments.options(args[3:], b"minmatchlen", b"len idx withmatchlen"):
+        given.add(option)
+        if option == b"minmatchlen":
             length_min = arguments.integer(argument)
-        else:
-            raise CommandError(SYNTAX)
-    if only_length and indexes:
+    if b"len" in given and b"idx" in given:
         raise CommandError(b"ERR If you want both the length and indexes, please just use IDX.")
     cells = (len(first) + 1) * (len(second) + 1)
     if cells > CELLS_MAX or len(first) + len(second) > BYTES_MAX:
         raise CommandError(_TOO_BIG)
     ctx.keyspace.budget.spend(cells // 128 + 8 * (len(first) + len(second)) + len(second) ** 2 // 1024)
-    if only_length:
+    if b"len" in given:
         return integer(len(second) - rows(first, second)[-1].bit_count())
     runs = matches(first, second)
-    if not indexes:
+    if b"idx" not in given:
         return bulk(b"".join(first[match.first :][: match.length] for match in reversed(runs)))
     ranges = [
         array([
             array([integer(match.first), integer(match.first + match.length - 1)]),
             array([integer(match.second), integer(match.second + match.length - 1)]),
-            *([integer(match.length)] if with_lengths else []),
+            *([integer(match.length)] if b"withmatchlen" in given else []),
         ])
         for match in runs
         if match.length >= length_min

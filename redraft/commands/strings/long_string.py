@@ -14,12 +14,9 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from io import BytesIO
-from typing import Final, Self, cast
+from typing import Final, cast
 
-from redraft.base.resp import CommandError
 from redraft.commands.collections.collection import Collection
-from redraft.commands.context import Context
-from redraft.commands.errors import WRONG_TYPE
 from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.value_record import body_of, deadline_of, with_deadline
 from redraft.storage.keyspace.budget import BYTES_PER_STEP
@@ -55,17 +52,6 @@ class LongString(Collection):
     """The long string of one key.  After `write`, call `save`."""
 
     __slots__ = ()
-
-    @classmethod
-    def find(cls, ctx: Context, key: bytes, value_type: int) -> Self | None:
-        """Do what `Collection.find` does, but without its cache, which would keep the pieces in memory."""
-        slot = ctx.slot_of(key)
-        record = ctx.keyspace.find(slot, key)
-        if record is None:
-            return None
-        if body_of(record)[0] != value_type:
-            raise CommandError(WRONG_TYPE)
-        return cls(ctx.keyspace, slot, key, value_type, record)
 
     def __len__(self) -> int:
         return self._bytes - _NAME_BYTES * self.size

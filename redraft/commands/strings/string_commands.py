@@ -104,16 +104,9 @@ def setnx(ctx: Context, args: list[bytes]) -> bytes:
     return ONE
 
 
-def setex(ctx: Context, args: list[bytes]) -> bytes:
-    """SETEX key seconds value."""
-    deadline_ms = set_options.deadline_ms(ctx, b"setex", b"ex", args[2])
-    ctx.keyspace.put(ctx.slot_of(args[1]), args[1], with_deadline(body_of_value(args[3]), deadline_ms))
-    return OK
-
-
-def psetex(ctx: Context, args: list[bytes]) -> bytes:
-    """PSETEX key milliseconds value."""
-    deadline_ms = set_options.deadline_ms(ctx, b"psetex", b"px", args[2])
+def setex(ctx: Context, args: list[bytes], unit: bytes) -> bytes:
+    """SETEX key seconds value, and PSETEX key milliseconds value."""
+    deadline_ms = set_options.deadline_ms(ctx, args[0].lower(), unit, args[2])
     ctx.keyspace.put(ctx.slot_of(args[1]), args[1], with_deadline(body_of_value(args[3]), deadline_ms))
     return OK
 
@@ -321,9 +314,7 @@ def msetnx(ctx: Context, args: list[bytes]) -> bytes:
 
 def msetex(ctx: Context, args: list[bytes]) -> bytes:
     """MSETEX numkeys key value [key value ...] [NX|XX] [EX|PX|EXAT|PXAT time|KEEPTTL]."""
-    count = arguments.parse_integer(args[1])
-    if count is None or not 0 < count <= INT32_MAX:
-        raise CommandError(b"ERR invalid numkeys value")
+    count = arguments.in_range(args[1], b"ERR invalid numkeys value", 1, INT32_MAX)
     end = 2 + 2 * count
     if end > len(args):
         raise CommandError(b"ERR wrong number of key-value pairs")

@@ -89,12 +89,10 @@ def find_value(ctx: Context, key: bytes) -> StringValue | None:
     record = ctx.keyspace.find(slot, key)
     if record is None:
         return None
-    value_type = record[BODY_AT if record[0] == EXPIRING else 0]
-    if value_type in STRINGS:
-        return FlatString(record)
-    if value_type != LONG_STRING:
+    string = string_of(ctx.keyspace, slot, key, record)
+    if string is None:
         raise CommandError(WRONG_TYPE)
-    return LongString(ctx.keyspace, slot, key, value_type, record)
+    return string
 
 
 def overwrite(ctx: Context, key: bytes, old: StringValue | None, at: int, patch: bytes | bytearray) -> None:

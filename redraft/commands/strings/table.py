@@ -140,12 +140,13 @@ _COMMANDS = (
     _string(
         "setex", 4, "write denyoom", _ONE, "OW update",
         since="2.0.0", summary="Sets a string key and its time to live in seconds", usage="key seconds value",
-        handler=string_commands.setex, event=b"set", stores_at=3,
+        handler=partial(string_commands.setex, unit=b"ex"), event=b"set", stores_at=3,
     ),
     _string(
         "psetex", 4, "write denyoom", _ONE, "OW update",
         since="2.6.0", summary="Sets a string key and its time to live in milliseconds",
-        usage="key milliseconds value", handler=string_commands.psetex, event=b"set", stores_at=3,
+        usage="key milliseconds value",
+        handler=partial(string_commands.setex, unit=b"px"), event=b"set", stores_at=3,
     ),
     _string(
         "append", 3, "write denyoom fast", _ONE, "RW insert",

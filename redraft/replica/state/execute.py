@@ -105,31 +105,25 @@ def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -
     _open_keyspace(ctx)
     if (table := native_table(ctx)) is not None:
         return execute_native(ctx, table, data, runs, _resume_transaction, _execute, checks_slots=False)[0]
-    commands, spans = scan_args(data)
-    requests = zip(commands[0::3], commands[1::3], commands[2::3], strict=True)
-    assert sum(run[0] for run in runs) * 3 == len(commands), "the runs do not match the data"
-    protocols = {run[1] for run in runs}
-    if len(protocols) == 1:  # the usual case; a run costs more than a request
-        runs = ((len(commands) // 3, protocols.pop()),)
+    protocols = (proto for count, proto in runs for _ in range(count))
     replies: list[bytes] = []
-    span = 0
-    left, budget = ctx.reply_bytes_left, ctx.keyspace.budget
-    for count, ctx.proto in runs:
-        for number, ctx.slot, argc in islice(requests, count):
-            words = [data[spans[i] : spans[i + 1]] for i in range(span, span + 2 * argc, 2)]
-            answer = _execute(ctx, number, words)
-            replies.append(answer)
-            span += 2 * argc
-            if len(answer) > SMALL_REPLY_BYTES:
-                left -= len(answer)
-            if budget.steps_left < budget.batch_end:
-                left = min(left, -1)
-            if left < 0:
-                break
+    left = ctx.reply_bytes_left
+    for request, proto in zip(requests_of(data), protocols, strict=True):
+        ctx.slot, ctx.proto = request.slot, proto
+        replies.append(_execute(ctx, request.number, request.words))
+        left = _room_after(ctx, left, replies[-1])
         if left < 0:
             break
     ctx.reply_bytes_left = left
     return replies
+
+
+def _room_after(ctx: Context, left: int, reply: bytes) -> int:
+    """Return the bytes for further replies; negative if the batch has used up these or its steps."""
+    if len(reply) > SMALL_REPLY_BYTES:
+        left -= len(reply)
+    budget = ctx.keyspace.budget
+    return min(left, -1) if budget.steps_left < budget.batch_end else left
 
 
 def _open_keyspace(ctx: Context) -> None:
@@ -292,10 +286,7 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
     _open_keyspace(ctx)
     ctx.slot, ctx.proto = -1, 2
     reply = _execute(ctx, _REDRAFT, words)
-    if len(reply) > SMALL_REPLY_BYTES:
-        ctx.reply_bytes_left -= len(reply)
-    if ctx.keyspace.budget.steps_left < ctx.keyspace.budget.batch_end:
-        ctx.reply_bytes_left = min(ctx.reply_bytes_left, -1)
+    ctx.reply_bytes_left = _room_after(ctx, ctx.reply_bytes_left, reply)
     return reply
 
 
