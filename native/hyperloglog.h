@@ -1,6 +1,6 @@
 /* The registers of HyperLogLogs: adding elements, merging, counting.
  *
- * redraft/accel/pyhyperloglog.py has the encodings and is the specification of this file.
+ * redraft/accel/twins/hyperloglog.py has the encodings and is the specification of this file.
  */
 #ifndef REDRAFT_HYPERLOGLOG_H
 #define REDRAFT_HYPERLOGLOG_H

@@ -33,7 +33,7 @@ struct redraft_keepalive {
     pthread_cond_t stopped;
     clockid_t cpu_clock; /* of the watched thread */
     int stopping;        /* this and the rest under the lock */
-    int64_t ticked_ns;
+    int64_t checked_in_ns;
     uint64_t message;
     int count;
     connection connections[CONNECTIONS_MAX];
@@ -72,7 +72,7 @@ static void *run(void *argument) {
         int64_t until_ns = now_ns(CLOCK_MONOTONIC) + INTERVAL_NS;
         struct timespec until = {until_ns / 1000000000LL, until_ns % 1000000000LL};
         pthread_cond_timedwait(&keepalive->stopped, &keepalive->lock, &until);
-        int64_t silent_ns = now_ns(CLOCK_MONOTONIC) - keepalive->ticked_ns;
+        int64_t silent_ns = now_ns(CLOCK_MONOTONIC) - keepalive->checked_in_ns;
         int64_t before_ns = used_ns;
         used_ns = now_ns(keepalive->cpu_clock);
         int64_t busy_max_ns = redraft_keepalive_in_script[0] ? SCRIPT_BUSY_MAX_NS : BUSY_MAX_NS;
@@ -92,7 +92,7 @@ redraft_keepalive *redraft_keepalive_start(void) {
     pthread_cond_init(&keepalive->stopped, &monotonic);
     pthread_condattr_destroy(&monotonic);
     pthread_mutex_init(&keepalive->lock, NULL);
-    keepalive->ticked_ns = now_ns(CLOCK_MONOTONIC);
+    keepalive->checked_in_ns = now_ns(CLOCK_MONOTONIC);
     sigset_t all, before; /* signals are for Python's main thread */
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
@@ -106,9 +106,9 @@ redraft_keepalive *redraft_keepalive_start(void) {
     return NULL;
 }
 
-void redraft_keepalive_tick(redraft_keepalive *keepalive, uint64_t message) {
+void redraft_keepalive_check_in(redraft_keepalive *keepalive, uint64_t message) {
     pthread_mutex_lock(&keepalive->lock);
-    keepalive->ticked_ns = now_ns(CLOCK_MONOTONIC);
+    keepalive->checked_in_ns = now_ns(CLOCK_MONOTONIC);
     keepalive->message = message;
     pthread_mutex_unlock(&keepalive->lock);
 }

@@ -2,7 +2,7 @@
  *
  * One long command keeps the main thread from answering heartbeats.  So when it has not called `tick` for a while, but
  * uses the processor, this thread sends a small message on each connection.  It never needs the interpreter.
- * Specification: redraft/accel/pykeepalive.py.
+ * Specification: redraft/accel/keepalive.py.
  */
 #ifndef REDRAFT_KEEPALIVE_H
 #define REDRAFT_KEEPALIVE_H
@@ -20,7 +20,7 @@ extern volatile int redraft_keepalive_in_script[1];
 redraft_keepalive *redraft_keepalive_start(void);
 
 /* The watched thread is not busy now; `message` is what to send when it is. */
-void redraft_keepalive_tick(redraft_keepalive *keepalive, uint64_t message);
+void redraft_keepalive_check_in(redraft_keepalive *keepalive, uint64_t message);
 
 /* Send on this non-blocking socket from now on; returns 0, or ENOSPC.  `key`: 32 bytes to sign with, or NULL. */
 int redraft_keepalive_add(redraft_keepalive *keepalive, int fd, const uint8_t *key);

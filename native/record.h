@@ -1,6 +1,6 @@
 /* The log's record format: CRC-32C, sealing batches before they are written, decoding and verifying them.
  *
- * redraft/accel/pyrecord.py has the grammar of the format and is the specification of this file.
+ * redraft/accel/twins/record.py has the grammar of the format and is the specification of this file.
  * Nothing here knows files or the meaning of entries.
  */
 #ifndef REDRAFT_RECORD_H

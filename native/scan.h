@@ -3,7 +3,7 @@
  *
  * It implements Redis's request grammar, computes the slots of keys, and looks up command names in a table that
  * Python fills.  Nothing but the table is allocated or kept between calls.  Python decides where commands are sent.
- * redraft/accel/pyscan.py is the specification; property tests compare the two.
+ * redraft/accel/twins/scan.py is the specification; property tests compare the two.
  */
 #ifndef REDRAFT_SCAN_H
 #define REDRAFT_SCAN_H

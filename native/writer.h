@@ -2,7 +2,7 @@
  *
  * It is a native thread so that a write waits for the interpreter's lock neither when it starts nor when it ends.
  * All batches queued during an fdatasync are written before the next one (group commit).  After the first failure
- * nothing is written any more.  Specification: redraft/accel/pywriter.py.
+ * nothing is written any more.  Specification: redraft/accel/writer.py.
  */
 #ifndef REDRAFT_WRITER_H
 #define REDRAFT_WRITER_H

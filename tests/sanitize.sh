@@ -22,7 +22,7 @@ export PYTHONMALLOC=malloc
 # Recording a stack for each allocation would take most of the time.
 export ASAN_OPTIONS=detect_leaks=0:abort_on_error=1:malloc_context_size=0 UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1
 if [ "$#" -eq 0 ]; then
-    set -- -n "${WORKERS:-$(nproc)}" -k "not pyrecord" tests/accel tests/engine/test_native_*.py tests/engine/test_cached_disk_engine.py \
+    set -- -n "${WORKERS:-$(nproc)}" -k "not twins.record" tests/accel tests/engine/test_native_*.py tests/engine/test_cached_disk_engine.py \
         tests/engine/test_record_heads.py tests/engine/test_preload.py tests/engine/test_store_threads.py \
         tests/wal/test_wal_recovery.py tests/wal/test_write_ahead_log.py
 fi

@@ -1,6 +1,6 @@
-"""C extension code and the pure-Python code that replaces it.
+"""The C extension, and the Python code that specifies it.
 
-Each module here exports one subject, either from the C extension or from Python, as `native` has decided.
-The Python module of a subject (`pyrecord`, `pyscan`, `pywriter`) is the specification of its C file in
-`native/`, and property tests compare the two.
+Each module here exports one subject, from C or from Python as `native` has decided.  The Python version of a
+piece of C is its *twin*: it is written to be plain, not fast, and property tests compare the two.  Short
+twins are in the subject's module.  Longer ones are in `twins`, and their calls into C are in `bindings`.
 """

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
-from redraft.accel.pyhyperloglog import murmur_hash_64a
+from redraft.accel.twins.hyperloglog import murmur_hash_64a
 
 PIECE_BYTES: Final = 1024
 ABSENT, PRESENT, ADDED = range(3)

@@ -11,7 +11,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
-from redraft.accel.pyscan import SLOTS
+from redraft.accel.twins.scan import SLOTS
 
 
 class PythonSlotNumbers:

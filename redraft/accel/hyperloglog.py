@@ -1,11 +1,11 @@
-"""The registers of HyperLogLogs, in C or in Python; `redraft.accel.pyhyperloglog` documents the functions."""
+"""The registers of HyperLogLogs, in C or in Python; `accel.twins.hyperloglog` documents the functions."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from redraft.accel.native import NATIVE
-from redraft.accel.pyhyperloglog import EMPTY, PACKED_BYTES, RANK_BITS, REGISTERS, CorruptError, pack
+from redraft.accel.twins.hyperloglog import EMPTY, PACKED_BYTES, RANK_BITS, REGISTERS, CorruptError, pack
 
 __all__ = [
     "EMPTY",
@@ -21,6 +21,6 @@ __all__ = [
 ]
 
 if TYPE_CHECKING or NATIVE is None:
-    from redraft.accel.pyhyperloglog import add_elements, histogram, merge_registers, raise_registers
+    from redraft.accel.twins.hyperloglog import add_elements, histogram, merge_registers, raise_registers
 else:
-    from redraft.accel.chyperloglog import add_elements, histogram, merge_registers, raise_registers
+    from redraft.accel.bindings.hyperloglog import add_elements, histogram, merge_registers, raise_registers

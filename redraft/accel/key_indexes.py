@@ -12,7 +12,7 @@ from binascii import crc32
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
-from redraft.accel.pyhyperloglog import murmur_hash_64a
+from redraft.accel.twins.hyperloglog import murmur_hash_64a
 
 DUMPED: Final = struct.Struct(">Qq")
 BUCKETS: Final = 1 << 14

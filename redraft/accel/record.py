@@ -1,6 +1,6 @@
 """The log's record format: checksums, sealing, scanning and verifying, in C or in Python.
 
-`redraft.accel.pyrecord` documents the functions and the format.
+`redraft.accel.twins.record` documents the functions and the format.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from redraft.accel.native import NATIVE
-from redraft.accel.pyrecord import (
+from redraft.accel.twins.record import (
     ALIGNMENT,
     BATCH_HEADER,
     BATCH_HEADER_BYTES,
@@ -52,6 +52,6 @@ __all__ = [
 ]
 
 if TYPE_CHECKING or NATIVE is None:
-    from redraft.accel.pyrecord import batch_scan, batch_seal, claim_find, crc32c, records_verify
+    from redraft.accel.twins.record import batch_scan, batch_seal, claim_find, crc32c, records_verify
 else:
-    from redraft.accel.crecord import batch_scan, batch_seal, claim_find, crc32c, records_verify
+    from redraft.accel.bindings.record import batch_scan, batch_seal, claim_find, crc32c, records_verify

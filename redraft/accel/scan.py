@@ -1,6 +1,6 @@
 """The request scanner: finds the commands in a buffer of RESP requests, in C or in Python.
 
-`redraft.accel.pyscan` documents the functions.  Call `configure` with all commands before the first scan.
+`redraft.accel.twins.scan` documents the functions.  Call `configure` with all commands before the first scan.
 """
 
 from __future__ import annotations
@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from redraft.accel import pyscan
 from redraft.accel.native import NATIVE
-from redraft.accel.pyscan import (
+from redraft.accel.twins import scan as pyscan
+from redraft.accel.twins.scan import (
     BAD_BULK,
     BAD_COUNT,
     BAD_TYPE,
@@ -32,10 +32,10 @@ from redraft.accel.pyscan import (
 )
 
 if TYPE_CHECKING or NATIVE is None:
-    from redraft.accel.pyscan import Scanner, key_slot, scan_args, scan_buffer_args
+    from redraft.accel.twins.scan import Scanner, key_slot, scan_args, scan_buffer_args
 else:
     from redraft.accel._words import key_slot
-    from redraft.accel.cscan import Scanner, scan_args, scan_buffer_args
+    from redraft.accel.bindings.scan import Scanner, scan_args, scan_buffer_args
 
 COMMAND_FIELDS = 6
 """Numbers that `Scanner.commands` has of each command."""

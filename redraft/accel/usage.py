@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
 from redraft.accel.native import NATIVE
-from redraft.accel.pyscan import key_slot, words_and_keys
+from redraft.accel.twins.scan import key_slot, words_and_keys
 
 CELL_BYTES: Final = 8
 COUNTER_MAX: Final = 255

@@ -7,8 +7,8 @@ from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from redraft.accel.native import NATIVE
-from redraft.accel.pyscan import key_slot
 from redraft.accel.scan import scan_args
+from redraft.accel.twins.scan import key_slot
 from redraft.base.resp import encode_request
 
 

@@ -22,7 +22,7 @@ from redraft.accel.multiplexer import (
     Stream,
     Watch,
 )
-from redraft.accel.pyscan import OK, CommandSpec, Scanner
+from redraft.accel.twins.scan import OK, CommandSpec, Scanner
 from tests.accel.pipeline_model import Plan, Planner
 
 

@@ -9,7 +9,7 @@ from msgspec import Struct, field
 
 from redraft.accel.glob import matches
 from redraft.accel.multiplexer import ANSWERED, LOCAL, SCRIPTS, Profile, Role, Watch
-from redraft.accel.pyscan import KIND_SLOW, KIND_WRITE, Scanner, accepts, words_and_keys
+from redraft.accel.twins.scan import KIND_SLOW, KIND_WRITE, Scanner, accepts, words_and_keys
 from redraft.base.databases import has_prefix
 from redraft.base.resp import encode_request
 

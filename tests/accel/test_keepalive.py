@@ -8,9 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from redraft.accel import pykeepalive
-from redraft.accel.keepalive import KeepaliveThread
-from redraft.accel.pykeepalive import MESSAGE, Keepalive, PythonKeepalive
+from redraft.accel import keepalive
+from redraft.accel.keepalive import MESSAGE, KeepaliveThread, PythonKeepalive
 from redraft.base.limits import NODES_MAX
 from tests.polling import is_readable
 
@@ -18,9 +17,9 @@ DEADLINE_S = 30.0
 
 
 @pytest.fixture(params=[KeepaliveThread, PythonKeepalive])
-def thread(request: pytest.FixtureRequest) -> Iterator[Keepalive]:
+def thread(request: pytest.FixtureRequest) -> Iterator[PythonKeepalive]:
     """A thread that watches the test's own."""
-    made: Keepalive = request.param()
+    made: PythonKeepalive = request.param()
     yield made
     made.stop()
 
@@ -34,20 +33,20 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield ours, theirs
 
 
-def test_busy_thread_is_reported(thread: Keepalive, pair: tuple[socket.socket, socket.socket]) -> None:
+def test_busy_thread_is_reported(thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]) -> None:
     """Peers get what the thread was told last, for as long as the watched one computes."""
     ours, theirs = pair
     thread.add(ours)
-    thread.tick(4711)
+    thread.check_in(4711)
     began = time.monotonic()
     while not is_readable(theirs):  # uses the processor
         assert time.monotonic() - began < DEADLINE_S
-    assert time.monotonic() - began >= pykeepalive.BUSY_AFTER_S
+    assert time.monotonic() - began >= keepalive.BUSY_AFTER_S
     assert theirs.recv(MESSAGE.size) == MESSAGE.pack(4711)
 
 
 def test_there_is_room_for_all_peers_of_the_largest_cluster(
-    thread: Keepalive, pair: tuple[socket.socket, socket.socket]
+    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """Followers without a connection would take a busy leader for dead."""
     ours, _theirs = pair
@@ -68,31 +67,31 @@ def test_there_is_room_for_all_peers_of_the_largest_cluster(
 
 
 def test_thread_in_a_system_call_is_not_reported(
-    thread: Keepalive, pair: tuple[socket.socket, socket.socket]
+    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """It hangs, for all that anybody knows, and others should lead its groups."""
     ours, theirs = pair
     thread.add(ours)
-    thread.tick(1)
-    theirs.settimeout(5 * pykeepalive.INTERVAL_S)
+    thread.check_in(1)
+    theirs.settimeout(5 * keepalive.INTERVAL_S)
     with pytest.raises(TimeoutError):
         theirs.recv(1)
 
 
 @pytest.mark.slow
 def test_thread_inside_lua_is_reported_only_briefly(
-    thread: Keepalive, pair: tuple[socket.socket, socket.socket]
+    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """The messages end after a second, and begin again when it computes something else."""
     ours, theirs = pair
     thread.in_script[0] = 1
     try:
-        thread.tick(1)
+        thread.check_in(1)
         began = time.monotonic()
-        while time.monotonic() - began < pykeepalive.SCRIPT_BUSY_MAX_S:
+        while time.monotonic() - began < keepalive.SCRIPT_BUSY_MAX_S:
             pass
         thread.add(ours)
-        while time.monotonic() - began < pykeepalive.SCRIPT_BUSY_MAX_S + 4 * pykeepalive.INTERVAL_S:
+        while time.monotonic() - began < keepalive.SCRIPT_BUSY_MAX_S + 4 * keepalive.INTERVAL_S:
             assert not is_readable(theirs)
     finally:
         thread.in_script[0] = 0
@@ -101,7 +100,7 @@ def test_thread_inside_lua_is_reported_only_briefly(
 
 
 def test_removed_connection_gets_nothing(
-    thread: Keepalive, pair: tuple[socket.socket, socket.socket]
+    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """It may be closed, and its number may be another file's."""
     ours, theirs = pair
@@ -118,15 +117,15 @@ def test_removed_connection_gets_nothing(
 
 
 def test_messages_are_signed_and_numbered(
-    thread: Keepalive, pair: tuple[socket.socket, socket.socket]
+    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """The MAC is hashlib's BLAKE2s."""
     ours, theirs = pair
     key, message = bytes(range(200, 232)), 0xFEDCBA9876543210
-    thread.tick(message)
+    thread.check_in(message)
     thread.add(ours, key)
     began = time.monotonic()
     for sequence in range(2):
         while not is_readable(theirs):
             assert time.monotonic() - began < DEADLINE_S
-        assert theirs.recv(24) == pykeepalive.encode_message(message, key, sequence)
+        assert theirs.recv(24) == keepalive.encode_message(message, key, sequence)

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from redraft.accel import crecord, pyrecord
-from redraft.accel.pyrecord import (
+from redraft.accel.bindings import record as crecord
+from redraft.accel.twins import record as pyrecord
+from redraft.accel.twins.record import (
     BATCH_HEADER,
     BATCH_HEADER_BYTES,
     BATCH_RECORDS_MAX,

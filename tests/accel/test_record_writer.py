@@ -10,10 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from redraft.accel import pyrecord
-from redraft.accel.cwriter import NativeWriter
-from redraft.accel.pyrecord import ScanCursor, ScanStatus
-from redraft.accel.pywriter import PythonWriter, Writer
+from redraft.accel.twins import record as pyrecord
+from redraft.accel.twins.record import ScanCursor, ScanStatus
+from redraft.accel.writer import NativeWriter, PythonWriter, Writer
 from redraft.base.histogram import Histogram
 from redraft.storage.wal.pending_batch import encode_batch
 from tests.accel.test_record import unsealed

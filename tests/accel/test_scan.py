@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
-from redraft.accel import cscan, pyscan, scan
+from redraft.accel import scan
+from redraft.accel.bindings import scan as cscan
+from redraft.accel.twins import scan as pyscan
 from redraft.base.resp import encode_request
 
 FACTS = [

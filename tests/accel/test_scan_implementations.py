@@ -9,7 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from redraft.accel import cscan, pyscan, scan
+from redraft.accel import scan
+from redraft.accel.bindings import scan as cscan
+from redraft.accel.twins import scan as pyscan
 from tests.accel.test_scan import FACTS, GROUPS, request
 from tests.campaign import runs
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel.pyhyperloglog import pack, register_of
+from redraft.accel.twins.hyperloglog import pack, register_of
 from tests.campaign import runs, seeds
 from tests.commands.oracle import (
     Oracle,

@@ -21,7 +21,7 @@ import pytest
 import redis
 from playwright.sync_api import expect, sync_playwright
 
-from redraft.accel.pyscan import key_slot
+from redraft.accel.twins.scan import key_slot
 from tests import redis_server
 from tests.cluster.harness import server_environment
 from tests.cluster.ports import LOCALHOST, free_client_port

@@ -17,7 +17,7 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from redraft.accel.pywriter import PythonWriter, Writer
+from redraft.accel.writer import PythonWriter, Writer
 
 SECTOR = 512
 

@@ -66,9 +66,9 @@ class KeepaliveConnections:
         self._thread = KeepaliveThread()
         self._connections: dict[int, socket.socket] = {}
 
-    def tick(self, message: int) -> None:
+    def check_in(self, message: int) -> None:
         """This node is not busy; `message` is what its peers get when it is."""
-        self._thread.tick(message)
+        self._thread.check_in(message)
 
     def add(self, peer: int, connection: AnySocket, keys: SessionKeys = NO_KEYS) -> None:
         """Use a connection to `peer` from now on, instead of an older one."""

@@ -523,7 +523,7 @@ class Peers:
             limit_queues(self._backlogged, self._queue_bytes_max)
             self._backlogged -= {link for link in self._backlogged if not link.queued_bytes}
         if self._keepalive is not None:
-            self._keepalive.tick(claims_version)
+            self._keepalive.check_in(claims_version)
 
     def _on_busy(self, peer: int, claims_version: int) -> None:
         link = self.links.get(peer)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from redraft.accel import pykeepalive
+from redraft.accel import keepalive
 from redraft.node.flush_cycle import FlushCycle
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.runtime.request_clock import RequestClock
@@ -19,24 +19,24 @@ from redraft.simulation.world.patching import replaced
 
 @mutation("the keepalive thread does not wait for the interpreter, which one operation may keep for seconds")
 def keepalive_waits_for_interpreter() -> Iterator[None]:
-    with replaced(pykeepalive, is_busy=lambda _silent_s, _used_s, _busy_max_s: False):
+    with replaced(keepalive, is_busy=lambda _silent_s, _used_s, _busy_max_s: False):
         yield
 
 
 @mutation("a thread that uses no CPU time is not reported as busy: it hangs in a system call")
 def keepalive_of_hanging_node() -> Iterator[None]:
-    original = pykeepalive.is_busy
+    original = keepalive.is_busy
     with replaced(
-        pykeepalive, is_busy=lambda silent_s, _used_s, busy_max_s: original(silent_s, 1.0, busy_max_s)
+        keepalive, is_busy=lambda silent_s, _used_s, busy_max_s: original(silent_s, 1.0, busy_max_s)
     ):
         yield
 
 
 @mutation("a node that is busy for very long loses its groups")
 def keepalive_without_end() -> Iterator[None]:
-    original = pykeepalive.is_busy
+    original = keepalive.is_busy
     with replaced(
-        pykeepalive, is_busy=lambda silent_s, used_s, _busy_max_s: original(silent_s, used_s, float("inf"))
+        keepalive, is_busy=lambda silent_s, used_s, _busy_max_s: original(silent_s, used_s, float("inf"))
     ):
         yield
 

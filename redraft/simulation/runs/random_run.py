@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any
 
-from redraft.accel.pykeepalive import BUSY_MAX_S
+from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.commands.semantics import RELEASED
 from redraft.simulation.faults.slot_migrations import SlotMigrations
 from redraft.simulation.faults.splits import Splits

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from redraft.accel.pykeepalive import BUSY_MAX_S
+from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.commands import semantics
 from redraft.node.hosting import transfer_directories
 from redraft.node.keys import change_feed

@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
 
-from redraft.accel.pykeepalive import BUSY_MAX_S
+from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.base.address import Address
 from redraft.base.config import Config
 from redraft.commands import semantics

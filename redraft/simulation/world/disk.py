@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from redraft.accel.pywriter import PythonWriter, Writer
+from redraft.accel.writer import PythonWriter, Writer
 
 SECTOR = 512
 BOUNDLESS = 1 << 40

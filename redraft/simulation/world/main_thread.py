@@ -12,13 +12,13 @@ import random
 from collections.abc import Callable
 from functools import partial
 
-from redraft.accel import pykeepalive
+from redraft.accel import keepalive
 from redraft.simulation.world.clock import SimulatedClock
 from redraft.simulation.world.event_queue import MS, EventQueue
 
 FOR_GOOD_US = 3_600_000 * MS
 """How long a thread hangs if nobody ends the process."""
-INTERVAL_US = int(pykeepalive.INTERVAL_S * 1000) * MS
+INTERVAL_US = int(keepalive.INTERVAL_S * 1000) * MS
 
 
 class MainThread:
@@ -147,7 +147,7 @@ class MainThread:
             self._vouches = False
             return
         silent_s = (self._events.now_us - self.ticked_us) / MS / 1000
-        used_s = 0.0 if self.hangs else pykeepalive.INTERVAL_S
-        if not self.stopped and pykeepalive.is_busy(silent_s, used_s, self.busy_max_s):
+        used_s = 0.0 if self.hangs else keepalive.INTERVAL_S
+        if not self.stopped and keepalive.is_busy(silent_s, used_s, self.busy_max_s):
             self._say_busy(self._claims_version)
         self._events.after(INTERVAL_US, self._vouch)

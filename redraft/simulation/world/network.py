@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
-from redraft.accel.pykeepalive import BUSY_MAX_S
+from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.node.transport import link as transport_link
 from redraft.node.transport.frames import URGENT
 from redraft.node.transport.keepalive import SEMANTICS_MIN

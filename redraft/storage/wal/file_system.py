@@ -14,8 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
-from redraft.accel.pywriter import PythonWriter, write_all
-from redraft.accel.writer import FileWriter, Writer
+from redraft.accel.writer import FileWriter, PythonWriter, Writer, write_all
 
 EXHAUSTED: Final = frozenset(
     (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN)

@@ -1,4 +1,4 @@
-"""The log's record format in C (`native/record.c`); `pyrecord` documents the functions."""
+"""The log's record format in C (`native/record.c`); `twins.record` documents the functions."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 from redraft.accel._native import ffi as _ffi
 from redraft.accel._native import lib as _lib
-from redraft.accel.pyrecord import BATCH_RECORDS_MAX, SCAN_BATCHES_MAX, ScanCursor, Scanned, ScanStatus
+from redraft.accel.twins.record import BATCH_RECORDS_MAX, SCAN_BATCHES_MAX, ScanCursor, Scanned, ScanStatus
 
 _new = _ffi.new_allocator(should_clear_after_alloc=False)
 _COLUMNS = (("offsets", 64), ("lengths", 32), ("groups", 32), ("types", 16), ("terms", 64), ("indexes", 64))
@@ -15,7 +15,7 @@ _BATCH_COLUMNS = (("batch_offsets", 64), ("batch_durables", 64), ("batch_records
 
 
 def crc32c(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
-    """See `pyrecord.crc32c`."""
+    """Return the CRC-32C (Castagnoli) of `data`, continued from `crc`."""
     return int(_lib.redraft_crc32c(crc, _ffi.from_buffer("uint8_t[]", data), len(data)))
 
 
@@ -25,14 +25,14 @@ def crc32c_table(data: bytes) -> int:
 
 
 def batch_seal(batch: bytearray, seed: int, chain: int, durable: int) -> int:
-    """See `pyrecord.batch_seal`."""
+    """Fill in a batch's checksums, chain and durable sequence; return the chain for the next batch."""
     return int(
         _lib.redraft_batch_seal(_ffi.from_buffer("uint8_t[]", batch), len(batch), seed, chain, durable)
     )
 
 
 def batch_scan(window: bytes | bytearray, cursor: ScanCursor) -> Scanned:
-    """See `pyrecord.batch_scan`."""
+    """Scan the valid batches of `window` from the cursor on; advance the cursor past the last whole one."""
     state, keep = _scan_state()
     state.position, state.seed, state.chain = cursor.position, cursor.seed, cursor.chain
     state.sequence, state.bound = cursor.sequence, cursor.bound
@@ -56,12 +56,12 @@ def _scan_state() -> tuple[Any, dict[str, Any]]:
 
 
 def claim_find(window: bytes | bytearray, position: int, seed: int, durable: int, bound: int = 0) -> int:
-    """See `pyrecord.claim_find`."""
+    """Find the first batch header that states that at least `durable` was durable; return its offset or -1."""
     view = _ffi.from_buffer("uint8_t[]", window)
     return int(_lib.redraft_claim_find(view, len(window), position, seed, durable, bound))
 
 
 def records_verify(window: bytes | bytearray, seed: int, offsets: Sequence[int]) -> int:
-    """See `pyrecord.records_verify`."""
+    """Verify records by their own checksums; return the index in `offsets` of the first bad one, or -1."""
     view, rows = _ffi.from_buffer("uint8_t[]", window), _ffi.new("uint64_t[]", offsets)
     return int(_lib.redraft_records_verify(view, len(window), seed, rows, len(offsets)))

@@ -1,4 +1,4 @@
-"""The request scanner in C (`native/scan.c`); `pyscan` documents the functions.
+"""The request scanner in C (`native/scan.c`); `twins.scan` documents the functions.
 
 The arrays that C fills are reused from call to call, so use a scanner from one thread only.
 """
@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from redraft.accel._native import ffi, lib
-from redraft.accel.pyscan import ROUND_MAX, SLOTS, CommandSpec, GroupCommands, ScanResult, locate
+from redraft.accel.twins.scan import ROUND_MAX, SLOTS, CommandSpec, GroupCommands, ScanResult, locate
 
 _scan, _unpack = lib.redraft_scan, ffi.unpack
 _scan_args = lib.redraft_scan_args
@@ -29,7 +29,7 @@ class _State:
 
 
 def configure(commands: Sequence[CommandSpec]) -> None:
-    """See `pyscan.configure`."""
+    """Set the command table, before the first scan."""
     table = ffi.gc(lib.redraft_commands_new(), lib.redraft_commands_free)
     for position, (name, kind, arity, first, last, step) in enumerate(commands):
         added = lib.redraft_commands_add(table, name, len(name), kind, arity, first, last, step)
@@ -38,7 +38,7 @@ def configure(commands: Sequence[CommandSpec]) -> None:
 
 
 class Scanner:
-    """See `pyscan.Scanner`."""
+    """Scans requests and keeps the commands that it found until the next scan."""
 
     __slots__ = (
         "_copy",
@@ -78,12 +78,12 @@ class Scanner:
         self._count = 0
 
     def set_groups(self, groups: Sequence[int]) -> None:
-        """See `pyscan.Scanner.set_groups`."""
+        """Set the group of each slot: 16384 numbers, 0 for none."""
         assert len(groups) == SLOTS
         self.groups[:] = array("H", groups)
 
     def scan(self, data: bytes, start: int = 0) -> ScanResult:
-        """See `pyscan.Scanner.scan`."""
+        """Find the complete commands in `data` from `start` on."""
         result = self._result
         _scan(
             _State.table,
@@ -103,17 +103,17 @@ class Scanner:
         return found
 
     def scan_buffer(self, data: bytearray) -> ScanResult:
-        """See `pyscan.Scanner.scan_buffer`."""
+        """Do what `scan` does for a buffer, which C does not copy."""
         with ffi.from_buffer(data) as held:
             return self.scan(held)
 
     def commands(self) -> list[int]:
-        """See `pyscan.Scanner.commands`."""
+        """Return end offset, id (-1: unknown), kind, slot, argc and group of each command, in a flat list."""
         flat: list[int] = _unpack(self._found, 6 * self._count)
         return flat
 
     def partition(self, data: bytes, start: int) -> tuple[list[GroupCommands], list[int]]:
-        """See `pyscan.Scanner.partition`."""
+        """Split the last scan's commands by group; none of them may need the slow path."""
         count = self._count
         to = self._copy if len(data) - start <= _COPY_BYTES else ffi.new("char[]", len(data) - start)
         found = lib.redraft_partition(data, start, self._found, count, to, self._order, self._parts)
@@ -126,11 +126,11 @@ class Scanner:
         return parts, order
 
     def locate(self, keys: Sequence[bytes]) -> tuple[int, int]:
-        """See `pyscan.Scanner.locate`."""
+        """Return the slot and group of a request with these keys, which a scan can't find."""
         return locate(keys, self._groups, one_slot=self.one_slot)
 
     def probe(self, data: bytes | bytearray, cursor: int, left: int) -> tuple[int, int, int, int]:
-        """See `pyscan.Scanner.probe`."""
+        """Continue with an incomplete command, of which `left` bulk strings are missing from `cursor` on."""
         with ffi.from_buffer(data) as held:
             lib.redraft_probe(self.bulk_max, held, cursor, left, len(data), self._result)
         result = _unpack(self._result, _RESULT)
@@ -138,13 +138,13 @@ class Scanner:
 
 
 def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], list[int]]:
-    """See `pyscan.scan_buffer_args`."""
+    """Do what `scan_args` does for a buffer, which C does not copy."""
     with ffi.from_buffer(data) as held:
         return scan_args(held)
 
 
 def scan_args(data: bytes) -> tuple[list[int], list[int]]:
-    """See `pyscan.scan_args`."""
+    """Parse complete, valid requests."""
     state = _State
     size = len(data)
     count = _scan_args(state.table, data, size, state.commands, _ARGS, state.args, _ARGS, state.found)

@@ -1,4 +1,4 @@
-"""The registers of HyperLogLogs in C (`native/hyperloglog.c`); `pyhyperloglog` documents the functions."""
+"""The registers of HyperLogLogs in C (`native/hyperloglog.c`); `twins.hyperloglog` documents the functions."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 from redraft.accel._native import ffi as _ffi
 from redraft.accel._native import lib as _lib
-from redraft.accel.pyhyperloglog import CorruptError
+from redraft.accel.twins.hyperloglog import CorruptError
 
 
 def add_elements(
     registers: bytearray, elements: Sequence[bytes], room: int, *, dense: bool
 ) -> tuple[bool, int]:
-    """See `pyhyperloglog.add_elements`."""
+    """Add elements to encoded registers."""
     length, added, changed = _ffi.new("size_t *", len(registers)), _ffi.new("size_t *"), _ffi.new("int *")
     data, sizes = b"".join(elements), array("I", map(len, elements))
     registers.extend(bytes(max(0, room - len(registers))))
@@ -29,7 +29,7 @@ def add_elements(
 
 
 def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
-    """See `pyhyperloglog.raise_registers`."""
+    """Raise sparse registers to at least `values`; raises CorruptError."""
     length = _ffi.new("size_t *", len(registers))
     registers.extend(bytes(max(0, room - len(registers))))
     with _ffi.from_buffer("uint8_t[]", registers) as held:
@@ -41,7 +41,7 @@ def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
 
 
 def merge_registers(values: bytes, registers: bytes | bytearray, *, dense: bool) -> bytes:
-    """See `pyhyperloglog.merge_registers`."""
+    """Return the larger of the values and those of encoded registers; raises CorruptError."""
     merged = bytearray(values)
     with _ffi.from_buffer("uint8_t[]", merged) as held:
         result = _lib.redraft_hll_merge(held, _ffi.from_buffer("uint8_t[]", registers), len(registers), dense)
@@ -51,7 +51,7 @@ def merge_registers(values: bytes, registers: bytes | bytearray, *, dense: bool)
 
 
 def histogram(values: bytes) -> list[int]:
-    """See `pyhyperloglog.histogram`."""
+    """Return how many registers have each value, from 0 to 63."""
     counts = _ffi.new("uint32_t[64]")
     _lib.redraft_hll_histogram(_ffi.from_buffer("uint8_t[]", values), counts)
     return list(counts)
