@@ -14,7 +14,7 @@
 
 #define CONNECTIONS_MAX 1024 /* one for each peer in the largest cluster */
 #define INTERVAL_NS 100000000LL  /* between two messages */
-#define BUSY_AFTER_NS 150000000LL /* without a tick */
+#define BUSY_AFTER_NS 150000000LL /* without a check-in */
 #define BUSY_MAX_NS 300000000000LL /* a thread that is busy for longer hangs: it loses its groups */
 #define SCRIPT_BUSY_MAX_NS 1000000000LL /* the same inside Lua */
 

@@ -1,6 +1,6 @@
 /* The keepalive thread: it tells the peers that this node is alive while its main thread is busy.
  *
- * One long command keeps the main thread from answering heartbeats.  So when it has not called `tick` for a while, but
+ * One long command keeps the main thread from answering heartbeats.  So when it has not checked in for a while, but
  * uses the processor, this thread sends a small message on each connection.  It never needs the interpreter.
  * Specification: redraft/accel/keepalive.py.
  */

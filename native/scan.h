@@ -14,13 +14,12 @@
 
 enum { SCAN_SLOTS = 16384 };
 enum { KIND_SLOW = 0, KIND_WRITE = 2 };
-/* What a scan writes for each command and to `head`, and `redraft_partition` to each part. */
+/* What a scan writes for each command and to `head`. */
 enum { COMMAND_END, COMMAND_ID, COMMAND_KIND, COMMAND_SLOT, COMMAND_ARGC, COMMAND_GROUP, COMMAND_STRIDE };
 enum {
     HEAD_CONSUMED, HEAD_STATUS, HEAD_NEEDED, HEAD_COUNT, HEAD_GROUP, HEAD_WRITES, HEAD_LAST_ID, HEAD_CURSOR, HEAD_LEFT,
     HEAD_FIELDS
 };
-enum { PART_GROUP, PART_OFFSET, PART_BYTES, PART_COUNT, PART_WRITES, PART_STRIDE };
 
 /* cffi: begin */
 typedef struct redraft_commands redraft_commands;
@@ -37,8 +36,6 @@ void redraft_probe(int64_t bulk_max, const char *data, int64_t cursor, int64_t l
                    int64_t *head);
 int64_t redraft_scan_args(const redraft_commands *table, const char *data, int64_t size, int64_t *commands,
                           int64_t commands_max, int64_t *args, int64_t args_max, int64_t *args_count);
-int64_t redraft_partition(const char *data, int64_t start, const int64_t *commands, int64_t count, char *to,
-                          uint16_t *order, int64_t *parts);
 /* cffi: end */
 
 /* The prefixes of keys in other databases than 0, as redraft/base/databases.py defines them. */

@@ -50,33 +50,15 @@ static PyObject *slots_of_keys(PyObject *Py_UNUSED(module), PyObject *keys) {
     return list;
 }
 
-static bool append_request(buffer *out, slice name, PyObject *words, Py_ssize_t first, Py_ssize_t count) {
-    append_line(out, '*', count + 1);
+static bool append_request(buffer *out, slice name, PyObject *words) {
+    append_line(out, '*', Py_SIZE(words) + 1);
     append_bulk(out, name);
-    for (Py_ssize_t i = first; i < first + count; i++) {
-        PyObject *object = PyList_GetItem(words, i);
+    for (Py_ssize_t i = 0; i < Py_SIZE(words); i++) {
         slice word;
-        if (!object || !as_slice(object, &word)) return false;
+        if (!as_slice(PyList_GetItem(words, i), &word)) return false;
         append_bulk(out, word);
     }
     return true;
-}
-
-static PyObject *encode_each(PyObject *Py_UNUSED(module), PyObject *args) {
-    PyObject *name_object, *words;
-    Py_ssize_t step;
-    slice name;
-    if (!PyArg_ParseTuple(args, "OO!n", &name_object, &PyList_Type, &words, &step)) return NULL;
-    if (!as_slice(name_object, &name)) return NULL;
-    if (step < 1 || Py_SIZE(words) % step) return PyErr_Format(PyExc_ValueError, "words are left over");
-    PyObject *requests = allocated(PyList_New(Py_SIZE(words) / step));
-    buffer out = {0};
-    for (Py_ssize_t i = 0; requests && i < Py_SIZE(requests); i++) {
-        if (!append_request(emptied(&out), name, words, i * step, step)) Py_CLEAR(requests);
-        else PyList_SetItem(requests, i, new_bytes(contents(&out)));
-    }
-    PyMem_Free(out.data);
-    return requests;
 }
 
 /* Return the slots, the keys and the words that a group has so far, as a borrowed list of three lists. */
@@ -123,7 +105,7 @@ static PyObject *divide_by_key(PyObject *Py_UNUSED(module), PyObject *args) {
     buffer out = {0};
     while (is_valid && PyDict_Next(shares, &position, NULL, &share)) {
         PyObject *own = PyList_GetItem(share, 2);
-        is_valid = append_request(emptied(&out), name, own, 0, Py_SIZE(own));
+        is_valid = append_request(emptied(&out), name, own);
         if (is_valid) PyList_SetItem(share, 2, allocated(Py_BuildValue("[N]", new_bytes(contents(&out)))));
     }
     PyMem_Free(out.data);
@@ -161,7 +143,6 @@ static PyMethodDef functions[] = {
     {"split_single", split_single, METH_O, NULL},
     {"key_slot", key_slot, METH_O, NULL},
     {"slots_of_keys", slots_of_keys, METH_O, NULL},
-    {"encode_each", encode_each, METH_VARARGS, NULL},
     {"divide_by_key", divide_by_key, METH_VARARGS, NULL},
     {0},
 };

@@ -35,6 +35,7 @@ if TYPE_CHECKING or NATIVE is None:
     from redraft.accel.twins.scan import Scanner, key_slot, scan_args, scan_buffer_args
 else:
     from redraft.accel._words import key_slot
+    from redraft.accel.bindings import scan as cscan
     from redraft.accel.bindings.scan import Scanner, scan_args, scan_buffer_args
 
 COMMAND_FIELDS = 6
@@ -50,8 +51,6 @@ def configure(commands: Sequence[CommandSpec]) -> None:
     _configured[:] = commands
     pyscan.configure(commands)
     if NATIVE is not None:
-        from redraft.accel import cscan  # noqa: PLC0415 - only where there is an extension
-
         cscan.configure(commands)
 
 

@@ -23,11 +23,6 @@ def slots_of_keys_python(keys: Sequence[bytes]) -> list[int]:
     return list(map(key_slot, keys))
 
 
-def encode_each_python(name: bytes, words: list[bytes], step: int) -> list[bytes]:
-    """Return a request of the command `name` for every `step` words."""
-    return [encode_request([name, *words[at : at + step]]) for at in range(0, len(words), step)]
-
-
 def divide_by_key_python(words: list[bytes], step: int, slot_map: Sequence[int]) -> dict[int, list[Any]]:
     """Divide a request in which each key begins `step` words.
 
@@ -54,14 +49,14 @@ def encode_bulks_python(values: Sequence[bytes], skips: tuple[int, ...], /) -> b
 
 if TYPE_CHECKING or NATIVE is None:
     encode_bulks = encode_bulks_python
-    split_request, slots_of_keys, encode_each = split_request_python, slots_of_keys_python, encode_each_python
+    split_request, slots_of_keys = split_request_python, slots_of_keys_python
     divide_by_key = divide_by_key_python
 else:
-    from redraft.accel._words import divide_by_key, encode_bulks, encode_each, slots_of_keys, split_single
+    from redraft.accel._words import divide_by_key, encode_bulks, slots_of_keys, split_single
 
     def split_request(data: bytes) -> list[bytes]:
         """See `split_request_python`, to which C leaves all but a single request."""
         return split_single(data) or split_request_python(data)
 
 
-__all__ = ["divide_by_key", "encode_bulks", "encode_each", "slots_of_keys", "split_request"]
+__all__ = ["divide_by_key", "encode_bulks", "slots_of_keys", "split_request"]

@@ -32,11 +32,10 @@ def test_whole_cut_and_damaged_requests_are_split_alike(sent: list[bytes], byte:
             assert outcome(words.split_request, data) == outcome(words.split_request_python, data)
 
 
-@given(WORDS, st.integers(1, 3))
-def test_slots_and_requests_are_alike(keys: list[bytes], step: int) -> None:
+@given(WORDS)
+def test_slots_are_alike(keys: list[bytes]) -> None:
     """With hash tags and empty words."""
     assert words.slots_of_keys(tuple(keys)) == words.slots_of_keys_python(keys) == list(map(key_slot, keys))
-    assert words.encode_each(b"SET", keys * step, step) == words.encode_each_python(b"SET", keys * step, step)
 
 
 @given(WORDS, st.integers(1, 3), st.integers(1, 4))
@@ -54,7 +53,7 @@ def test_text_is_no_word() -> None:
     with pytest.raises(TypeError):
         words.slots_of_keys([b"a", "b"])
     with pytest.raises(TypeError):
-        words.encode_each(b"GET", [b"a", "b"], 1)
+        words.encode_bulks([b"a", "b"], (0,))
     for sent in (["MSET", b"a", b"b"], [b"MSET", "a", b"b"], [b"MSET", b"a", "b"]):
         with pytest.raises(TypeError):
             words.divide_by_key(sent, 2, [1] * 16384)

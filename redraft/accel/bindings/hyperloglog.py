@@ -1,4 +1,4 @@
-"""The registers of HyperLogLogs in C (`native/hyperloglog.c`); `twins.hyperloglog` documents the functions."""
+"""The registers of HyperLogLogs in C (`native/hyperloglog.c`); `twins.hyperloglog` documents them."""
 
 from __future__ import annotations
 

@@ -56,12 +56,12 @@ def _scan_state() -> tuple[Any, dict[str, Any]]:
 
 
 def claim_find(window: bytes | bytearray, position: int, seed: int, durable: int, bound: int = 0) -> int:
-    """Find the first batch header that states that at least `durable` was durable; return its offset or -1."""
+    """Find the first batch header which says that at least `durable` was durable; return its offset or -1."""
     view = _ffi.from_buffer("uint8_t[]", window)
     return int(_lib.redraft_claim_find(view, len(window), position, seed, durable, bound))
 
 
 def records_verify(window: bytes | bytearray, seed: int, offsets: Sequence[int]) -> int:
-    """Verify records by their own checksums; return the index in `offsets` of the first bad one, or -1."""
+    """Return the index in `offsets` of the first record with a wrong checksum, or -1."""
     view, rows = _ffi.from_buffer("uint8_t[]", window), _ffi.new("uint64_t[]", offsets)
     return int(_lib.redraft_records_verify(view, len(window), seed, rows, len(offsets)))

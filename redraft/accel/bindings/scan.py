@@ -5,17 +5,16 @@ The arrays that C fills are reused from call to call, so use a scanner from one 
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Sequence
 from typing import Any
 
 from redraft.accel._native import ffi, lib
-from redraft.accel.twins.scan import ROUND_MAX, SLOTS, CommandSpec, GroupCommands, ScanResult, locate
+from redraft.accel.twins import scan as twin
+from redraft.accel.twins.scan import CommandSpec, ScanResult
 
 _scan, _unpack = lib.redraft_scan, ffi.unpack
 _scan_args = lib.redraft_scan_args
 _RESULT = 9
-_COPY_BYTES = 1 << 18
 _ARGS = 1 << 14
 
 
@@ -37,23 +36,8 @@ def configure(commands: Sequence[CommandSpec]) -> None:
     _State.table = table
 
 
-class Scanner:
+class Scanner(twin.Scanner):
     """Scans requests and keeps the commands that it found until the next scan."""
-
-    __slots__ = (
-        "_copy",
-        "_count",
-        "_found",
-        "_groups",
-        "_order",
-        "_parts",
-        "_result",
-        "args_max",
-        "bulk_max",
-        "commands_max",
-        "groups",
-        "one_slot",
-    )
 
     def __init__(
         self,
@@ -63,24 +47,11 @@ class Scanner:
         *,
         one_slot: bool = False,
     ) -> None:
-        assert commands_max <= ROUND_MAX
-        self.one_slot = one_slot
-        self.bulk_max = bulk_max
-        self.args_max = args_max
-        self.commands_max = commands_max
+        super().__init__(bulk_max, args_max, commands_max, one_slot=one_slot)
         self._result = ffi.new("int64_t[]", _RESULT)
         self._found = ffi.new("int64_t[]", 6 * commands_max)
-        self.groups = array("H", [0]) * SLOTS
         self._groups = ffi.from_buffer("uint16_t[]", self.groups)
-        self._order = ffi.new("uint16_t[]", commands_max)
-        self._parts = ffi.new("int64_t[]", 5 * commands_max)
-        self._copy = ffi.new("char[]", _COPY_BYTES)
         self._count = 0
-
-    def set_groups(self, groups: Sequence[int]) -> None:
-        """Set the group of each slot: 16384 numbers, 0 for none."""
-        assert len(groups) == SLOTS
-        self.groups[:] = array("H", groups)
 
     def scan(self, data: bytes, start: int = 0) -> ScanResult:
         """Find the complete commands in `data` from `start` on."""
@@ -111,23 +82,6 @@ class Scanner:
         """Return end offset, id (-1: unknown), kind, slot, argc and group of each command, in a flat list."""
         flat: list[int] = _unpack(self._found, 6 * self._count)
         return flat
-
-    def partition(self, data: bytes, start: int) -> tuple[list[GroupCommands], list[int]]:
-        """Split the last scan's commands by group; none of them may need the slow path."""
-        count = self._count
-        to = self._copy if len(data) - start <= _COPY_BYTES else ffi.new("char[]", len(data) - start)
-        found = lib.redraft_partition(data, start, self._found, count, to, self._order, self._parts)
-        numbers = _unpack(self._parts, 5 * found)
-        parts = [
-            (numbers[i], _unpack(to + numbers[i + 1], numbers[i + 2]), numbers[i + 3], bool(numbers[i + 4]))
-            for i in range(0, 5 * found, 5)
-        ]
-        order: list[int] = _unpack(self._order, count)
-        return parts, order
-
-    def locate(self, keys: Sequence[bytes]) -> tuple[int, int]:
-        """Return the slot and group of a request with these keys, which a scan can't find."""
-        return locate(keys, self._groups, one_slot=self.one_slot)
 
     def probe(self, data: bytes | bytearray, cursor: int, left: int) -> tuple[int, int, int, int]:
         """Continue with an incomplete command, of which `left` bulk strings are missing from `cursor` on."""

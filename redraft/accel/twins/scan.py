@@ -36,7 +36,6 @@ COMMANDS_MAX = 1024
 NAME_BYTES_MAX = 32
 BULK_BYTES_MIN = 6
 SLOTS = 16384
-ROUND_MAX = 1 << 16
 
 CommandSpec = tuple[bytes, int, int, int, int, int]
 """(name, kind, arity, first key, last key, step); arity and keys as in Redis's COMMAND."""
@@ -141,13 +140,6 @@ def _common(values: list[int]) -> int:
     return values[0] if all(value == values[0] for value in values) else SEVERAL
 
 
-def locate(keys: Sequence[bytes], groups: Sequence[int], *, one_slot: bool) -> tuple[int, int]:
-    """Return the slot and group of a request with these keys, as `Scanner.commands` does."""
-    slots = [key_slot(key) for key in keys]
-    slot, group = _common(slots), _common([groups[slot] for slot in slots])
-    return slot, SEVERAL if one_slot and slot == SEVERAL else group
-
-
 class Scanner:
     """Scans requests and keeps the commands that it found until the next scan.
 
@@ -164,7 +156,6 @@ class Scanner:
         *,
         one_slot: bool = False,
     ) -> None:
-        assert commands_max <= ROUND_MAX
         self.one_slot = one_slot
         self.bulk_max = bulk_max
         self.args_max = args_max
@@ -252,24 +243,21 @@ class Scanner:
         Returns the groups' commands, in the order of their first ones, and for each command the index of its
         group in that list.
         """
-        found = self._found
-        at = start
-        order: list[int] = []
-        chunks: dict[int, list[bytes]] = {}
-        writing: set[int] = set()
-        for position in range(0, len(found), 6):
-            end, group = found[position], found[position + 5]
-            chunks.setdefault(group, []).append(data[at:end])
-            order.append(list(chunks).index(group))
-            if found[position + 2] == KIND_WRITE:
-                writing.add(group)
-            at = end
+        found = self.commands()
+        ends, kinds, groups = found[0::6], found[2::6], found[5::6]
+        chunks: dict[int, list[bytes]] = {group: [] for group in dict.fromkeys(groups)}
+        for group, begin, end in zip(groups, [start, *ends], ends, strict=False):
+            chunks[group].append(data[begin:end])
+        writing = {group for group, kind in zip(groups, kinds, strict=True) if kind == KIND_WRITE}
+        places = {group: place for place, group in enumerate(chunks)}
         parts = [(group, b"".join(some), len(some), group in writing) for group, some in chunks.items()]
-        return parts, order
+        return parts, [places[group] for group in groups]
 
     def locate(self, keys: Sequence[bytes]) -> tuple[int, int]:
-        """Return the slot and group of a request with these keys, which a scan can't find."""
-        return locate(keys, self.groups, one_slot=self.one_slot)
+        """Return the slot and group of a request with these keys."""
+        slots = list(map(key_slot, keys))
+        slot, group = _common(slots), _common([self.groups[slot] for slot in slots])
+        return slot, SEVERAL if self.one_slot and slot == SEVERAL else group
 
     def probe(self, data: bytes | bytearray, cursor: int, left: int) -> tuple[int, int, int, int]:
         """Continue with an incomplete command, of which `left` bulk strings are missing from `cursor` on.

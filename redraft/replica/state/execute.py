@@ -105,7 +105,8 @@ def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -
     _open_keyspace(ctx)
     if (table := native_table(ctx)) is not None:
         return execute_native(ctx, table, data, runs, _resume_transaction, _execute, checks_slots=False)[0]
-    protocols = (proto for count, proto in runs for _ in range(count))
+    protocols = [proto for count, proto in runs for _ in range(count)]
+    assert 3 * len(protocols) == len(scan_args(data)[0]), "the runs do not match the data"
     replies: list[bytes] = []
     left = ctx.reply_bytes_left
     for request, proto in zip(requests_of(data), protocols, strict=True):

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from redraft.accel.words import encode_each, split_request
+from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE
@@ -87,7 +87,8 @@ def _unsettled(ctx: Context, keys: list[bytes], index: int) -> list[int]:
 
 
 def _execute_for_each(ctx: Context, command: bytes, keys: list[bytes], execute: Execute) -> list[bytes]:
-    requests = b"".join(encode_each(command, keys, 1))
+    head = b"*2\r\n$%d\r\n%b\r\n" % (len(command), command)
+    requests = b"".join([b"%b$%d\r\n%b\r\n" % (head, len(key), key) for key in keys])
     left = ctx.reply_bytes_left
     with ctx.whole_replies(), without_counting(ctx):
         replies = execute(ctx, requests, [(len(keys), ctx.proto)])
