@@ -172,7 +172,7 @@ def follow(node: Node, command: Command) -> float:
     begun = time.thread_time()
     applier._carry_out(encode_command(command))
     node.topology.applied()
-    node.divisions.tick()
+    node.divisions.begin_possible()
     spent = time.thread_time() - begun
     assert applier.topology is not before, "the command was refused"
     return spent * 1000

@@ -64,7 +64,7 @@ def chores_of(node: Node) -> Periodic:
         # Transactions
         (EVERY_TICK, lambda: context.transactions.tick(now_ms())),
         # Slots, placement and the topology
-        (EVERY_TICK, node.divisions.tick),
+        (EVERY_TICK, node.divisions.begin_possible),
         (EVERY_TICK, node.migrations.follow_topology),
         (SELDOM_MS, node.migrations.forget_finished),
         (EVERY_TICK, node.splits.follow_topology),

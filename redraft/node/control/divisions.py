@@ -24,14 +24,14 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct, field
 
 from redraft.base.errors import DirectoryError
+from redraft.node.hosting.jobs import run_job
+from redraft.node.runtime.scheduler import wait_until
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import EntryKind
 from redraft.raft.log_view import matches_term
 from redraft.replica.division import divide, divide_copy, split_point
 from redraft.replica.request_batch import decode_split
 from redraft.replica.snapshot_conversion import checkpoint_has_weights
-from redraft.replica.state.splits import is_over
-from redraft.storage.engine.interface import is_durable
 from redraft.topology.changes import edit_of
 from redraft.topology.records import GROUP_ID
 
@@ -51,13 +51,13 @@ if TYPE_CHECKING:
 RETRY_MS: Final = 2000.0
 """How long after a failure (a full disk) a division is tried again."""
 PATIENCE_TIMEOUTS: Final = 5
-"""For so many election timeouts the child's messages wait for a parent that has not come to BEGIN."""
+"""For this number of election timeouts the child's messages wait for a parent that has not come to BEGIN."""
 
 log = logging.getLogger("redraft.node")
 
 
 class _Division(Struct):
-    """One that this node may have to make."""
+    """A division that this node may have to make."""
 
     child: int
     birth: Birth
@@ -71,12 +71,7 @@ class _Division(Struct):
 
 
 class Divisions:
-    """One node's."""
-
-    __slots__ = (
-        "_borrowers", "_context", "_due", "_expected", "_followed", "_hosted", "_leaders", "_loader", "_log",
-        "_snapshots", "_topology", "_waiting", "_work",
-    )  # fmt: skip
+    """Runs a task for each division when it has become possible."""
 
     def __init__(
         self,
@@ -103,16 +98,14 @@ class Divisions:
         """Groups that lacked their first state then; others are looked at again only when they change."""
         self._expected: dict[int, _Division] = {}
         """By child."""
-        self._borrowers: dict[int, tuple[Replica, int]] = {}
-        """By child without a snapshot: its replica, and its parent."""
-        self._waiting: set[int] = set()
-        """Parents that wait before END."""
+        self._lenders: list[int] = []
+        """The parent of each child that has no snapshot yet."""
         hosted.lends, hosted.may_end_split = self.lends, self.may_end
 
     @property
     def idle(self) -> bool:
         """Whether nothing needs ticks."""
-        return not (self._borrowers or self._waiting or any(map(self._is_coming, self._expected.values())))
+        return not any(map(self._is_coming, self._expected.values()))
 
     def is_expected(self, child: int) -> bool:
         """Whether this node has yet to divide for a group, can do so, and has not failed at it."""
@@ -129,12 +122,17 @@ class Divisions:
         is_known = child < self._topology.current.next_group_id
         if is_known and not (self.is_expected(child) or child in self._loader.stateless):
             return True
-        self._waiting.add(parent)
+        self._context.scheduler.call_later(partial(self._apply_again, parent))
         return False
+
+    def _apply_again(self, parent: int) -> None:
+        if (replica := self._hosted.replicas.get(parent)) is not None:
+            replica.applier.is_waiting = False
+            self._work.stepped(replica)
 
     def lends(self, parent: int) -> bool:
         """Whether a group's snapshot and log must stay here, as another group's state is made from them."""
-        if any(parent == lender for _child, lender in self._borrowers.values()):
+        if parent in self._lenders:
             return True
         self._follow()
         return any(
@@ -161,21 +159,12 @@ class Divisions:
         division.messages[peer] = deliver
         return True
 
-    def tick(self) -> None:
+    def begin_possible(self) -> None:
         """Begin the divisions that are possible now, and give up those that never will be."""
         self._follow()
         for division in list(self._expected.values()):
             if not division.is_running:
                 self._advance(division)
-        for child, (replica, _parent) in list(self._borrowers.items()):
-            if self._hosted.replicas.get(child) is not replica or self._snapshots.durable_index(replica):
-                replica.borrows = False
-                del self._borrowers[child]
-        waiting, self._waiting = self._waiting, set()
-        for parent in sorted(waiting & self._hosted.replicas.keys()):
-            replica = self._hosted.replicas[parent]
-            replica.applier.is_waiting = False
-            self._work.stepped(replica)
 
     def _follow(self) -> None:
         """Expect the groups of a new topology that this node may have to make."""
@@ -215,7 +204,7 @@ class Divisions:
                 parent.raft.learn_commit(self._log.group(division.child).first_index - 1)
                 self._work.stepped(parent)
         elif self._context.now_ms() >= division.retry_ms and self._is_ready(parent, record):
-            self._begin(division, parent, record)
+            self._context.scheduler.spawn(self._divide, division, parent, record)
 
     def _is_possible(self, division: _Division) -> bool:
         """Whether the parent's replica here can give the state, now or later, and better than a snapshot."""
@@ -223,8 +212,7 @@ class Divisions:
         parent = self._hosted.replicas.get(birth.parent)
         if parent is None:
             return self.is_expected(birth.parent)
-        keyspace = parent.applier.keyspace
-        if parent.raft.is_uninitialized or is_over(keyspace, birth.migration):
+        if parent.raft.is_uninitialized or parent.has_ended(birth.migration):
             return False
         if child not in self._loader.stateless:
             return divides_in_place(parent) or not self._leaders.leader_of(child)
@@ -250,9 +238,9 @@ class Divisions:
             self._hosted.before_release(blank)
         if any(self._snapshots.receiver.progress(each) for each in (record.birth.parent, record.group_id)):
             return False
-        engine, point = parent.applier.keyspace.engine, split_point(parent.applier, record.birth.migration)
+        engine, point = parent.disk, split_point(parent.applier, record.birth.migration)
         assert point is not None
-        if is_durable(engine) and not (
+        if engine is not None and not (
             engine.durable_index >= point.index and checkpoint_has_weights(engine.checkpoint or b"")
         ):
             if not engine.checkpointing:
@@ -260,7 +248,7 @@ class Divisions:
             return False
         return True
 
-    def _begin(self, division: _Division, parent: Replica, record: GroupRecord) -> None:
+    def _divide(self, division: _Division, parent: Replica, record: GroupRecord) -> None:
         child, migration = division.child, division.birth.migration
         configuration = Configuration(record.initial_voters)
         edit = partial(divide_copy, migration=migration, group=child, configuration=configuration.encode())
@@ -271,24 +259,18 @@ class Divisions:
                 applier = self._loader.empty_state(self._hosted.group(child))
                 divide(parent.applier, migration, applier)
                 self._start(division, parent, applier)
-            else:
-                division.is_running = True
-                self._snapshots.checkpoints.run_next(job, partial(self._copied, division, parent))
-        except (OSError, DirectoryError) as error:
-            self._failed(division, error)
-
-    def _copied(self, division: _Division, parent: Replica, error: OSError | None) -> None:
-        division.is_running = False
-        record = self._topology.records.get(division.child)
-        try:
-            if error is not None:
-                self._failed(division, error)
-            elif record is not None and self._is_due(record):
+                return
+            division.is_running = True
+            run_job(self._snapshots.checkpoints.run_next, job)
+            division.is_running = False
+            if child in self._topology.records and self._is_due(self._topology.records[child]):
                 self._start(division, parent, None)
             else:
-                self._loader.delete_state(division.child)
-        except DirectoryError as failure:
-            self._failed(division, failure)
+                self._loader.delete_state(child)
+        except (OSError, DirectoryError) as error:
+            if not division.retry_ms:
+                log.error("group %d could not be split off on this node, will retry: %s", child, error)
+            division.is_running, division.retry_ms = False, self._context.now_ms() + RETRY_MS
 
     def _start(self, division: _Division, parent: Replica, applier: Applier | None) -> None:
         """Run the child, with a state in memory or the one on disk."""
@@ -298,18 +280,20 @@ class Divisions:
         replica = self._loader.open_divided(self._hosted.group(child), applier, point)
         self._hosted.add(replica)
         if applier is not None:
-            replica.borrows = True
-            self._borrowers[child] = replica, division.birth.parent
+            self._context.scheduler.spawn(self._borrow, replica, division.birth.parent)
         log.info("group %d was split off group %d at entry %d", child, division.birth.parent, point.index)
         if is_new and parent.leads:
             replica.raft.campaign_now(self._context.now_ms())
         self._work.stepped(replica)
         self._end(division)
 
-    def _failed(self, division: _Division, error: Exception) -> None:
-        if not division.retry_ms:
-            log.error("group %d could not be split off on this node, will retry: %s", division.child, error)
-        division.retry_ms = self._context.now_ms() + RETRY_MS
+    def _borrow(self, child: Replica, parent: int) -> None:
+        """Keep the parent's snapshot and log until the child has a snapshot of its own."""
+        child.borrows = True
+        self._lenders.append(parent)
+        wait_until(lambda: not self._hosted.has(child) or self._snapshots.durable_index(child))
+        child.borrows = False
+        self._lenders.remove(parent)
 
     def _end(self, division: _Division) -> None:
         """The division is done, or not needed any more."""
@@ -325,6 +309,4 @@ class Divisions:
 
 def divides_in_place(replica: Replica) -> bool:
     """Whether a replica can divide its state without reading the keys."""
-    keyspace = replica.applier.keyspace
-    engine = keyspace.engine
-    return keyspace.weights.known and (not is_durable(engine) or engine.copies_by_links)
+    return replica.is_weighed and (replica.disk is None or replica.disk.copies_by_links)

@@ -54,14 +54,7 @@ def end_applied_before_division() -> Iterator[None]:
 
 @mutation("the parent's snapshot and log stay until the new group's first state is on disk")
 def parent_saved_before_new_group() -> Iterator[None]:
-    def tick(divisions: Divisions) -> None:
-        original(divisions)
-        for replica, _parent in divisions._borrowers.values():
-            replica.borrows = False
-        divisions._borrowers.clear()
-
-    original = Divisions.tick
-    with replaced(Divisions, tick=tick):
+    with replaced(Divisions, _borrow=lambda _divisions, _child, _parent: None):
         yield
 
 
