@@ -31,7 +31,7 @@ def chores_of(node: Node) -> Periodic:
         # Health and clocks
         (OFTEN_MS, node.health.measure),
         (OFTEN_MS, node.raft_timers.follow_clocks),
-        (EVERY_TICK, node.heartbeat.tick),
+        (EVERY_TICK, node.heartbeat.note_health),
         (EVERY_TICK, lambda: context.pacer.tick(now_ms(), context.awake.replicas)),
         (SELDOM_MS, node.health.measure_lag),
         (SECOND_MS, node.steady_wall_clock.compare),
@@ -58,9 +58,9 @@ def chores_of(node: Node) -> Periodic:
         # Keys and messages
         (OFTEN_MS, node.key_usage.resize),
         (EVERY_TICK, lambda: node.key_usage.tick(now_ms())),
-        (EVERY_TICK, node.eviction.tick),
-        (EVERY_TICK, lambda: node.change_feed.tick(now_ms())),
-        (EVERY_TICK, lambda: node.publisher.tick(now_ms())),
+        (EVERY_TICK, node.eviction.ask_for_room),
+        (OFTEN_MS, node.change_feed.check_leaders),
+        (EVERY_TICK, node.publisher.forget_old),
         # Transactions
         (EVERY_TICK, lambda: context.transactions.tick(now_ms())),
         # Slots, placement and the topology

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from redraft.node.transport.client_messages import Answer, Question
+from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion
 from redraft.node.transport.crash_messages import Decision, SetAside
 from redraft.node.transport.keyspace_messages import (
     EvictRequest,
@@ -130,8 +130,8 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         VitalsReply: node.vitals.on_reply,
         AclVersion: node.users.on_version,
         Published: node.publisher.on_published,
-        Question: node.api.questions.on_question,
-        Answer: node.api.questions.on_answer,
+        PeerQuestion: node.api.questions.on_question,
+        PeerAnswer: node.api.questions.on_answer,
         LoadReport: lambda peer, _group, message: node.controller.on_report(peer, message),
     }
 

@@ -369,6 +369,7 @@ class Node:
                 self.work.stepped(replica)
         self.work.to_pump.update(dict.fromkeys(self.gateways[group] for group in self.replicas))
         self.work.to_pump.update(self.work.unanswered)
+        self.api.questions.link_down(peer)
 
     def settings_changed(self) -> None:
         """Let the next command go by the new settings."""
@@ -392,7 +393,7 @@ class Node:
         busy = self.liveness.busy_peers(now_ms)
         if request_clock.tick(now_ms, peer_is_busy=bool(busy) and self.requests.depends_on(busy)):
             self.heartbeat.resume(self.replicas.values(), now_ms)
-        self.links.tick()
+        self.links.release_deferred()
         work.tick()
         awake.tick(now_ms)
         self.raft_timers.tick(now_ms)

@@ -156,7 +156,7 @@ class NodeApi:
         """Put changed settings in force; only live ones may differ."""
         self._context.config = config
         self._node.settings_changed()
-        self._node.eviction.tick()
+        self._node.eviction.ask_for_room()
 
     @property
     def semantics(self) -> int:

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
+from redraft.base.config import Config
 from redraft.base.entry_settings import EntrySettings
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK
 from redraft.commands import semantics
@@ -31,6 +32,7 @@ from redraft.replica.request_batch import (
     encode_split,
 )
 from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint
+from redraft.replica.state.eviction import Sampler, Score
 from redraft.replica.state.migration.slot_copy import Progress, SlotCopy
 from redraft.replica.state.migration.write_history import WriteHistory, observe
 from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
@@ -354,6 +356,12 @@ class Replica:
         is_small = self.applier.keyspace.engine.on_disk and version >= semantics.RELEASE_0_3
         payload = encode_payload(clock_ms, EXPIRE_KEYS_ON_DISK * is_small, False, [], version)
         self.raft.propose(EntryKind.EXPIRE, payload)
+
+    def choose_evictions(self, sampler: Sampler, excess: int, config: Config, score: Score) -> list[bytes]:
+        """Return keys of about `excess` bytes that the policy would evict."""
+        return sampler.choose(
+            self.applier.keyspace, excess, config.maxmemory_policy, config.maxmemory_samples, score
+        )
 
     def propose_eviction(self, clock_ms: int, keys: Sequence[bytes]) -> None:
         """Propose the entry that evicts keys, which were chosen from the applied state."""

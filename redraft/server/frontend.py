@@ -38,6 +38,7 @@ from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
 from redraft.replica.request import Request
+from redraft.server.cluster import sentinel
 from redraft.server.cluster.peer_clients import ID_STEP, id_before_first
 from redraft.server.execution.fast_path import FastPath
 from redraft.server.execution.planner import execute
@@ -72,12 +73,12 @@ class FrontEnd(Services):
         self._chores = Periodic([
             # The cluster and its other nodes
             (LEADERS_REFRESH_MS, self.refresh),
-            (LEADERS_REFRESH_MS, self.peer_subscriptions.tick),
-            (EVERY_TICK, lambda: node.questions.tick(self.now_ms)),
-            (EVERY_TICK, self.peer_clients.tick),
-            (EVERY_TICK, lambda: self.key_events.tick(self.now_ms)),
-            (EVERY_TICK, lambda: self.sentinel_port.tick(self.now_ms) if self.config.sentinel_port else None),
-            (CLIENTS_CRON_MS, self.machine_settings.tick),
+            (LEADERS_REFRESH_MS, self.peer_subscriptions.review_peers),
+            (EVERY_TICK, self.peer_clients.send_owed),
+            (EVERY_TICK, self.key_events.review_tracking),
+            (sentinel.EVENTS_MS, self.sentinel_port.announce_changes),
+            (sentinel.ASK_MS, self.sentinel_port.ask_for_ports),
+            (CLIENTS_CRON_MS, self.machine_settings.restate),
             # Clients
             (CLIENTS_CRON_MS, self._sample),
             (CLIENTS_CRON_MS, self.listeners.handshakes.close_stalled),

@@ -8,7 +8,7 @@ from redraft.node.peers import kept_messages
 from redraft.node.peers.broadcast_budget import BURST_FRAMES, BroadcastBudget
 from redraft.node.peers.kept_messages import KEPT_MS
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX
-from redraft.node.transport.client_messages import Question
+from redraft.node.transport.client_messages import PeerQuestion
 from redraft.node.transport.keyspace_messages import Listen
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
@@ -28,7 +28,7 @@ def delay_news(node):
     """Let a node read nothing about subscriptions until the returned function is called."""
     on_frame, late = node.on_frame, []
     node.on_frame = lambda *frame: (
-        late.append(frame) if isinstance(frame[2], Question | Listen) else on_frame(*frame)
+        late.append(frame) if isinstance(frame[2], PeerQuestion | Listen) else on_frame(*frame)
     )
 
     def read():

@@ -46,13 +46,13 @@ def large() -> Iterator[Site]:
 def begun(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Grows by one whenever CLUSTER SLOTS begins to be made."""
     times: list[int] = []
-    begin = CachedSlots.begin
+    build = CachedSlots.build
 
-    def counted(page: CachedSlots, view: reply_cache.ClusterView, *, is_whole: bool) -> None:
+    def counted(*args, **named):
         times.append(len(times))
-        begin(page, view, is_whole=is_whole)
+        return build(*args, **named)
 
-    monkeypatch.setattr(CachedSlots, "begin", counted)
+    monkeypatch.setattr(CachedSlots, "build", counted)
     return times
 
 
@@ -142,13 +142,14 @@ def test_election_and_placement_rebuild_only_their_groups(
     client, node = large.client(), large.node
     before = client.ask("CLUSTER", "SLOTS")
     added: list[int] = []
-    add = CachedSlots.add
+    build = CachedSlots.build
 
-    def counted(reply: CachedSlots, groups: list[reply_cache.GroupLeader]) -> None:
+    def counted(reply, view, groups, *, is_whole):
+        groups = list(groups)
         added.extend(each.group.group_id for each in groups)
-        add(reply, groups)
+        return build(reply, view, groups, is_whole=is_whole)
 
-    monkeypatch.setattr(CachedSlots, "add", counted)
+    monkeypatch.setattr(CachedSlots, "build", counted)
     node.led_by[2000] = node.map.group(2000).voters[1]
     large.tick(1000.0)  # the front end learns of it first
     moved = dataclasses.replace(node.map.group(7), voters=(7, 3, 4))

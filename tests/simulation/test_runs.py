@@ -99,7 +99,7 @@ def test_simulation_holds_during_an_upgrade_from_each_release(version: int) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("owner", "name"), [(TrackingTable, "_invalidate"), (Eviction, "tick")])
+@pytest.mark.parametrize(("owner", "name"), [(TrackingTable, "_invalidate"), (Eviction, "ask_for_room")])
 def test_simulation_of_caches_detects_a_step_that_is_left_out(owner, name, monkeypatch) -> None:
     monkeypatch.setattr(owner, name, lambda *_: None)
     result = run_seed(1, "congested-cache")

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from redraft.base.changes import KeyChange
 from redraft.node.transport.client_messages import (
-    Answer,
     CatchUp,
     ClientCommand,
     Invalidate,
-    Question,
+    PeerAnswer,
+    PeerQuestion,
     Subscribed,
 )
 from redraft.node.transport.crash_messages import Decision, SetAside
@@ -124,17 +124,17 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (1, Reserved(5, b"k"), "5:4 58 00 1:2 92 05 c4 01 6b"),
     (
         65535,
-        Question(7, Subscribed([(1, b"c", 2)], False)),
+        PeerQuestion(7, Subscribed([(1, b"c", 2)], False)),
         "12:4 59 00 65535:2 9207 9301 91 9301c4016302 c2",
     ),
-    (65535, Question(7, ClientCommand([b"c"])), "8:4 59 00 65535:2 92 07 92 02 91 c4 01 63"),
-    (65535, Question(7, Invalidate(5, [None])), "7:4 59 00 65535:2 92 07 93 03 05 91 c0"),
+    (65535, PeerQuestion(7, ClientCommand([b"c"])), "8:4 59 00 65535:2 92 07 92 02 91 c4 01 63"),
+    (65535, PeerQuestion(7, Invalidate(5, [None])), "7:4 59 00 65535:2 92 07 93 03 05 91 c0"),
     (
         65535,
-        Question(0, CatchUp([(2.0, False, b"c", b"m")])),
+        PeerQuestion(0, CatchUp([(2.0, False, b"c", b"m")])),
         "22:4 59 00 65535:2 9200 9204 91 94 cb4000000000000000 c2 c40163 c4016d",
     ),
-    (65535, Answer(7, 1), "3:4 5a 00 65535:2 92 07 01"),
+    (65535, PeerAnswer(7, 1), "3:4 5a 00 65535:2 92 07 01"),
     (65535, ProgressRequest(), "1:4 55 00 65535:2 90"),
     (65535, ProgressReply({1: 2}, 3, 4), "6:4 56 00 65535:2 93 81 01 02 03 04"),
     (

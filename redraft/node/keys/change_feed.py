@@ -14,19 +14,17 @@ or go, and again and again while a group's leader is out of touch.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Mapping
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
 from redraft.base.changes import Author, KeyChange
-from redraft.base.limits import CHANGES_BYTES_MAX
 from redraft.commands import semantics
 from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.transport.keyspace_messages import KeysChanged, Listen
 from redraft.node.transport.node_messages import NO_GROUP
-from redraft.replica.state.change_recorder import ChangeRecorder, change_bytes
-from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.replica.change_backlog import ChangeBacklog
+from redraft.replica.state.change_recorder import change_bytes
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
@@ -38,7 +36,6 @@ if TYPE_CHECKING:
 
 KEPT_MS: Final = 5000.0
 """How long a replica keeps changes: longer than a failover takes."""
-CHECK_MS: Final = 100.0
 
 
 class ChangeListener(Protocol):
@@ -54,42 +51,8 @@ class ChangeListener(Protocol):
         """Any key may have changed without notice."""
 
 
-class _Backlog:
-    """All changes of a replica after the index `since`."""
-
-    __slots__ = ("bytes", "kept", "recorder", "sent", "since", "term")
-
-    def __init__(self, keyspace: Keyspace, since: int) -> None:
-        self.recorder = keyspace.changes = ChangeRecorder(keyspace)
-        self.since = since
-        self.kept: deque[tuple[float, int, KeyChange]] = deque()
-        """(when, bytes, change)"""
-        self.bytes = self.term = 0
-        self.sent: dict[int, int] = {}
-        """By node, the index through which it was told, while this node has led the group in `term`."""
-
-    def add(self, changes: list[KeyChange], now_ms: float) -> None:
-        kept = self.kept
-        for change in changes:
-            kept.append((now_ms, size := change_bytes(change), change))
-            self.bytes += size
-        while kept and (self.bytes > CHANGES_BYTES_MAX or now_ms - kept[0][0] > KEPT_MS):
-            _, size, change = kept.popleft()
-            self.bytes -= size
-            self.since = change.index
-
-    def after(self, time_ms: float) -> tuple[int, list[KeyChange]]:
-        """Return the changes that were made after a time, and the index after which they are all."""
-        found: list[KeyChange] = []
-        for made_ms, _, change in reversed(self.kept):
-            if made_ms <= time_ms or change.index <= self.since:
-                return change.index, found[::-1]
-            found.append(change)
-        return self.since, found[::-1]
-
-
 class ChangeFeed:
-    """One node's, as a listener and for the others."""
+    """Receives changes for this node's listener, and sends those of its replicas to other nodes."""
 
     def __init__(
         self, context: NodeContext, gateways: Mapping[int, GroupGateway], links: Links, heartbeat: Heartbeat
@@ -113,11 +76,11 @@ class ChangeFeed:
         """Those that ask, and since when."""
         self._away: set[int] = set()
         """Those that have not said whether they ask since their link broke."""
-        self._backlogs: dict[int, _Backlog] = {}
+        self._backlogs: dict[int, ChangeBacklog] = {}
         self._delivered: dict[int, int] = {}
         """By group, the index through which the listener knows."""
         self._groups: set[int] = set()
-        self._checked_ms = self._in_touch_ms = 0.0
+        self._in_touch_ms = 0.0
 
     # ---- who listens ----
 
@@ -201,30 +164,22 @@ class ChangeFeed:
     # ---- at the replicas ----
 
     def _publish_all(self) -> None:
-        if not (self.is_recording or self._backlogs):
-            return
-        replicas = {group: each.replica for group, each in self._gateways.items() if each.replica is not None}
-        for replica in replicas.values():
-            if self.is_recording:
-                self.publish(replica)
-            else:
-                replica.applier.keyspace.changes = None
-        self._backlogs = {
-            group: each for group, each in self._backlogs.items() if self.is_recording and group in replicas
-        }
+        for group in list(self._backlogs):
+            if not self.is_recording or group not in self._gateways or self._gateways[group].replica is None:
+                self._backlogs.pop(group).close()
+        for gateway in self._gateways.values() if self.is_recording else ():
+            if gateway.replica is not None:
+                self.publish(gateway.replica)
 
     def publish(self, replica: Replica) -> None:
         """Pass on what a replica has recorded, and let it record from now on."""
-        group, keyspace = replica.group.group_id, replica.applier.keyspace
+        group = replica.group.group_id
         if group == TOPOLOGY_GROUP:
             return
         backlog, through = self._backlogs.get(group), replica.applier.applied_index
-        if backlog is None or keyspace.changes is not backlog.recorder:  # a snapshot has replaced the state
-            backlog = self._backlogs[group] = _Backlog(keyspace, through)
-        recorder = backlog.recorder
-        changes, recorder.recorded = recorder.recorded, []
-        previous = backlog.kept[-1][2].index if backlog.kept else backlog.since
-        backlog.add(changes, self._context.now_ms())
+        if backlog is None or not backlog.records(replica.applier):
+            backlog = self._backlogs[group] = ChangeBacklog(replica.applier)
+        previous, changes = backlog.collect(self._context.now_ms(), KEPT_MS)
         if (
             replica.leads
             and replica.raft.committed_in_term
@@ -235,11 +190,11 @@ class ChangeFeed:
                 self._broadcast(KeysChanged(group, previous, through, False, changes))
         elif changes and previous <= self._delivered.get(group, -1):
             self.on_changes(0, NO_GROUP, KeysChanged(group, previous, through, False, changes))
-        missed, recorder.missed = recorder.missed, [] if "m" in self._event_classes else None
+        missed, backlog.recorder.missed = backlog.recorder.missed, [] if "m" in self._event_classes else None
         if missed and self.listener is not None:
             self.listener.missed(missed)
 
-    def _send(self, replica: Replica, backlog: _Backlog, changes: list[KeyChange]) -> None:
+    def _send(self, replica: Replica, backlog: ChangeBacklog, changes: list[KeyChange]) -> None:
         group, through, own = replica.group.group_id, replica.applier.applied_index, self._context.node_id
         if backlog.term != replica.raft.term:
             backlog.term, backlog.sent = replica.raft.term, {}
@@ -307,11 +262,9 @@ class ChangeFeed:
         if self.is_listening and self.listener is not None:
             self.listener.lost()
 
-    def tick(self, now_ms: float) -> None:
+    def check_leaders(self) -> None:
         """Follow new leaders, and find out whether changes may go unnoticed."""
-        if now_ms - self._checked_ms < CHECK_MS:
-            return
-        self._checked_ms = now_ms
+        now_ms = self._context.now_ms()
         self.refresh()
         self._publish_all()
         if not self._asks:

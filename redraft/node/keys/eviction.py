@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from msgspec import Struct
-
 from redraft.node.requests.key_usage import KeyUsage
+from redraft.node.runtime.scheduler import Event, defer, wait
 from redraft.node.transport.keyspace_messages import EvictRequest
 from redraft.replica.state.eviction import Sampler
 
@@ -28,21 +28,9 @@ if TYPE_CHECKING:
     from redraft.replica.replica import Replica
 
 KEPT_FREE_SHARE: Final = 4
-"""Of what an entry frees, one part in so many is not for clients, until the group has its size."""
+"""Clients may not use a quarter of what an entry frees, until the group has reached its size."""
 REQUEST_MS: Final = 250.0
 """How long a request holds.  A node repeats it at every tick, until it has room or a higher limit."""
-
-
-class _Shrinking(Struct):
-    """A group that is led from here, on its way to `target` bytes."""
-
-    term: int
-    target: int
-    ceiling: int
-    """Writes wait while the group is larger."""
-    index: int = 0
-    """The last entry that evicts."""
-    asked_ms: float = 0.0
 
 
 class Eviction:
@@ -67,12 +55,13 @@ class Eviction:
         self._work = work
         self._usage = usage
         self._samplers: defaultdict[int, Sampler] = defaultdict(Sampler)
-        self.shrinking: dict[int, _Shrinking] = {}
+        self._asked: dict[int, tuple[int, float]] = {}
+        """By shrinking group, the size in its last request, and the time of that request."""
+        self.shrinking: dict[int, Event[None]] = {}
+        """By group, the event that is notified when it has applied entries."""
 
-    def tick(self) -> None:
-        """Ask for room if this node is over its limit."""
-        for group in list(self.shrinking):
-            self.advance(group)
+    def ask_for_room(self) -> None:
+        """Ask the groups to shrink if this node is over its limit."""
         context, limit = self._context, self._context.share.maxmemory
         if not (limit and context.evicts) or (excess := self._health.used_bytes() - limit) <= 0:
             return
@@ -91,47 +80,61 @@ class Eviction:
         """A replica asks for room."""
         replica = self._gateways[group].replica
         if replica is not None and replica.can_propose:
-            begun = _Shrinking(replica.raft.term, 0, replica.stored_bytes)
-            shrinking = self.shrinking.setdefault(group, begun)
-            shrinking.target, shrinking.asked_ms = message.stored_bytes, self._context.now_ms()
-            self.advance(group)
+            self._asked[group] = message.stored_bytes, self._context.now_ms()
+            if group not in self.shrinking:
+                is_wanted = partial(self._is_wanted, group, replica, replica.raft.term)
+                self._context.scheduler.spawn(
+                    self._shrink, self._gateways[group], replica, only_while=is_wanted
+                )
 
     def advance(self, group: int) -> None:
-        """Propose a shrinking group's next eviction, once the last one is applied."""
-        shrinking, gateway = self.shrinking[group], self._gateways.get(group)
-        if gateway is None or (replica := gateway.replica) is None:
-            del self.shrinking[group]
-            return
-        self._work.touch(gateway)
-        leads = replica.can_propose and replica.raft.term == shrinking.term
-        is_wanted = self._context.now_ms() - shrinking.asked_ms < REQUEST_MS
-        if not (leads and is_wanted and self._propose(gateway, replica, shrinking)):
-            del self.shrinking[group]
-            replica.holds_writes = False
+        """Go on with a shrinking group, which has applied entries."""
+        self.shrinking[group].notify()
 
-    def _propose(self, gateway: GroupGateway, replica: Replica, shrinking: _Shrinking) -> bool:
-        """Return whether the group goes on shrinking."""
-        config, keyspace = self._context.config, replica.applier.keyspace
-        if replica.applier.applied_index < shrinking.index:
-            return True
-        for peer in replica.raft.progress:  # or they ask other groups for the room that is made already
-            replica.raft.send_commit_index(peer)
-        size = keyspace.stored_bytes
-        if size <= shrinking.target or not (self._context.evicts and self._health.has_room(0)):
-            return False
-        replica.holds_writes = size > shrinking.ceiling
-        if gateway.route is not None and gateway.route == gateway.find_route():
-            gateway.writes.propose(replica)  # first, as they would wait for an entry in flight
-        keys = self._samplers[gateway.group_id].choose(
-            keyspace,
-            size - shrinking.target,
-            config.maxmemory_policy,
-            config.maxmemory_samples,
-            self._usage.scores,
+    def _is_wanted(self, group: int, replica: Replica, term: int) -> bool:
+        return (
+            group in self._gateways
+            and self._gateways[group].replica is replica
+            and replica.can_propose
+            and replica.raft.term == term
+            and self._context.now_ms() - self._asked[group][1] < REQUEST_MS
+        )
+
+    def _shrink(self, gateway: GroupGateway, replica: Replica) -> None:
+        """Propose one eviction after another, until the group has the size that was last asked for."""
+        group, raft = gateway.group_id, replica.raft
+        applied = self.shrinking[group] = Event()
+        defer(partial(self._end, group, replica))
+        ceiling = replica.stored_bytes  # Writes wait while the group is larger.
+        while True:
+            self._work.touch(gateway)
+            for peer in raft.progress:  # Otherwise they ask other groups for room that is made already.
+                raft.send_commit_index(peer)
+            size, target = replica.stored_bytes, self._asked[group][0]
+            if size <= target or not (self._context.evicts and self._health.has_room(0)):
+                return
+            replica.holds_writes = size > ceiling
+            if gateway.route is not None and gateway.route == gateway.find_route():
+                gateway.writes.propose(replica)  # They go first, as they would wait for an entry in flight.
+            index = raft.last_index + 1
+            if not (count := self._propose(group, replica, size - target)):
+                return
+            ceiling -= size * count // replica.key_count // KEPT_FREE_SHARE
+            while replica.applier.applied_index < index:
+                wait(applied, 0)
+
+    def _propose(self, group: int, replica: Replica, excess: int) -> int:
+        """Propose an entry that evicts up to about `excess` bytes, and return the number of its keys."""
+        keys = replica.choose_evictions(
+            self._samplers[group], excess, self._context.config, self._usage.scores
         )
         if not (keys and replica.can_propose):
-            return False
+            return 0
         replica.propose_eviction(self._heartbeat.group_clock_ms(replica), keys)
-        shrinking.index = replica.raft.last_index
-        shrinking.ceiling -= size * len(keys) // keyspace.key_count // KEPT_FREE_SHARE
-        return True
+        return len(keys)
+
+    def _end(self, group: int, replica: Replica) -> None:
+        del self.shrinking[group], self._asked[group]
+        replica.holds_writes = False
+        if group in self._gateways:
+            self._work.touch(self._gateways[group])

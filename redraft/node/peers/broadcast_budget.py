@@ -17,14 +17,12 @@ BURST_FRAMES: Final = 128
 FRAME_BYTES: Final = 4096
 """A larger frame counts as several."""
 BUSY_MS: Final = 1000.0
-"""A topic that has met an empty budget leaves it to the others for up to so long."""
+"""How long, at most, a topic that has exhausted the budget leaves it to the others."""
 BUSY_TOPICS_MAX: Final = 1024
 
 
 class BroadcastBudget:
     """A token bucket of frames, shared by topics such as channels or groups."""
-
-    __slots__ = ("_busy", "_busy_until_ms", "_filled_ms", "_frames", "_now_ms")
 
     def __init__(self, now_ms: Callable[[], float]) -> None:
         self._now_ms = now_ms
@@ -34,7 +32,7 @@ class BroadcastBudget:
         """The hashes of topics, as names may be long."""
 
     def take(self, topic: Hashable, peers: int, size: int) -> bool:
-        """Whether a message of `size` bytes may go to so many more peers; if so, it is counted."""
+        """Whether a message of `size` bytes may go to `peers` more nodes; if so, it is counted."""
         now_ms = self._now_ms()
         if now_ms >= self._busy_until_ms:
             self._busy_until_ms = now_ms + BUSY_MS

@@ -14,8 +14,6 @@ log = logging.getLogger("redraft.node")
 class GroupLeaders:
     """Follows the leaders of all groups; `liveness` hears of every change before its next message leaves."""
 
-    __slots__ = ("_changes", "_replicas", "led", "liveness", "new_leaders", "on_elected")
-
     def __init__(self, node_id: int, incarnation: int, replicas: Mapping[int, Replica]) -> None:
         self._replicas = replicas
         self._changes = 0

@@ -55,24 +55,6 @@ class Contact(NamedTuple):
 class Heartbeat:
     """Exchanges liveness messages with the peers, for all groups at once."""
 
-    __slots__ = (
-        "_answered_ms",
-        "_context",
-        "_excused_ms",
-        "_flags",
-        "_health",
-        "_leaders",
-        "_links",
-        "_liveness",
-        "_missed",
-        "_resumed_ms",
-        "_schedule",
-        "_stepped",
-        "_vouched",
-        "on_claims",
-        "wall_offset_ms",
-    )  # fmt: skip
-
     def __init__(
         self,
         context: NodeContext,
@@ -112,7 +94,7 @@ class Heartbeat:
 
     def open_round(self, peers: Iterable[int] | None = None) -> int:
         """Open a round for these peers or all, which leaves with the next `flush`; returns its number."""
-        self.tick()
+        self.note_health()
         context = self._context
         return self._liveness.open_round(context.now_ms(), context.clock.wall_ms(), self._flags, peers)
 
@@ -121,7 +103,7 @@ class Heartbeat:
         context = self._context
         return self._liveness.open_round(context.now_ms(), context.clock.wall_ms(), self._flags, peers)
 
-    def tick(self) -> None:
+    def note_health(self) -> None:
         """Take note of what the peers are to hear of this node.
 
         A change is news even if it is undone before the next heartbeat: a quiet peer may have heard of it.
@@ -157,7 +139,7 @@ class Heartbeat:
 
     def beat(self, now_ms: float) -> None:
         """Open a round; tell the groups led from here when their quorum last answered, and set the clock."""
-        self.tick()
+        self.note_health()
         self.open_read_round(self._schedule.take(now_ms))
         self._check_quorums(now_ms)
         offsets = [state.wall_offset_ms for state in self._liveness.peers.values() if state.linked]

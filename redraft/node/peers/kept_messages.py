@@ -13,7 +13,7 @@ from redraft.node.transport.node_messages import Published
 
 KEPT_MS: Final = 2000.0
 KEPT_BYTES_MAX: Final = 2 << 20
-"""Of each of the two generations."""
+"""The size of each of the two generations."""
 MESSAGE_BYTES: Final = 300
 """What a message counts for, besides its channel and its text."""
 
@@ -22,9 +22,7 @@ _Generation = dict[bytes, list[tuple[int, float, Published, list[int]]]]
 
 
 class KeptMessages:
-    """One node's."""
-
-    __slots__ = ("_begun_ms", "_bytes", "_new", "_number", "_old")
+    """The kept messages of a node, in an older and a newer generation."""
 
     def __init__(self) -> None:
         self._new: _Generation = {}
@@ -37,7 +35,7 @@ class KeptMessages:
         return channel in self._new or channel in self._old
 
     def channels(self) -> list[bytes]:
-        """Return those with messages."""
+        """Return the channels with messages."""
         return list(self._old | self._new)
 
     def add(self, message: Published, peers: Iterable[int], now_ms: float) -> bool:
@@ -65,7 +63,7 @@ class KeptMessages:
         """All peers have all messages."""
         self._old, self._new, self._bytes = {}, {}, 0
 
-    def tick(self, now_ms: float) -> None:
+    def rotate(self, now_ms: float) -> None:
         """Drop the older generation when it is time, or when room gets scarce."""
         if now_ms - self._begun_ms >= KEPT_MS or self._bytes > KEPT_BYTES_MAX // 2:
             self._old, self._new, self._bytes, self._begun_ms = self._new, {}, 0, now_ms

@@ -64,7 +64,7 @@ class Links:
             else:
                 self._deferred.add(peer)
 
-    def tick(self) -> None:
+    def release_deferred(self) -> None:
         """Let all deferred messages leave with the next flush."""
         self.has_deferred = bool(self._deferred)
         self.due |= self._deferred

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX
 from redraft.commands import semantics
 from redraft.node.peers.publisher import is_congested
-from redraft.node.transport.client_messages import Answer, Question, Result, Subject
+from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion, Result, Subject
 from redraft.node.transport.node_messages import NO_GROUP
 
 if TYPE_CHECKING:
@@ -25,23 +25,21 @@ if TYPE_CHECKING:
 ANSWER_MS_MAX: Final = 1000.0
 """How long a peer is waited for, unless it is silent."""
 SILENT_MS_MAX: Final = 3000.0
-"""After so long without a sign of life, a peer's clients no longer count.  A few missed heartbeats mean
+"""The clients of a peer that is silent for longer don't count.  A few missed heartbeats mean
 nothing: one long command, there or here, is enough for that."""
 
 Results = dict[int, int | bytes]
-"""By peer, of those that have answered."""
+"""The results of the peers that have answered."""
 
 
 class _Asked(NamedTuple):
     awaited: set[int]
     results: Results
     then: Callable[[Results], None]
-    deadline_ms: float
-    insists: bool
 
 
 class PeerQuestions:
-    """One node's; `answer` gets the peer and its subject."""
+    """The open questions of a node.  `answer` gets a peer and the subject that it asks about."""
 
     def __init__(self, context: NodeContext, links: Links, heartbeat: Heartbeat) -> None:
         self._context = context
@@ -51,7 +49,9 @@ class PeerQuestions:
         self._last_number = 0
         self.answer: Callable[[int, Subject], Result] = lambda _peer, _subject: None
         self.answer_later: dict[type[Subject], Callable[[Any, Callable[[Result], None]], None]] = {}
-        """Instead, by kind, for results that take time: it gets the subject, and a way to send one."""
+        """Replaces `answer` for subjects that take time.  It gets a function that sends the result."""
+        self.on_link_down: list[Callable[[int], None]] = []
+        """These get a peer whose link has broken, and drop what they keep for that link."""
 
     def link_ids(self) -> dict[int, int]:
         """Return the peers that take questions, each with a number that changes when some may be lost."""
@@ -93,13 +93,32 @@ class PeerQuestions:
         number = self._last_number = self._last_number + 1
         sent = list(subjects if insists else filter(self.has_room, subjects))
         for peer in sent:
-            self._links.send(peer, NO_GROUP, Question(number, subjects[peer]))
+            self._links.send(peer, NO_GROUP, PeerQuestion(number, subjects[peer]))
         if awaited := {peer for peer in sent if not self.is_silent(peer)}:
-            self._asked[number] = _Asked(awaited, {}, then, self._context.now_ms() + within_ms, insists)
+            self._asked[number] = _Asked(awaited, {}, then)
+            deadline_ms = self._context.now_ms() + within_ms
+            self._context.scheduler.call_later(partial(self._watch, number, deadline_ms, insists))
         else:
             then({})
 
-    def on_question(self, peer: int, _group: int, message: Question) -> None:
+    def _watch(self, number: int, deadline_ms: float, insists: bool) -> None:
+        """Send heartbeats to the peers that owe an answer, and give up when they are late."""
+        if (asked := self._asked.get(number)) is None:
+            return
+        context = self._context
+        for peer in asked.awaited:
+            self._heartbeat.watch(peer)
+        left_ms = deadline_ms - context.now_ms()
+        if left_ms > 0 or (
+            insists
+            and any(self._links.queued_bytes(peer) and not self.is_silent(peer) for peer in asked.awaited)
+        ):
+            again = partial(self._watch, number, deadline_ms, insists)
+            context.scheduler.call_later(again, min(left_ms, context.config.heartbeat_ms))
+        else:
+            self._asked.pop(number).then(asked.results)
+
+    def on_question(self, peer: int, _group: int, message: PeerQuestion) -> None:
         """A peer asks."""
         send = partial(self._send_answer, peer, self.link_id(peer), message.number)
         if later := self.answer_later.get(type(message.subject)):
@@ -112,9 +131,9 @@ class PeerQuestions:
             return
         if isinstance(result, bytes) and (len(result) > FORWARDED_REPLY_BYTES_MAX or not self.has_room(peer)):
             result = None
-        self._links.send(peer, NO_GROUP, Answer(number, result))
+        self._links.send(peer, NO_GROUP, PeerAnswer(number, result))
 
-    def on_answer(self, peer: int, _group: int, message: Answer) -> None:
+    def on_answer(self, peer: int, _group: int, message: PeerAnswer) -> None:
         """A peer answers, perhaps too late."""
         asked = self._asked.get(message.number)
         if asked is not None and peer in asked.awaited:
@@ -124,15 +143,9 @@ class PeerQuestions:
             if not asked.awaited:
                 self._asked.pop(message.number).then(asked.results)
 
-    def tick(self, now_ms: float) -> None:
-        """Stop waiting for peers that are gone or late."""
-        for number, asked in list(self._asked.items()):
-            for peer in asked.awaited:
-                self._heartbeat.watch(peer)
-            is_late = now_ms >= asked.deadline_ms
-            if is_late and asked.insists:
-                is_late = all(
-                    self.is_silent(peer) or not self._links.queued_bytes(peer) for peer in asked.awaited
-                )
-            if is_late or not any(map(self.link_id, asked.awaited)):
-                self._asked.pop(number).then(asked.results)
+    def link_down(self, peer: int) -> None:
+        """Stop waiting for the answers of a peer."""
+        for listener in self.on_link_down:
+            listener(peer)
+        for number in list(self._asked):
+            self.on_answer(peer, NO_GROUP, PeerAnswer(number, None))

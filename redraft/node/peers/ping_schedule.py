@@ -29,18 +29,13 @@ if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
 
 LATE_HEARTBEATS: Final = 1.5
-"""A leader that has sent no Ping for so many heartbeats is asked for a sign of life."""
+"""A leader that has sent no Ping for this number of heartbeats is asked for a sign of life."""
 HURRIED_TURNS: Final = 16
 """How many quiet peers a heartbeat goes to when one is not enough."""
 
 
 class PingSchedule:
-    """One node's; call `take` once for each heartbeat."""
-
-    __slots__ = (
-        "_context", "_hurried", "_leaders", "_links", "_resting_as_of", "_resting_followers",
-        "_turns", "has_news", "watched",
-    )  # fmt: skip
+    """Chooses the peers of a node's heartbeats.  Call `take` once for each heartbeat."""
 
     def __init__(self, context: NodeContext, links: Links, leaders: GroupLeaders) -> None:
         self._context = context
@@ -56,7 +51,7 @@ class PingSchedule:
         self._turns: list[int] = []
         """The quiet peers that are yet to have their turn, the next one last."""
         self._hurried = 0
-        """So many turns are still to be taken in a hurry."""
+        """The number of turns that are still to be taken in a hurry."""
 
     def take(self, now_ms: float) -> Collection[int]:
         """Return the peers for the next heartbeat."""

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.peers.kept_messages import KEPT_MS, KeptMessages
-from redraft.node.transport.client_messages import CatchUp, Question
+from redraft.node.transport.client_messages import CatchUp, PeerQuestion
 from redraft.node.transport.node_messages import NO_GROUP, Published
 
 if TYPE_CHECKING:
@@ -36,18 +36,7 @@ def is_congested(link: PeerLink, config: Config) -> bool:
 
 
 class Publisher:
-    """One node's; `missed` counts messages that a peer did not get because too much was queued for it."""
-
-    __slots__ = (
-        "_arrivals",
-        "_budget",
-        "_context",
-        "_links",
-        "_notes_until_ms",
-        "kept",
-        "missed",
-        "take_all",
-    )
+    """Sends a node's messages.  `missed` counts those that a peer did not get on a congested link."""
 
     def __init__(self, context: NodeContext, links: Links) -> None:
         self._context = context
@@ -101,11 +90,12 @@ class Publisher:
             return
         now_ms = self._context.now_ms()
         messages = [(now_ms - time_ms, each.shard, each.channel, each.message) for time_ms, each in found]
-        self._links.send(peer, NO_GROUP, Question(0, CatchUp(messages)))
+        self._links.send(peer, NO_GROUP, PeerQuestion(0, CatchUp(messages)))
 
-    def tick(self, now_ms: float) -> None:
-        """Forget what is old."""
-        self.kept.tick(now_ms)
+    def forget_old(self) -> None:
+        """Drop the kept messages and times of arrival that are no longer needed."""
+        now_ms = self._context.now_ms()
+        self.kept.rotate(now_ms)
         if len(self._arrivals) >= ARRIVALS_MAX:
             self._arrivals = {}
         if self._notes_until_ms and now_ms > self._notes_until_ms:

@@ -61,18 +61,18 @@ Result: TypeAlias = int | bytes | None
 """None if the sender has no room for the result on its link."""
 
 
-class Question(msgspec.Struct, array_like=True):
-    """The receiver should send an `Answer` with this number."""
+class PeerQuestion(msgspec.Struct, array_like=True):
+    """The receiver should send a `PeerAnswer` with this number."""
 
     number: int
     subject: Subject
 
 
-class Answer(msgspec.Struct, array_like=True):
+class PeerAnswer(msgspec.Struct, array_like=True):
     """The result of the receiver's question with this number."""
 
     number: int
     result: Result
 
 
-ClientMessage: TypeAlias = Question | Answer
+ClientMessage: TypeAlias = PeerQuestion | PeerAnswer

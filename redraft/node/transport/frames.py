@@ -46,7 +46,7 @@ from msgspec.structs import astuple
 from redraft.accel.frames import configure
 from redraft.base.limits import FRAME_BYTES_MAX, LARGE_REPLY_BYTES, LONG_READ_BYTES
 from redraft.base.long_reply import LongReply, pieces_of
-from redraft.node.transport.client_messages import Answer, ClientMessage, Question
+from redraft.node.transport.client_messages import ClientMessage, PeerAnswer, PeerQuestion
 from redraft.node.transport.crash_messages import CrashMessage, Decision, SetAside
 from redraft.node.transport.keyspace_messages import (
     EvictRequest,
@@ -177,8 +177,8 @@ _PACKED: Final[dict[type[Any], int]] = {
     ProgressReply: 0x56,
     WaitedSlots: 0x57,
     Reserved: 0x58,
-    Question: 0x59,
-    Answer: 0x5A,
+    PeerQuestion: 0x59,
+    PeerAnswer: 0x5A,
     Waiting: 0x5B,
     VitalsRequest: 0x5E,
     VitalsReply: 0x5F,

@@ -14,6 +14,7 @@ A client is given the ports of its own kind (`Audience`).  Those that a node doe
 from __future__ import annotations
 
 import hashlib
+from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -21,10 +22,11 @@ from msgspec import Struct
 from redraft.server.ports.known_leaders import endpoints
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from redraft.server.clients.connection import Connection
-    from redraft.server.cluster.cluster_replies import NodeRoles
+    from redraft.server.cluster.reply_cache import ClusterView, GroupLeader
+    from redraft.server.protocol.resp_encoder import Encoded
     from redraft.topology.cluster_map import Member
 
 
@@ -45,6 +47,36 @@ def client_id(member: Member) -> str:
 def id_of_port(member: Member, port: str) -> str:
     """Return the 40-hex id of one of a node's ports, by the port's name."""
     return {"primary": member.hex_id, "replica": replica_id(member), "client": client_id(member)}[port]
+
+
+class NodeRoles:
+    """What each node leads and follows, summed up over all groups."""
+
+    def __init__(self, view: ClusterView, groups: Iterable[GroupLeader]) -> None:
+        self.view = view
+        self.slots: defaultdict[int, list[str]] = defaultdict(list)
+        """The ranges of slots for which clients are sent to a node."""
+        self.followers: defaultdict[int, set[int]] = defaultdict(set)
+        """The nodes that have replicas of the same groups."""
+        self.followed: defaultdict[int, set[int]] = defaultdict(set)
+        """The leaders of the groups that a node has replicas of, without itself."""
+        self.slot_counts: defaultdict[int, int] = defaultdict(int)
+        """How many slots a node leads; under 0 those whose leader was never known."""
+        self.nodes_replies: dict[object, tuple[float, Encoded]] = {}
+        """The reply to CLUSTER NODES, by port and protocol, and when it was made: for clients that ask at
+        the same moment."""
+        for group, leader, acting_leader in groups:
+            self.slot_counts[leader] += sum([last - first + 1 for first, last in group.slots])
+            if acting_leader:
+                self.slots[acting_leader] += [_range(*pair) for pair in group.slots]
+                for voter in group.voters:
+                    if voter != acting_leader:
+                        self.followers[acting_leader].add(voter)
+                        self.followed[voter].add(acting_leader)
+
+
+def _range(first: int, last: int) -> str:
+    return str(first) if first == last else f"{first}-{last}"
 
 
 class ClusterAddress(Struct, frozen=True):

@@ -8,11 +8,11 @@ they are only sums.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from redraft.base.address import AnnouncedAddress, Audience, TlsPorts
-from redraft.server.cluster.cluster_addresses import replica_id
+from redraft.base.address import AnnouncedAddress, Audience
+from redraft.server.cluster.cluster_addresses import NodeRoles, replica_id
 from redraft.server.cluster.reply_cache import CachedReply, ClusterView, GroupLeader
 from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Encoded, Value, encode
@@ -31,61 +31,44 @@ class _ReplyByGroup(CachedReply[Encoded]):
     """A reply that is an array with one or more elements for each group."""
 
     keeps_parts = True
+    _building: ClusterView
 
     def __init__(self, proto: int, audience: Audience) -> None:
         super().__init__(proto, audience)
         self.parts: dict[int, _GroupPart] = {}
-        """By group, ascending between builds; kept from one to the next."""
-        self._order: list[int] = []
-        self._is_whole = True
-        self._members: dict[int, Member] = {}
-        self._changed: frozenset[int] = frozenset()
+        """By group in ascending order.  They are kept from one build to the next."""
+        self._nodes: dict[int, object] = {}  # all that the encodings of each member depend on
         self._as_leader: dict[int, bytes] = {}
         self._as_replica: dict[int, bytes] = {}
-        self._answering: frozenset[int] = frozenset()
-        self._failed: frozenset[int] = frozenset()
-        self._tls_ports: Mapping[int, TlsPorts] = {}
-        self._reachable: set[int] = set()  # have ports of the client's kind
 
-    def begin(self, view: ClusterView, *, is_whole: bool) -> None:
-        """Encode the nodes that have changed; see `CachedReply.begin`."""
-        self._is_whole = is_whole
-        if not is_whole:
-            self._changed = frozenset()
-            return
-        members = {member.node_id: member for member in view.cluster.members}
-        others = {
-            each for each in members.keys() | self._members if members.get(each) != self._members.get(each)
-        }
-        others.update(each for each, _ports in self._tls_ports.items() ^ view.tls_ports.items())
-        self._tls_ports = view.tls_ports
-        self._reachable = {each for each, member in members.items() if self._endpoints(member).client_port}
-        self._changed = self._answering ^ view.answering | self._failed ^ view.failed | others
-        self._members, self._answering, self._failed = members, view.answering, view.failed
-        for node_id in self._changed:
-            self._as_leader.pop(node_id, None)
-            if node_id not in members:
-                continue
-            self._as_leader[node_id] = encode(self._node(members[node_id], leads=True), self.proto)
-            self._as_replica[node_id] = encode(self._node(members[node_id], leads=False), self.proto)
-        self._order = []
-
-    def add(self, groups: Sequence[GroupLeader]) -> None:
-        """Encode the groups that have changed; see `CachedReply.add`."""
-        parts, changed = self.parts, self._changed
+    def build(self, view: ClusterView, groups: Iterable[GroupLeader], *, is_whole: bool) -> Encoded:
+        """Encode the nodes and groups that have changed, and join all parts."""
+        self._building = view
+        changed = self._encode_nodes(view) if is_whole else set()
+        parts = {} if is_whole else self.parts
         for led in groups:
-            group = led.group
-            if self._is_whole:
-                self._order.append(group.group_id)
-            part = parts.get(group.group_id)
-            if part is None or part.source != led or not changed.isdisjoint((led.leader, *group.voters)):
-                parts[group.group_id] = self._part(led)
-
-    def finish(self) -> Encoded:
-        """Join the parts, and drop those of groups that are gone; see `CachedReply.finish`."""
-        if self._is_whole:
-            self.parts = {number: self.parts[number] for number in self._order}
+            part = self.parts.get(led.group.group_id)
+            if part is None or part.source != led or not changed.isdisjoint((led.leader, *led.group.voters)):
+                part = self._part(led)
+            parts[led.group.group_id] = part
+        self.parts = parts
         return self._join()
+
+    def _encode_nodes(self, view: ClusterView) -> set[int]:
+        """Encode the nodes that have changed since the last build, and return them."""
+        members = {member.node_id: member for member in view.cluster.members}
+        nodes: dict[int, object] = {
+            each: (member, view.tls_ports.get(each), each in view.answering, each in view.failed)
+            for each, member in members.items()
+        }
+        changed = {each for each in nodes.keys() | self._nodes if nodes.get(each) != self._nodes.get(each)}
+        self._nodes = nodes
+        for each in changed:
+            for encoded, leads in ((self._as_leader, True), (self._as_replica, False)):
+                encoded.pop(each, None)
+                if each in members and (shown := self._node(members[each], leads=leads)):
+                    encoded[each] = encode(shown, self.proto)
+        return changed
 
     def _join(self) -> Encoded:
         parts = self.parts.values()
@@ -93,13 +76,14 @@ class _ReplyByGroup(CachedReply[Encoded]):
         return Encoded(b"".join([head, *[part.data for part in parts]]))
 
     def _endpoints(self, member: Member) -> AnnouncedAddress:
-        return endpoints(member, self._tls_ports, self.audience)
+        return endpoints(member, self._building.tls_ports, self.audience)
 
     def _followers(self, led: GroupLeader) -> list[int]:
-        """Return the nodes that have a replica of a group and do not lead it."""
-        return [each for each in sorted(led.group.voters) if each != led.leader and each in self._members]
+        """Return the listed nodes that have a replica of a group and do not lead it."""
+        return [each for each in sorted(led.group.voters) if each != led.leader and each in self._as_replica]
 
     def _node(self, member: Member, *, leads: bool) -> Value:
+        """Describe a node in one of its roles, or return None if it is not listed."""
         raise NotImplementedError
 
     def _part(self, led: GroupLeader) -> _GroupPart:
@@ -111,20 +95,17 @@ class CachedSlots(_ReplyByGroup):
 
     def _node(self, member: Member, *, leads: bool) -> Value:
         shown = self._endpoints(member)
+        if not shown.client_port or not (leads or member.node_id in self._building.answering):
+            return None
         if leads:
             return [shown.host, shown.primary_port, member.hex_id, {}]
         return [shown.host, shown.replica_port, replica_id(member), {}]
 
     def _part(self, led: GroupLeader) -> _GroupPart:
         leader = self._as_leader.get(led.acting_leader)
-        if leader is None or led.acting_leader not in self._reachable:
+        if leader is None:
             return _GroupPart(led, 0, b"")
-        nodes = [leader]
-        nodes += [
-            self._as_replica[each]
-            for each in self._followers(led)
-            if each in self._answering and each in self._reachable
-        ]
+        nodes = [leader, *map(self._as_replica.__getitem__, self._followers(led))]
         tail, ranges = b"".join(nodes), led.group.slots
         head = b"*%d\r\n" % (2 + len(nodes))
         return _GroupPart(
@@ -143,7 +124,7 @@ class CachedShards(_ReplyByGroup):
         ports = {
             name: found.primary_port if leads else found.replica_port
             for name, audience in (("port", plain), ("tls-port", Audience.TLS))
-            if (found := endpoints(member, self._tls_ports, audience)).client_port
+            if (found := endpoints(member, self._building.tls_ports, audience)).client_port
         }
         return {
             "id": member.hex_id if leads else replica_id(member),
@@ -152,7 +133,7 @@ class CachedShards(_ReplyByGroup):
             "endpoint": shown.host,
             "role": "master" if leads else "replica",
             "replication-offset": 0,
-            "health": "fail" if member.node_id in self._failed else "online",
+            "health": "fail" if member.node_id in self._building.failed else "online",
         }
 
     def _part(self, led: GroupLeader) -> _GroupPart:
@@ -182,41 +163,10 @@ class CachedPrimaryShards(CachedShards):
         shards = []
         for primary, groups in led_by.items():
             voters = [group.voters for group in groups if group.slots] or [groups[0].voters]
-            replicas = (self._members.keys() & set(voters[0]).intersection(*voters)) - {primary}
+            replicas = (self._nodes.keys() & set(voters[0]).intersection(*voters)) - {primary}
             ranges = sorted([pair for group in groups for pair in group.slots])
             shards.append(self._shard(ranges, primary, sorted(replicas)))
         return Encoded(b"".join([b"*%d\r\n" % len(shards), *shards]))
-
-
-class NodeRoles:
-    """What each node leads and follows, summed up over all groups."""
-
-    def __init__(self, view: ClusterView) -> None:
-        self.view = view
-        self.slots: defaultdict[int, list[str]] = defaultdict(list)
-        """The ranges of slots for which clients are sent to a node."""
-        self.followers: defaultdict[int, set[int]] = defaultdict(set)
-        """The nodes that have replicas of the same groups."""
-        self.followed: defaultdict[int, set[int]] = defaultdict(set)
-        """The leaders of the groups that a node has replicas of, without itself."""
-        self.slot_counts: defaultdict[int, int] = defaultdict(int)
-        """How many slots a node leads; under 0 those whose leader was never known."""
-        self.nodes_replies: dict[object, tuple[float, Encoded]] = {}
-        """The reply to CLUSTER NODES, by port and protocol, and when it was made: for clients that ask at
-        the same moment."""
-
-    def add(self, led: GroupLeader) -> None:
-        """Add a group."""
-        group, leader, acting_leader = led
-        self.slot_counts[leader] += sum([last - first + 1 for first, last in group.slots])
-        if not acting_leader:
-            return
-        self.slots[acting_leader] += [_range(*pair) for pair in group.slots]
-        followers = self.followers[acting_leader]
-        for voter in group.voters:
-            if voter != acting_leader:
-                followers.add(voter)
-                self.followed[voter].add(acting_leader)
 
 
 class CachedNodeRoles(CachedReply[NodeRoles]):
@@ -224,26 +174,7 @@ class CachedNodeRoles(CachedReply[NodeRoles]):
 
     depends_on_client = False
 
-    def __init__(self, proto: int, audience: Audience) -> None:
-        super().__init__(proto, audience)
-        self._roles: NodeRoles | None = None
-
-    def begin(self, view: ClusterView, *, is_whole: bool) -> None:
-        """See `CachedReply.begin`."""
+    def build(self, view: ClusterView, groups: Iterable[GroupLeader], *, is_whole: bool) -> NodeRoles:
+        """Sum up all groups."""
         assert is_whole
-        self._roles = NodeRoles(view)
-
-    def add(self, groups: Sequence[GroupLeader]) -> None:
-        """See `CachedReply.add`."""
-        assert self._roles is not None
-        for led in groups:
-            self._roles.add(led)
-
-    def finish(self) -> NodeRoles:
-        """See `CachedReply.finish`."""
-        assert self._roles is not None
-        return self._roles
-
-
-def _range(first: int, last: int) -> str:
-    return str(first) if first == last else f"{first}-{last}"
+        return NodeRoles(view, groups)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class MachineSettings:
-    """One node's; `value_of` returns the present value of a setting as text."""
+    """The changes that a process knows of.  `value_of` returns the value of a setting as text."""
 
     def __init__(self, node: NodeApi, siblings: Siblings, value_of: Callable[[str], str]) -> None:
         self._node, self._siblings, self._value_of = node, siblings, value_of
@@ -50,7 +50,7 @@ class MachineSettings:
 
         self._siblings.ask(self._changes(), received)
 
-    def tick(self) -> None:
+    def restate(self) -> None:
         """Tell the processes that may have missed a change."""
         link_id = self._node.questions.link_id
         if self.stamps and any(self._told.get(peer) != link_id(peer) for peer in self._siblings.linked()):

@@ -47,8 +47,6 @@ class Migration(Struct):
 class MigrationHistory:
     """The migrations that one node knows of."""
 
-    __slots__ = ("_by_id", "_node")
-
     def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._by_id: dict[int, Migration] = {}

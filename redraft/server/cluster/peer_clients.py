@@ -32,12 +32,13 @@ def id_before_first(node_id: int, incarnation: int) -> int:
 
 
 class PeerClients:
-    """One node's."""
+    """Asks peers about their clients, and passes invalidations between the nodes."""
 
     def __init__(self, questions: PeerQuestions, reactor: Reactor) -> None:
         self._questions, self._reactor = questions, reactor
         self._owed: set[int] = set()  # clients of peers that have missed invalidations
-        self._redirected: dict[tuple[int, int], set[Connection]] = {}  # by the peer and its link
+        self._redirected: dict[int, set[Connection]] = {}  # by the peer that sends them invalidations
+        questions.on_link_down.append(self._link_down)
 
     def peers(self, connection: Connection, ids: Iterable[int] | None = None) -> list[int]:
         """Return the peers that a client's command concerns: all, or those of the clients with these ids."""
@@ -70,15 +71,15 @@ class PeerClients:
                 peers, Invalidate(number, invalidations), lambda found: if_gone() if found == [0] else None
             )
 
-    def tick(self) -> None:
-        """Make up for invalidations that were dropped or may be lost."""
+    def send_owed(self) -> None:
+        """Make up for the invalidations that a congested link had no room for."""
         owed, self._owed = self._owed, set()
         for number in owed:
             self.invalidate(number, [None], lambda: None)
-        for peer, link_id in list(self._redirected):
-            if link_id != self._questions.link_id(peer):
-                for connection in self._redirected.pop((peer, link_id)):
-                    connection.close()
+
+    def _link_down(self, peer: int) -> None:
+        for connection in self._redirected.pop(peer, ()):
+            connection.close()
 
     def forget(self, connection: Connection) -> None:
         """A connection has been closed."""
@@ -87,4 +88,4 @@ class PeerClients:
 
     def redirected(self, peer: int, target: Connection) -> None:
         """A client of this node gets invalidations from a peer."""
-        self._redirected.setdefault((peer, self._questions.link_id(peer)), set()).add(target)
+        self._redirected.setdefault(peer, set()).add(target)

@@ -16,12 +16,13 @@ of such replies are sent.  A connection that has to wait is blocked, so its repl
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar, cast
 
 from redraft.base.address import Audience, TlsPorts
 from redraft.base.limits import CLUSTER_REPLY_BYTES_PER_TURN, GROUPS_PER_TURN
 from redraft.base.resp import CommandError
+from redraft.node.runtime.scheduler import Event, wait
 from redraft.server.clients.connection import Connection
 from redraft.server.clients.connection_set import ConnectionSet
 from redraft.server.clients.waiting import BlockedOn
@@ -32,7 +33,7 @@ from redraft.topology.cluster_map import ClusterMap, Group
 from redraft.topology.records import GROUP_ID, position_of
 
 FAILED_AFTER_TIMEOUTS: Final = 2
-"""A node that is silent for so many election timeouts has failed: its groups have elected other leaders."""
+"""A node that is silent for more election timeouts has failed: its groups have elected other leaders."""
 
 Content = TypeVar("Content")
 
@@ -80,11 +81,7 @@ class GroupLeader(NamedTuple):
 
 
 class CachedReply(Generic[Content]):
-    """What is built from all groups; `content` is that of `view`, both None until the first build.
-
-    A build calls `begin`, then `add` with some groups at a time, then `finish`.  A build that is not whole
-    adds only groups that may have changed; the nodes and the ids of the groups are as in the last one.
-    """
+    """What is built from all groups.  `content` is that of `view`; both are None until the first build."""
 
     depends_on_client: ClassVar[bool] = True
     """Whether each protocol and audience has a content of its own."""
@@ -95,62 +92,26 @@ class CachedReply(Generic[Content]):
         self.proto, self.audience = proto, audience
         self.view: ClusterView | None = None
         self.content: Content | None = None
+        self.next_turn: Event[None] = Event()
+        """A build waits for it between two slices of the groups."""
 
-    def begin(self, view: ClusterView, *, is_whole: bool) -> None:
-        """Prepare what does not depend on a single group."""
+    def build(self, view: ClusterView, groups: Iterable[GroupLeader], *, is_whole: bool) -> Content:
+        """Return the content.  The groups come in the order of their ids, over several turns.
+
+        A build that is not whole gets only the groups that may have changed.  The nodes and the ids of the
+        groups are then as in the last one.
+        """
         raise NotImplementedError
 
-    def add(self, groups: Sequence[GroupLeader]) -> None:
-        """Add the next groups, in order of their ids."""
-        raise NotImplementedError
 
-    def finish(self) -> Content:
-        """Return the content; all groups were added."""
-        raise NotImplementedError
-
-
-class _Question(NamedTuple):
-    """A client's command that is answered from a cached reply."""
+class _Asker(NamedTuple):
+    """A client that waits for a cached reply."""
 
     connection: Connection
-    answer: Callable[[Any], Value]
-    """Makes the reply of the cached content; raises CommandError."""
-
-
-class _Build:
-    """A build in progress.
-
-    `waiting` are the clients that get its content; those in `late` have asked after the cluster had changed.
-    """
-
-    __slots__ = ("_added", "_groups", "_reply", "late", "view", "waiting")
-
-    def __init__(self, reply: CachedReply[Any], view: ClusterView, leaders: KnownLeaders) -> None:
-        self._reply = reply
-        changed = (
-            _changed_groups(reply.view, view, leaders.take_changed(reply)) if reply.keeps_parts else None
-        )
-        self._groups = sorted(view.cluster.groups if changed is None else changed, key=GROUP_ID)
-        self._added = 0
-        self.view = view
-        self.waiting: list[_Question] = []
-        self.late: list[_Question] = []
-        reply.begin(view, is_whole=changed is None)
-
-    def step(self, last_leader_id: Callable[[int], int]) -> bool:
-        """Add the next groups; return whether the build is finished."""
-        answers = self.view.answering.__contains__
-        groups = self._groups[self._added : self._added + GROUPS_PER_TURN]
-        self._added += len(groups)
-        led = []
-        for group in groups:
-            leader = last_leader_id(group.group_id)
-            led.append(GroupLeader(group, leader, choose_acting_leader(leader, group.voters, answers)))
-        self._reply.add(led)
-        if self._added < len(self._groups):
-            return False
-        self._reply.content, self._reply.view = self._reply.finish(), self.view
-        return True
+    render: Callable[[Any], Value]
+    """Makes the reply from the cached content; raises CommandError."""
+    view: ClusterView
+    """The state of the cluster when its command arrived."""
 
 
 def _changed_groups(before: ClusterView | None, view: ClusterView, elected: set[int]) -> list[Group] | None:
@@ -170,13 +131,11 @@ def _changed_groups(before: ClusterView | None, view: ClusterView, elected: set[
 class ReplyCache:
     """The cached replies of a front end, and the clients that wait for them."""
 
-    __slots__ = ("_builds", "_clients", "_due", "_leaders", "_replies", "_sent", "_stepped", "_view")
-
     def __init__(self, clients: ConnectionSet, leaders: KnownLeaders) -> None:
         self._clients, self._leaders = clients, leaders
         self._replies: dict[tuple[type[CachedReply[Any]], object], CachedReply[Any]] = {}
-        self._builds: dict[CachedReply[Any], _Build] = {}
-        self._due: deque[tuple[_Question, object]] = deque()
+        self._askers: dict[CachedReply[Any], list[_Asker]] = {}  # those that wait for a build
+        self._due: deque[tuple[_Asker, object]] = deque()
         self._view: ClusterView | None = None  # as of this cycle
         self._sent = 0  # bytes in this cycle
         self._stepped = False  # whether a build was advanced in this cycle
@@ -212,14 +171,14 @@ class ReplyCache:
         For a client that can't wait it is built in one go, however many groups there are.
         """
         cached, view = self._cached(kind, connection), self.view()
-        question = _Question(connection, render)
-        if not self._is_current(cached, view, may_wait=connection.may_wait):
-            build = self._builds[cached]
-            (build.waiting if view.is_same(build.view) else build.late).append(question)
+        while not view.is_same(cached.view) and not (self._stepped and connection.may_wait):
+            self._step(cached)
+        if not view.is_same(cached.view):
+            self._askers.setdefault(cached, []).append(_Asker(connection, render, view))
         elif connection.may_wait and self._sent > CLUSTER_REPLY_BYTES_PER_TURN:
-            self._due.append((question, cached.content))
+            self._due.append((_Asker(connection, render, view), cached.content))
         else:
-            value = question.answer(cached.content)
+            value = render(cast("Content", cached.content))
             if isinstance(value, Encoded):
                 self._sent += len(value.data)
                 self._clients.memory.shared_reply = value.data
@@ -231,35 +190,44 @@ class ReplyCache:
     def _cached(self, kind: type[CachedReply[Content]], connection: Connection) -> CachedReply[Content]:
         client = connection.proto, connection.audience
         key = kind, client if kind.depends_on_client else None
-        cached: CachedReply[Content] | None = self._replies.get(key)
-        if cached is None:
-            cached = self._replies[key] = kind(*client)
-        return cached
-
-    def _is_current(self, cached: CachedReply[Any], view: ClusterView, *, may_wait: bool) -> bool:
-        """Return whether the content is that of the view, after building it here if there is time.
-
-        If not, a build is in progress.
-        """
-        while not view.is_same(cached.view):
-            if cached not in self._builds:
-                self._builds[cached] = _Build(cached, view, self._leaders)
-            if self._stepped and may_wait:
-                return False
-            self._step(cached)
-        return True
+        if key not in self._replies:
+            self._replies[key] = kind(*client)
+        return self._replies[key]
 
     def _step(self, cached: CachedReply[Any]) -> None:
-        """Advance a build; once it is finished, its clients are due for their replies."""
+        """Let a build take its next groups, or begin one."""
         self._stepped = True
-        build = self._builds[cached]
-        if not build.step(self._leaders.last_leader_id):
-            return
-        del self._builds[cached]
-        self._due += ((question, cached.content) for question in build.waiting)
-        if build.late:
-            following = self._builds[cached] = _Build(cached, self.view(), self._leaders)
-            following.waiting = build.late
+        if cached.next_turn.waiters:
+            cached.next_turn.notify()
+        else:
+            self._clients.node.scheduler.spawn(self._build, cached, self.view())
+
+    def _build(self, cached: CachedReply[Any], view: ClusterView) -> None:
+        """Build the content of a view.  Clients that have asked after a later change go on waiting."""
+        earlier = len(self._askers.get(cached, ()))
+        changed = (
+            _changed_groups(cached.view, view, self._leaders.take_changed(cached))
+            if cached.keeps_parts
+            else None
+        )
+        groups = self._in_turns(cached, view, view.cluster.groups if changed is None else changed)
+        cached.content, cached.view = cached.build(view, groups, is_whole=changed is None), view
+        for at, asker in enumerate(self._askers.pop(cached, ())):
+            if at < earlier or view.is_same(asker.view):
+                self._due.append((asker, cached.content))
+            else:
+                self._askers.setdefault(cached, []).append(asker)
+
+    def _in_turns(
+        self, cached: CachedReply[Any], view: ClusterView, groups: Iterable[Group]
+    ) -> Iterator[GroupLeader]:
+        """Yield the groups with their leaders, and wait for another turn after each slice."""
+        answers = view.answering.__contains__
+        for at, group in enumerate(sorted(groups, key=GROUP_ID)):
+            if at and not at % GROUPS_PER_TURN:
+                wait(cached.next_turn)
+            leader = self._leaders.last_leader_id(group.group_id)
+            yield GroupLeader(group, leader, choose_acting_leader(leader, group.voters, answers))
 
     @property
     def waiting(self) -> bool:
@@ -269,23 +237,23 @@ class ReplyCache:
     def flush(self) -> None:
         """Advance a build and send replies that are due; to be called at the end of each flush cycle."""
         self._view, self._sent = None, 0
-        if not (self._builds or self._due or self._stepped):
+        if not (self._askers or self._due or self._stepped):
             return
-        if self._builds and not self._stepped:
-            self._step(next(iter(self._builds)))
+        if self._askers and not self._stepped:
+            self._step(next(iter(self._askers)))
         over_memory = self._clients.memory.is_over
         while self._due and self._sent <= CLUSTER_REPLY_BYTES_PER_TURN and not over_memory:
-            question, content = self._due.popleft()
-            if not question.connection.closed:
-                self._send(question, content)
-        if self._builds or (self._due and not over_memory):
+            asker, content = self._due.popleft()
+            if not asker.connection.closed:
+                self._send(asker, content)
+        if self._askers or (self._due and not over_memory):
             self._clients.reactor.wake()
         self._view, self._sent, self._stepped = None, 0, False
 
-    def _send(self, question: _Question, content: object) -> None:
-        connection = question.connection
+    def _send(self, asker: _Asker, content: object) -> None:
+        connection = asker.connection
         try:
-            reply = encode(question.answer(content), connection.proto)
+            reply = encode(asker.render(content), connection.proto)
         except CommandError as failure:
             reply = failure.reply
         self._sent += len(reply)

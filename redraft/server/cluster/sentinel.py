@@ -74,7 +74,6 @@ class SentinelPort(ClientPort):
         self._last_leader: Member | None = None
         self._ports: dict[int, ProgressReply] = {}  # the last of each node, also of one that is down
         self._announced: dict[str, bool] = {}  # the instances as events name them, and whether they answer
-        self._asked_ms = self._updated_ms = 0.0
         self._members: Sequence[Member] = ()
         self._processes: dict[int, list[Member]] = {}
 
@@ -110,16 +109,18 @@ class SentinelPort(ClientPort):
         """Whether a node without a port for that is named as a replica too."""
         return self._node.founding_semantics < semantics.RELEASE_0_3
 
-    def tick(self, now_ms: float) -> None:
-        """Run what is due."""
-        if now_ms - self._updated_ms < EVENTS_MS:
-            return
-        self._updated_ms, node = now_ms, self._node
-        self._update()
-        self.channels.changed.clear()  # no peer is told of these
-        if now_ms - self._asked_ms >= ASK_MS or len(self._ports) < len(node.members):
-            self._asked_ms = now_ms
-            node.progress.ask()
+    def announce_changes(self) -> None:
+        """Publish the events of the nodes, and ask at once for the ports of new ones."""
+        if self._node.config.sentinel_port:
+            self._update()
+            self.channels.changed.clear()  # No peer is told of these subscriptions.
+            if len(self._ports) < len(self._node.members):
+                self.ask_for_ports()
+
+    def ask_for_ports(self) -> None:
+        """Ask the peers for their Sentinel ports."""
+        if self._node.config.sentinel_port:
+            self._node.progress.ask()
 
     def _update(self) -> None:
         """Follow the leader, and publish Sentinel's events for what has changed."""
@@ -180,12 +181,11 @@ class SentinelPort(ClientPort):
         """Return the reply to one of OWN_COMMANDS; raises CommandError."""
         name = self._node.config.sentinel_master_name
         self._update()
-        master, is_up = self._master, self._answers(self._master)
         match [word.lower() for word in words[:2]], words[2:]:
             case [b"role"], _:
                 return ["sentinel", [name]]
             case [b"info", *_], _:
-                return self._info(master, is_up=is_up)
+                return self._info()
             case [_], _:
                 raise CommandError(wrong_arity(b"sentinel"))
             case [_, b"help"], []:
@@ -193,15 +193,15 @@ class SentinelPort(ClientPort):
             case [_, b"myid"], []:
                 return self._own.hex_id
             case [_, b"masters"], []:
-                return [self._describe_master(master, is_up=is_up)]
+                return [self._describe_master()]
             case [_, b"get-master-addr-by-name"], [asked]:
-                return self._address(master) if asked == name.encode() else None
+                return self.master_address if asked == name.encode() else None
             case [_, b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum"], [asked] if (
                 asked != name.encode()
             ):
                 raise CommandError("ERR No such master with that name")
             case [_, b"master"], [_]:
-                return self._describe_master(master, is_up=is_up)
+                return self._describe_master()
             case [_, b"replicas" | b"slaves"], [_]:
                 return self._replicas()
             case [_, b"sentinels"], [_]:
@@ -227,11 +227,10 @@ class SentinelPort(ClientPort):
             **({} if contact.answers else {"s-down-time": str(int(contact.silent_ms))}),
         }
 
-    def _describe_master(self, master: Member, *, is_up: bool) -> dict[str, str]:
+    def _describe_master(self) -> dict[str, str]:
         count = len(self._machines())
-        return self._describe(master, "master") | {
+        return self._describe(self._master, "master") | {
             "name": self._node.config.sentinel_master_name,
-            "flags": "master" if is_up else "s_down,master,disconnected",
             "config-epoch": str(self._node.cluster.epoch),
             "num-slaves": str(len(self._replicas())),
             "num-other-sentinels": str(len(self._other_sentinels())),
@@ -268,11 +267,12 @@ class SentinelPort(ClientPort):
         best = max(known, key=lambda peer: self._node.heartbeat.contact(peer).answers, default=0)
         return self._ports.get(best, _NO_PORTS)
 
-    def _info(self, master: Member, *, is_up: bool) -> Text:
-        shown = self._describe_master(master, is_up=is_up)
+    def _info(self) -> Text:
+        shown = self._describe_master()
         return Text(
             f"# Server\r\nredis_version:{versions(self._node.semantics).redis}\r\nredis_mode:sentinel\r\n\r\n"
             f"# Sentinel\r\nsentinel_masters:1\r\nsentinel_tilt:0\r\nmaster0:name={shown['name']},"
-            f"status={'ok' if is_up else 'sdown'},address={shown['ip']}:{shown['port']},"
+            f"status={'ok' if self._answers(self._master) else 'sdown'},"
+            f"address={shown['ip']}:{shown['port']},"
             f"slaves={shown['num-slaves']},sentinels={len(self._other_sentinels()) + 1}\r\n"
         )

@@ -13,6 +13,7 @@ import msgspec
 
 from redraft.base.checks import Check, Verdict, verdict_of_machine
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX, Results
+from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import Readiness, Result, Subject
 from redraft.topology.machines import processes_of
 
@@ -26,7 +27,7 @@ CHECK_MS_MAX: Final = 1500.0
 
 
 class Siblings:
-    """One node's; without `--processes` there are none."""
+    """The other processes of a node's machine.  Without `--processes` there are none."""
 
     def __init__(self, node: NodeApi, reactor: Reactor) -> None:
         self._node, self._reactor = node, reactor
@@ -74,35 +75,27 @@ class Siblings:
 
     def check(self, check: Check, then: Callable[[Verdict], None]) -> None:
         """`then` gets the verdict on this node, or on its whole machine; perhaps at once."""
-        if not self.is_machine:
+        if self.is_machine:
+            self._node.scheduler.spawn(lambda: then(self._check_machine(check)))
+        else:
             self.check_own(check, then)
             self._reactor.wake()
-            return
+
+    def _check_machine(self, check: Check) -> Verdict:
         joined = {each.process for each in self.processes}
         verdicts = {number: Verdict("the node does not answer") for number in joined}
         if check is not Check.SAFE_TO_STOP:
             verdicts |= {
                 each: Verdict("the node is not a member") for each in self.numbers if each not in joined
             }
-        awaited = 2  # this process, and the others
-
-        def received(found: dict[int, Verdict]) -> None:
-            nonlocal awaited
-            verdicts.update(found)
-            awaited -= 1
-            if not awaited:
-                then(verdict_of_machine(verdicts))
-
-        self.check_own(check, lambda verdict: received({self._node.config.process: verdict}))
-        self.ask(Readiness(check), lambda results: received(_verdicts_in(results)), CHECK_MS_MAX)
+        own, others = Event[Verdict](), Event[Results]()
+        self.check_own(check, own.set)
+        self.ask(Readiness(check), others.set, CHECK_MS_MAX)
+        verdicts[self._node.config.process] = own.result()
+        for number, data in others.result().items():
+            if isinstance(data, bytes):
+                verdicts[number] = msgspec.msgpack.decode(data, type=Verdict)
+        return verdict_of_machine(verdicts)
 
     def _sibling_asks(self, subject: Readiness, send: Callable[[Result], None]) -> None:
         self.check_own(subject.check, lambda verdict: send(msgspec.msgpack.encode(verdict)))
-
-
-def _verdicts_in(results: Results) -> dict[int, Verdict]:
-    return {
-        number: msgspec.msgpack.decode(data, type=Verdict)
-        for number, data in results.items()
-        if isinstance(data, bytes)
-    }

@@ -18,6 +18,7 @@ from redraft.commands.errors import NOT_INTEGER
 from redraft.node.peers.heartbeat import Contact
 from redraft.server.cluster.cluster_addresses import (
     ClusterAddress,
+    NodeRoles,
     addresses,
     id_of_port,
     own_address,
@@ -28,7 +29,6 @@ from redraft.server.cluster.cluster_replies import (
     CachedPrimaryShards,
     CachedShards,
     CachedSlots,
-    NodeRoles,
 )
 from redraft.server.cluster.reply_cache import CachedReply, Content
 from redraft.server.node_commands.cluster_migration import migration

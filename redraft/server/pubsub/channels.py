@@ -62,15 +62,6 @@ Counts = defaultdict[ChannelKind, dict[bytes, int]]
 class Channels:
     """All subscriptions of a node: `subscribers` by kind and name."""
 
-    __slots__ = (
-        "_for_key_events",
-        "_patterns",
-        "_subscriptions",
-        "changed",
-        "subscribers",
-        "wants_key_events",
-    )
-
     def __init__(self) -> None:
         self.changed: Counts = defaultdict(dict)
         """The counts that have changed; the owner empties it."""
@@ -149,10 +140,7 @@ class Channels:
 
     def count_receivers(self, channel: bytes, *, shard: bool) -> int:
         """Return how many would get a message now."""
-        if shard:
-            return self.count(ChannelKind.SHARD, channel)
-        by_pattern = sum(self.count(ChannelKind.PATTERN, pattern) for pattern in self._matching(channel))
-        return self.count(ChannelKind.CHANNEL, channel) + by_pattern
+        return sum(self.count(*name) for name in self.names_for(channel, shard=shard))
 
     def names_for(self, channel: bytes, *, shard: bool) -> list[tuple[ChannelKind, bytes]]:
         """Return the names by which a message may be received."""
@@ -174,18 +162,16 @@ class Channels:
         return _send(subscribers, (b"smessage", channel, message))
 
 
-def _send(subscribers: Iterable[Subscriber] | None, words: tuple[bytes, ...]) -> int:
+def _send(subscribers: Subscribers | None, words: tuple[bytes, ...]) -> int:
     if not subscribers:
         return 0
     encoded: dict[int, bytes] = {}
-    count = 0
     for subscriber in subscribers:
         proto = subscriber.proto
         if proto not in encoded:
             encoded[proto] = (b">" if proto == 3 else b"*") + encode_request(words)[1:]
         subscriber.push(encoded[proto])
-        count += 1
-    return count
+    return len(subscribers)
 
 
 def _encode_many(

@@ -41,19 +41,19 @@ class KeyEvents:
         self._listens_until_ms = math.inf
 
     def changed(self, change: KeyChange, author: int) -> None:
-        """See `ChangeListener.changed`."""
+        """Invalidate the keys of a change, and publish its events."""
         self._tracking.changed(change.keys, author)
         channels = self._channels
         if change.events and any(channels.subscribers.values()):
             channels.publish_many(self._notifications(change.events))
 
     def missed(self, keys: list[bytes]) -> None:
-        """See `ChangeListener.missed`; no other node knows of these."""
+        """Publish the misses of reads to all nodes, since no other one knows of them."""
         for channel, message in self._notifications([(b"keymiss", key) for key in keys]):
             self._publish(Published(False, channel, message))
 
     def lost(self) -> None:
-        """See `ChangeListener.lost`."""
+        """Invalidate all keys, since changes may have gone unnoticed."""
         self._tracking.invalidate_all()
 
     def _notifications(self, events: list[KeyEvent]) -> list[tuple[bytes, bytes]]:
@@ -74,11 +74,13 @@ class KeyEvents:
         self._listens_until_ms = self._node.now_ms() + LINGER_MS
         self._feed.set_tracking(on=True)
 
-    def tick(self, now_ms: float) -> None:
-        """Stop listening when nobody has tracked keys for a while."""
+    def review_tracking(self) -> None:
+        """Keep the table's limits, and stop listening when nobody has tracked keys for a while."""
+        now_ms = self._node.now_ms()
         if self._tracking.clients:
             self._listens_until_ms = now_ms + LINGER_MS
-            self._tracking.tick(now_ms)
+            self._tracking.trim()
+            self._tracking.send_overdue(now_ms)
         elif now_ms > self._listens_until_ms:
             self._listens_until_ms = math.inf
             self._feed.set_tracking(on=False)

@@ -16,7 +16,7 @@ are delivered that would have arrived after the subscription began, had they bee
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from redraft.server.pubsub.channels import Channels, Counts
 
 TOLD_BYTES_MAX: Final = 256 << 10
-"""Of a message, besides its last name."""
+"""The size of a message, besides its last name."""
 _COUNT_BYTES: Final = 16
 MATCHED_PATTERNS_MAX: Final = 16
 """A peer that names more new patterns at once gets all kept messages: that is cheaper than matching them."""
@@ -46,8 +46,7 @@ Key = tuple[ChannelKind, bytes]
 class _Peer:
     """What has passed over one link."""
 
-    def __init__(self, link_id: int, unsent: Counts) -> None:
-        self.link_id = link_id
+    def __init__(self, unsent: Counts) -> None:
         self.unsent = unsent
         self.names: dict[int, set[bytes]] = {kind: set() for kind in ChannelKind}
         """Those with subscribers at the peer."""
@@ -78,6 +77,7 @@ class PeerSubscriptions:
         """Since when each of this node's names has had subscribers."""
         self._changed_ms = inf
         """When the first change was made that is not told yet."""
+        questions.on_link_down.append(self._forget)
 
     # ---- the peers' subscribers ----
 
@@ -91,18 +91,15 @@ class PeerSubscriptions:
 
     def count_receivers(self, channel: bytes, *, shard: bool) -> int:
         """Return how many would get a message now."""
-        return self._total(self._receivers(channel, shard=shard))
-
-    def peers_for(self, channel: bytes, *, shard: bool) -> Collection[int]:
-        """Return the peers with subscribers that would get a message now, also silent ones."""
-        return self._receivers(channel, shard=shard)
+        return self._total(self.peers_for(channel, shard=shard))
 
     def _total(self, by_peer: dict[int, int]) -> int:
         if not self._silent:
             return sum(by_peer.values())
         return sum(count for peer, count in by_peer.items() if peer not in self._silent)
 
-    def _receivers(self, channel: bytes, *, shard: bool) -> dict[int, int]:
+    def peers_for(self, channel: bytes, *, shard: bool) -> dict[int, int]:
+        """Return how many subscribers would get a message now at each peer, silent ones included."""
         found = self._counts[ChannelKind.SHARD if shard else ChannelKind.CHANNEL].get(channel, {})
         by_pattern = self._counts[ChannelKind.PATTERN]
         if by_pattern and not shard:
@@ -116,7 +113,7 @@ class PeerSubscriptions:
 
     def received(self, peer: int, message: Subscribed) -> None:
         """A peer tells of its subscribers."""
-        self._linked(peer, self._questions.link_id(peer))
+        self._linked(peer)
         self._silent.discard(peer)
         self._publisher.catch_up(peer, self._newly_wanted(peer, message))
         self._set_counts(peer, message.counts)
@@ -151,22 +148,21 @@ class PeerSubscriptions:
             if counts is by_pattern:
                 self._patterns = None
 
-    def _linked(self, peer: int, link_id: int) -> None:
-        if peer in self._peers and self._peers[peer].link_id != link_id:
-            self._forget(peer)
+    def _linked(self, peer: int) -> None:
         if peer not in self._peers:
             everything = {
                 kind: dict(zip(names, map(len, names.values()), strict=True))
                 for kind, names in self._channels.subscribers.items()
                 if names
             }
-            self._peers[peer] = _Peer(link_id, defaultdict(dict, everything))
+            self._peers[peer] = _Peer(defaultdict(dict, everything))
 
     def _forget(self, peer: int) -> None:
-        for kind, names in self._peers[peer].names.items():
-            self._set_counts(peer, ((kind, name, 0) for name in list(names)))
-        del self._peers[peer]
-        self._silent.discard(peer)
+        if peer in self._peers:
+            for kind, names in self._peers[peer].names.items():
+                self._set_counts(peer, ((kind, name, 0) for name in list(names)))
+            del self._peers[peer]
+            self._silent.discard(peer)
 
     # ---- this node's subscribers ----
 
@@ -204,11 +200,8 @@ class PeerSubscriptions:
         if self._channels.changed or self._releases:
             self._tell()
 
-    def tick(self) -> None:
-        """Follow the links, and tell the peers what there was no room for."""
-        for peer, known in list(self._peers.items()):
-            if known.link_id != self._questions.link_id(peer):
-                self._forget(peer)
+    def review_peers(self) -> None:
+        """Find the silent peers, and send the counts that are owed to new or congested links."""
         self._silent = {
             peer
             for peer, known in self._peers.items()
@@ -218,8 +211,8 @@ class PeerSubscriptions:
 
     def _tell(self) -> None:
         linked = self._questions.link_ids()
-        for peer, link_id in linked.items():
-            self._linked(peer, link_id)
+        for peer in linked:
+            self._linked(peer)
         changed, self._channels.changed = self._channels.changed, defaultdict(dict)
         releases, self._releases = self._releases, []
         self._note_times(changed)

@@ -28,7 +28,7 @@ HELD_MS_MAX: Final = 100.0
 ITEM_BYTES: Final = 100
 """The memory for a key in the table, besides its own bytes, or for one more of its clients."""
 TRIMMED_KEYS_MAX: Final = 10_000
-"""In one go."""
+"""The number of keys that one `trim` invalidates."""
 
 Invalidation = list[bytes] | None
 """Some keys, or all."""
@@ -220,9 +220,8 @@ class TrackingTable:
                 self._invalidate(key)
             self._send()
 
-    def tick(self, now_ms: float) -> None:
-        """Keep the limits, and send what has waited for too long."""
-        self.trim()
+    def send_overdue(self, now_ms: float) -> None:
+        """Send the invalidations that have waited too long for the replies of busy clients."""
         if not any(client.unsent for client in self._due):
             self._sent_ms = now_ms
         elif now_ms - self._sent_ms > HELD_MS_MAX:
