@@ -132,15 +132,13 @@ class SnapshotStore:
         """
         path = self.directory / name
         group = int(name.partition("-")[0])
-        fd = self._files.open(path)
         try:
-            size = self._files.size(fd)
-            first = next(iter(Decoder().feed(self._files.read(fd, READ_BYTES, 0))), None)
+            with opened(self._files, path) as fd:
+                size = self._files.size(fd)
+                first = next(Decoder().feed(self._files.read(fd, READ_BYTES, 0)), None)
         except SnapshotCorruptionError as error:
             self.damaged[group] = f"{path} is damaged: {error}"
             return
-        finally:
-            self._files.close(fd)
         if not isinstance(first, Header) or first.group != group:
             self.damaged[group] = f"{path} is damaged: it has no header"
             return
@@ -148,9 +146,8 @@ class SnapshotStore:
         if before is None or before.index < first.index:
             self.newest[group] = Snapshot(first, path, size)
             self.damaged.pop(group, None)
-            before, path = None, before.path if before is not None else path
-        if path != self.newest[group].path:
-            self._files.remove(path)
+        if before is not None:
+            self._files.remove(path if self.newest[group] is before else before.path)
 
     def _remove(self, path: Path) -> None:
         self.worker.submit(lambda: self._files.remove(path), ignore)

@@ -13,6 +13,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
+from queue import SimpleQueue
 
 Job = Callable[[], None]
 Done = Callable[[OSError | None], None]
@@ -36,8 +37,7 @@ class Worker:
     """Runs jobs.  A job may raise OSError, which its callback gets; any other exception ends the process."""
 
     def __init__(self, *, threaded: bool = True) -> None:
-        self._jobs: list[deque[tuple[Job, Done]]] = [deque() for _ in Lane]
-        self._wakers = [threading.Condition() for _ in Lane]
+        self._jobs: list[SimpleQueue[tuple[Job, Done]]] = [SimpleQueue() for _ in Lane]
         self._done: deque[tuple[Done, OSError | None]] = deque()
         self._event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._stopping = False
@@ -60,13 +60,9 @@ class Worker:
         if self._threaded and lane not in self._threads:
             try:
                 self._start(lane)
-            except RuntimeError:  # the system has no more threads
-                self._threads[lane] = self._threads[Lane.MAIN]
-        if self._threaded and self._threads[lane] is self._threads[Lane.MAIN]:
-            lane = Lane.MAIN
-        with self._wakers[lane]:
-            self._jobs[lane].append((job, done))
-            self._wakers[lane].notify()
+            except RuntimeError:  # The system has no more threads, so the lane shares the main one.
+                self._threads[lane], self._jobs[lane] = self._threads[Lane.MAIN], self._jobs[Lane.MAIN]
+        self._jobs[lane].put((job, done))
 
     def fileno(self) -> int:
         """Return a descriptor that is readable while `take_done` has something to do."""
@@ -84,44 +80,33 @@ class Worker:
 
     def step(self) -> bool:
         """Run one job in this thread, the lanes in turn; return False if there is none."""
-        if not self.busy:
-            return False
-        while not self._jobs[turn := (self._turn + 1) % len(Lane)]:
-            self._turn = turn
-        self._turn = turn
-        self._run_job(*self._jobs[turn].popleft())
-        return True
+        for _ in Lane:
+            self._turn = (self._turn + 1) % len(Lane)
+            if not self._jobs[self._turn].empty():
+                self._run_job(*self._jobs[self._turn].get())
+                return True
+        return False
 
     @property
     def busy(self) -> bool:
         """Whether jobs are queued."""
-        return any(self._jobs)
+        return not all(map(SimpleQueue.empty, self._jobs))
 
     def close(self) -> None:
         """End the threads after their current jobs.  Drop the other jobs, and call no more callbacks."""
         self._stopping = True
         for lane, thread in self._threads.items():
-            with self._wakers[lane]:
-                self._wakers[lane].notify()
+            self._jobs[lane].put((lambda: None, ignore))  # This wakes a thread that waits for a job.
             thread.join()
         os.close(self._event_fd)
 
     def _run(self, lane: Lane) -> None:
-        jobs, waker = self._jobs[lane], self._wakers[lane]
-        while True:
-            with waker:
-                while not (jobs or self._stopping):
-                    waker.wait()
-                if self._stopping:
-                    return
-                job, done = jobs.popleft()
-            try:
-                self._run_job(job, done)
-            except Exception as bug:  # noqa: BLE001 - raised again in the node's thread
-                self._bug = bug
-                os.eventfd_write(self._event_fd, 1)
-                return
-            del job, done  # they may refer to much memory
+        try:
+            while not self._stopping:
+                self._run_job(*self._jobs[lane].get())
+        except Exception as bug:  # noqa: BLE001 - raised again in the node's thread
+            self._bug = bug
+            os.eventfd_write(self._event_fd, 1)
 
     def _run_job(self, job: Job, done: Done) -> None:
         error: OSError | None = None
