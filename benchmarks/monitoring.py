@@ -32,7 +32,7 @@ def one_round(site: WatchedCluster) -> tuple[float, ...]:
     observer.gather()
     times = [time.thread_time(), *(time.thread_time() for _ in render(all_metrics(observer)))]
     pieces = [(end - begin) * 1000 for begin, end in pairwise(times)]
-    return cpu_ms(observer.tick), sum(pieces), max(pieces), cpu_ms(observer.overview)
+    return cpu_ms(observer.activity.sample), sum(pieces), max(pieces), cpu_ms(observer.overview)
 
 
 def measure(groups: int) -> None:

@@ -70,7 +70,7 @@ class FrontEnd(Services):
         self.tick_interval_ms: Callable[[], float] = lambda: IDLE_TICK_MS
         """Returns how long the driver may have slept before this tick."""
         self._ticked_ms = self.now_ms
-        self._chores = Periodic([
+        self.chores = Periodic([
             # The cluster and its other nodes
             (LEADERS_REFRESH_MS, self.refresh),
             (LEADERS_REFRESH_MS, self.peer_subscriptions.review_peers),
@@ -202,7 +202,7 @@ class FrontEnd(Services):
         """Run what is due; to be called every few milliseconds."""
         clients = self.clients
         now = clients.now_ms = self.node.now_ms()
-        self._chores.run(now)
+        self.chores.run(now)
         self.latency_events.add(b"event-loop", int(now - self._ticked_ms - self.tick_interval_ms()))
         self._ticked_ms = now
         if clients.scheduled or self.redirects.waiting or self.reply_cache.waiting:

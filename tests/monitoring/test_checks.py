@@ -23,7 +23,7 @@ class Checked(Cluster):
 
         def is_answered():
             each_tick()
-            self.checks[number].tick()
+            self.checks[number].note_applied_log()
             return bool(verdicts)
 
         self.checks[number].ask(check, verdicts.append)
@@ -115,11 +115,11 @@ def test_a_leader_that_answers_late_still_sets_the_target():
     cluster.call(leader, SET, write=True)
     node, checks = cluster.nodes[behind], cluster.checks[behind]
     checks.ask(Check.NODE, verdicts.append)
-    cluster.run(0.6 * SURVEY_MS, until=checks.tick)
+    cluster.run(0.6 * SURVEY_MS)
     for peer in cluster.nodes.keys() - {behind}:
         cluster.nodes[peer].progress.ask()
         node.progress.on_reply(peer, 0, cluster.nodes[peer].progress.replies[peer])
-    assert cluster.run(SURVEY_MS, until=lambda: checks.tick() or bool(verdicts))
+    assert cluster.run(SURVEY_MS, until=lambda: bool(verdicts))
     assert "group 1" in verdicts[0].reason
 
 

@@ -15,6 +15,7 @@ import trio.testing
 from redraft.commands.command import CommandKind
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table.all_commands import ROWS
+from redraft.node.runtime.scheduler import Event
 from redraft.server.diagnostics.latency import History
 from redraft.server.monitoring.http_port import HttpPort
 from redraft.server.monitoring.screen import screen_of
@@ -209,7 +210,7 @@ def test_a_script_is_killed_through_another_process(site, kind, other):
     admin.call("CONFIG", "SET", "busy-reply-threshold", 1)
     assert "NOTBUSY" in str(admin.call(kind, "KILL"))
     node, ahead_ms = site.fronts[2].node, count(step=0.5)
-    node.now_ms = lambda now_ms=node.now_ms: now_ms() + next(ahead_ms)
+    node.now_ms = node.scheduler.now_ms = lambda now_ms=node.now_ms: now_ms() + next(ahead_ms)
     runner.post(*(("EVAL", endless) if kind == "SCRIPT" else ("FCALL", "spin")), 0)
     site.run(200)
     assert ("spin" in str(admin.call("FUNCTION", "STATS"))) == (kind == "FUNCTION")
@@ -251,7 +252,8 @@ def test_all_processes_save_once_the_cluster_is_upgraded(site):
 @pytest.mark.parametrize("end", ["success", "failure", "crash"])
 def test_save_and_lastsave_wait_for_the_slowest_process(site, end):
     saver, observer, slow = site.client(1), site.client(1), site.fronts[2].node.saves
-    slow.unsaved = lambda *_: []
+    is_written = Event()
+    slow._write_all = is_written.result
     before = observer.call("LASTSAVE")
     site.run(1000)
     saver.post("SAVE")
@@ -261,7 +263,7 @@ def test_save_and_lastsave_wait_for_the_slowest_process(site, end):
     if end == "crash":
         site.cluster.crash(2)
     else:
-        slow.end(has_failed=end == "failure")
+        is_written.set(end == "success")
     assert ("OK" if end == "success" else "has failed") in str(saver.next())
 
 

@@ -42,11 +42,7 @@ class WatchedCluster(ServedCluster):
             self.observers[number] = Observer(
                 node, self.fronts[number], LogFigures(self.cluster.disks[number])
             )
-
-    def cycle(self):
-        super().cycle()
-        for number in self.observers.keys() & self.cluster.nodes.keys() - self.cluster.paused:
-            self.observers[number].tick()
+            self.observers[number].checks.note_applied_log()
 
     def overview(self, node=1):
         return msgspec.json.decode(self.client(node).call("REDRAFT", "OVERVIEW"), type=Overview)

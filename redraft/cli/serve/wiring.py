@@ -396,7 +396,6 @@ async def _run(
     driver.add_tick(lambda: peers.tick(node.liveness.claims_version))
     node.heartbeat.on_claims = peers.tick
     observer = Observer(node, front, node_log)
-    driver.add_tick(observer.tick)
     if supervision is not None:
         front.machine_settings.keep = supervision.say_changed
         if supervision.assignment.changed is not None:

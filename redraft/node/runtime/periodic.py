@@ -15,8 +15,13 @@ class Periodic:
     """Calls each action of a table, in the table's order, whenever its period in milliseconds has passed."""
 
     def __init__(self, table: Sequence[tuple[float, Action]]) -> None:
-        self._table = table
+        self._table = list(table)
         self._due_ms = [-inf] * len(table)
+
+    def extend(self, rows: Sequence[tuple[float, Action]], now_ms: float) -> None:
+        """Add the rows of a higher layer.  Each is first due after its period."""
+        self._table += rows
+        self._due_ms += [now_ms + period_ms for period_ms, _action in rows]
 
     def run(self, now_ms: float) -> None:
         """Call the actions that are due."""

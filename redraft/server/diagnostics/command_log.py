@@ -80,7 +80,7 @@ class CommandLog:
 
 
 class CommandLogs:
-    """One node's."""
+    """The three logs of a node."""
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node

@@ -54,7 +54,7 @@ _CODE: Final = re.compile(rb"-(\w{1,32}) ")
 
 @dataclass(slots=True)
 class Totals:
-    """Those of one command."""
+    """The statistics of one command."""
 
     calls: int = 0
     usec: int = 0
@@ -97,7 +97,7 @@ class Calls:
 
 
 class CommandStats:
-    """One node's; `on_missed` gets the keys that reads have not found, if that is notified."""
+    """Counts a node's commands.  `on_missed` gets the keys that reads have missed, if that is notified."""
 
     def __init__(
         self,

@@ -29,7 +29,7 @@ class History(Struct):
 
 
 class LatencyEvents:
-    """One node's, by name."""
+    """The latency events of a node, by name."""
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node

@@ -24,7 +24,7 @@ class Monitor(Protocol):
 
 
 class Monitors(dict[Monitor, None]):
-    """One node's, in the order in which they came."""
+    """The monitors of a node, in the order in which they came."""
 
     def __init__(self, node: NodeApi) -> None:
         self._wall_ms = node.wall_ms

@@ -14,7 +14,7 @@ from redraft.commands.table.all_commands import ROWS
 from redraft.node.balancer.load_reports import Traffic
 
 SAMPLES_PER_STRIDE: Final = 16
-"""After so many samples, one more batch is skipped between two.  So a few batches are counted exactly, and
+"""After this many samples, one more batch is skipped between two.  So a few batches are counted exactly, and
 the samples of many grow with the square root of their number."""
 
 
@@ -39,9 +39,7 @@ class Counted(Protocol):
 
 
 class TrafficMeter:
-    """One node's."""
-
-    __slots__ = ("_before", "_cluster_share", "_sampled", "_samples", "_totals", "to_skip")
+    """Measures the traffic of a node's clients."""
 
     def __init__(self, totals: Mapping[bytes, Counted]) -> None:
         self._totals = totals

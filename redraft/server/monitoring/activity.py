@@ -61,10 +61,9 @@ class Activity:
         self.settled_indexes: dict[int, int] = {}
         """By led group, the commit index a sample ago: a follower that keeps up has it."""
 
-    def tick(self, now_ms: float) -> None:
-        """Take a sample when it is time."""
-        if now_ms - self._sampled_ms < SAMPLE_MS:
-            return
+    def sample(self) -> None:
+        """Record what has happened since the last sample."""
+        now_ms = self._node.context.now_ms()
         seconds, self._sampled_ms = (now_ms - self._sampled_ms) / 1000, now_ms
         before = self._counts._replace(writes=self._writes, reads=self._reads)
         self._counts = self._read_counters()

@@ -1,6 +1,6 @@
 """Whether this node is ready, and whether it is safe to stop (docs/operating/monitoring.md, "Health checks").
 
-Synchronous, and idle until somebody asks.  Whether a replica has *caught up* is found by a survey: the node
+Each question runs as a task of the node.  Whether a replica has *caught up* is found by a survey: the node
 asks other replicas how far they are, takes the highest index of each group as its target, and then gives
 the replicas a moment to get there.  So a replica that follows a busy leader passes, and one that is far
 behind does not.
@@ -24,6 +24,7 @@ from redraft.base.plurals import listed
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.control.crash_loops import describe
 from redraft.node.peers.peer_progress import index_of
+from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import DISK_FULL, STOPPING
 from redraft.topology.machines import processes_of
@@ -37,55 +38,51 @@ SURVEY_MS: Final = 750.0
 LINKING_MS: Final = 5000.0
 """How long a node that has started looks for its peers, before it takes a group's majority for lost."""
 
-Then = Callable[[Verdict], None]
-
 
 class Survey:
     """How far the replicas of some groups are, here and at some peers, measured against targets."""
 
     def __init__(self, node: Node, groups: Iterable[int], peers: Collection[int]) -> None:
         self._node, self._peers = node, peers
-        self._began_ms = node.context.now_ms()
         self._outdated = dict(node.progress.replies)
-        self._targets: dict[int, int] | None = None
+        self._targets: dict[int, int] = {}
         self._in_targets: set[int] = set()
         """The peers whose first answers the targets include."""
         self.open_groups = sorted(groups)
         """Those that have not passed yet."""
         self.excused: set[int] = set()
         """Those that have passed only because they have no majority."""
-        self.waiting: list[Then] = []
-        node.progress.ask(peers)
+        self.unborn: Collection[int] = ()
+        """The node's unborn groups, which are looked up once for each round."""
 
-    def advance(self, passes: Callable[[Survey, int], bool]) -> bool:
-        """Close the groups that pass now; return whether the survey is over."""
+    def run(self, passes: Callable[[Survey, int], bool]) -> None:
+        """Wait until all groups have passed, or for SURVEY_MS."""
         node = self._node
-        elapsed_ms = node.context.now_ms() - self._began_ms
-        if self._targets is None:
-            if elapsed_ms < SURVEY_MS / 2 and any(map(self._is_awaited, self._peers)):
-                return False
-            self._targets = {
-                each: node.replicas[each].raft.commit_index if each in node.replicas else 0
-                for each in self.open_groups
-            }
-        self._raise_targets(self._targets)
-        self.open_groups = [each for each in self.open_groups if not passes(self, each)]
-        if not self.open_groups or elapsed_ms >= SURVEY_MS:
-            return True
+        end_ms = node.context.now_ms() + SURVEY_MS
         node.progress.ask(self._peers)
-        return False
+        wait_until(lambda: not any(map(self._is_awaited, self._peers)), SURVEY_MS / 2)
+        for group in self.open_groups:
+            self._targets[group] = node.replicas[group].raft.commit_index if group in node.replicas else 0
+        while True:
+            self._raise_targets()
+            self.unborn = node.unborn_groups
+            self.open_groups = [each for each in self.open_groups if not passes(self, each)]
+            if not self.open_groups or node.context.now_ms() >= end_ms:
+                return
+            node.progress.ask(self._peers)
+            sleep()
 
     def _is_awaited(self, peer: int) -> bool:
         node = self._node
         return node.progress.can_ask(peer) and node.heartbeat.watch(peer) and not self.has_answered(peer)
 
-    def _raise_targets(self, targets: dict[int, int]) -> None:
+    def _raise_targets(self) -> None:
         for peer, reply in self._node.progress.replies.items():
             if peer not in self._in_targets and self.has_answered(peer):
                 self._in_targets.add(peer)
                 for group, index in reply.indexes.items():
-                    if index > targets.get(group, index):
-                        targets[group] = index
+                    if index > self._targets.get(group, index):
+                        self._targets[group] = index
 
     def has_answered(self, peer: int) -> bool:
         """Whether a peer has answered since the survey began, and is still linked."""
@@ -94,7 +91,6 @@ class Survey:
 
     def has_caught_up(self, node_id: int, group: int) -> bool:
         """Whether a node has the group's target on its disk, and has applied it."""
-        assert self._targets is not None
         node, target = self._node, self._targets[group]
         if node_id == node.context.node_id:
             return group in node.replicas and index_of(node.replicas[group]) >= target
@@ -102,7 +98,7 @@ class Survey:
 
 
 class Checks:
-    """One node's; call `tick` with the node's ticks."""
+    """Answers the health checks of a node."""
 
     def __init__(self, node: Node) -> None:
         self._node, self._id = node, node.context.node_id
@@ -114,60 +110,42 @@ class Checks:
         stays ready: its clients would overload the next one."""
         self._excused: set[int] = set()
         """The groups in which it could not catch up then; it has to once they have a majority again."""
-        self._surveys: dict[Check, Survey] = {}
-        self._unborn: Collection[int] = ()
+        self._surveys: dict[Check, Event[Verdict]] = {}
+        """The surveys that are under way."""
         self._machine: set[int] = set()
         """The ids of the nodes that stop with this one, and its own; as of the last question."""
 
-    def ask(self, check: Check, then: Then) -> None:
+    def ask(self, check: Check, then: Callable[[Verdict], None]) -> None:
         """Call `then` with this node's verdict, at once if that takes no survey."""
+        self._node.context.scheduler.spawn(lambda: then(self._verdict(check)))
+
+    def _verdict(self, check: Check) -> Verdict:
         self._machine = {
             self._id,
             *(each.node_id for each in processes_of(self._node.topology.current, self._id)),
         }
         if check is Check.CLUSTER:
-            then(Verdict(self.why_cluster_is_not_ready()))
-        elif check is Check.NODE and (verdict := self._readiness_at_a_glance()) is not None:
-            then(verdict)
-        elif check in self._surveys:
-            self._surveys[check].waiting.append(then)
-        else:
-            self._surveys[check] = self._new_survey(check)
-            self._surveys[check].waiting.append(then)
-            self._advance(check)
-
-    def tick(self) -> None:
-        """Go on with the surveys."""
-        node = self._node
-        self._has_applied_log = self._has_applied_log or (not node.health.is_lagging and node.ready)
-        for check in list(self._surveys):
-            self._advance(check)
-
-    def _new_survey(self, check: Check) -> Survey:
-        node = self._node
+            return Verdict(self.why_cluster_is_not_ready())
+        if check is Check.NODE and (verdict := self._readiness_at_a_glance()) is not None:
+            return verdict
+        if check in self._surveys:
+            return self._surveys[check].result()
+        self._surveys[check] = Event()
         groups = [
             group
-            for group, gateway in node.gateways.items()
+            for group, gateway in self._node.gateways.items()
             if gateway.replica is not None or self._id in gateway.group.voters
         ]
-        if check is Check.NODE:  # the leaders know best
-            peers = {node.leaders.leader_of(group) for group in groups}
-        else:
-            peers = {
-                voter for group in groups for each in self._electorates(group) for voter in _voters(each)
-            }
-        return Survey(node, groups, peers - {0, self._id})
-
-    def _advance(self, check: Check) -> None:
-        survey, is_readiness = self._surveys[check], check is Check.NODE
-        self._unborn = self._node.unborn_groups
-        if survey.advance(self._is_current if is_readiness else self._can_do_without):
-            del self._surveys[check]
-            verdict = self._readiness(survey) if is_readiness else self._safety(survey)
-            for then in survey.waiting:
-                then(verdict)
+        verdict = self._readiness(groups) if check is Check.NODE else self._safety(groups)
+        self._surveys.pop(check).set(verdict)
+        return verdict
 
     # ---- the cluster as this node sees it ----
+
+    def note_applied_log(self) -> None:
+        """Remember whether the node has once been up to date since its start."""
+        node = self._node
+        self._has_applied_log = self._has_applied_log or (not node.health.is_lagging and node.ready)
 
     def why_cluster_is_not_ready(self) -> str:
         """Return why this node can't serve all keys, "" if it can."""
@@ -239,7 +217,7 @@ class Checks:
     def _is_current(self, survey: Survey, group: int) -> bool:
         """Whether this node has caught up in a group, or has no reason to wait for that."""
         node = self._node
-        if group not in node.gateways or not self._is_needed_in(group):
+        if group not in node.gateways or group in survey.unborn or not self._is_needed_in(group):
             return True
         replica, route = node.replicas.get(group), node.gateways[group].find_route()
         if node.gateways[group].refusal or (replica is not None and replica.applier.guard.set_aside):
@@ -265,7 +243,7 @@ class Checks:
         node, gateway = self._node, self._node.gateways[group]
         if group == TOPOLOGY_GROUP:
             return True
-        if self._id not in gateway.group.voters or group in self._unborn:
+        if self._id not in gateway.group.voters:
             return False
         return (
             group not in node.topology.reconfiguring
@@ -273,7 +251,10 @@ class Checks:
             or not all(self._is_alive(each.node_id) for each in node.topology.current.nodes)
         )
 
-    def _readiness(self, survey: Survey) -> Verdict:
+    def _readiness(self, groups: list[int]) -> Verdict:
+        leaders = set(map(self._node.leaders.leader_of, groups))
+        survey = Survey(self._node, groups, leaders - {0, self._id})
+        survey.run(self._is_current)
         if survey.open_groups:
             return Verdict(f"the node has not caught up in {_name(survey.open_groups)}")
         self._has_caught_up, self._excused = True, survey.excused
@@ -284,7 +265,7 @@ class Checks:
     def _electorates(self, group: int) -> Iterator[Configuration]:
         """Yield the group's voters if this node is one: by its log and by the topology; either may lag."""
         node, gateway = self._node, self._node.gateways.get(group)
-        if gateway is None or group in self._unborn:
+        if gateway is None:
             return
         if gateway.replica is not None and gateway.replica.raft.configuration.is_voter(self._id):
             yield gateway.replica.raft.configuration
@@ -310,7 +291,7 @@ class Checks:
 
     def _can_do_without(self, survey: Survey, group: int) -> bool:
         """Whether a group keeps a majority without this machine, or waiting for that is pointless."""
-        return all(
+        return group in survey.unborn or all(
             each.is_quorum(
                 {
                     voter
@@ -322,7 +303,10 @@ class Checks:
             for each in self._electorates(group)
         )
 
-    def _safety(self, survey: Survey) -> Verdict:
+    def _safety(self, groups: list[int]) -> Verdict:
+        voters = {voter for group in groups for each in self._electorates(group) for voter in _voters(each)}
+        survey = Survey(self._node, groups, voters - {self._id})
+        survey.run(self._can_do_without)
         if survey.open_groups:
             reasons = {
                 voter: reason
@@ -341,7 +325,7 @@ class Checks:
         lost = [
             each
             for each in self._node.gateways
-            if any(self._electorates(each)) and self._is_indispensable(each)
+            if each not in survey.unborn and any(self._electorates(each)) and self._is_indispensable(each)
         ]
         if lost:
             reason = f"there are too few voters elsewhere for a majority of {_name(sorted(lost))}"

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from redraft.node.transport.security import Security
 
 SLICE_SECONDS: Final = 0.001
-"""After so much work on metrics, the node's clients have their turn."""
+"""After this much work on metrics, the node's clients have their turn."""
 SIBLINGS_MS_MAX: Final = 5000.0
 """How long the other processes of the machine get for their metrics."""
 

@@ -14,8 +14,9 @@ import msgspec
 
 from redraft.base.address import Audience
 from redraft.node.control.crash_loops import describe
+from redraft.node.runtime.periodic import EVERY_TICK
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.monitoring.activity import Activity, total_load
+from redraft.server.monitoring.activity import SAMPLE_MS, Activity, total_load
 from redraft.server.monitoring.checks import Checks
 from redraft.server.monitoring.overview import overview_of
 from redraft.server.monitoring.vitals import (
@@ -62,7 +63,7 @@ class Visitor:
 
 
 class Observer:
-    """Synchronous, like the node; call `tick` with the node's ticks."""
+    """Attaches itself to a node and its front end.  It is synchronous, as they are."""
 
     def __init__(self, node: Node, front: FrontEnd, node_log: WriteAheadLog) -> None:
         self.node = node
@@ -78,11 +79,9 @@ class Observer:
         node.vitals.received = self._received
         front.overview = self._overview_command
         front.siblings.check_own = self.checks.ask
-
-    def tick(self) -> None:
-        """Measure what is due."""
-        self.activity.tick(self._now_ms())
-        self.checks.tick()
+        front.chores.extend(
+            [(SAMPLE_MS, self.activity.sample), (EVERY_TICK, self.checks.note_applied_log)], self._now_ms()
+        )
 
     # ---- this node ----
 
@@ -173,9 +172,12 @@ class Observer:
     def _led_groups(self) -> Iterator[tuple[int, GroupFigures]]:
         writes = self.activity.rates(lambda each: each.counts.writes)
         for group, replica in self.node.leaders.led.items():
-            keyspace, lags = replica.applier.keyspace, self.lags(group)
             figures = GroupFigures(
-                replica.raft.term, keyspace.key_count, keyspace.stored_bytes, writes.get(group, 0.0), lags
+                replica.raft.term,
+                replica.key_count,
+                replica.stored_bytes,
+                writes.get(group, 0.0),
+                self.lags(group),
             )
             yield group, figures
 
