@@ -45,7 +45,7 @@ from redraft.server.execution.planner import execute
 from redraft.server.execution.redirects import Redirects
 from redraft.server.node_commands import execute_for_peer
 from redraft.server.node_commands.config import take_changes
-from redraft.server.node_commands.info_memory import resident_bytes
+from redraft.server.node_commands.info.memory import resident_bytes
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, set_options
 from redraft.server.sessions import authentication, subscriptions, tracking

@@ -10,7 +10,7 @@ import pytest
 
 from redraft.cli.main import run
 from redraft.tools.client import Client
-from redraft.tools.transfer import held_deadlines
+from redraft.tools.transfer import suspended_expiry
 from tests import campaign, redis_server
 from tests.cluster import test_redis_replica as replicas
 from tests.cluster.harness import Cluster
@@ -71,7 +71,7 @@ def test_expiring_fields_move_in_live_and_out_again(
     seed: int,
 ) -> None:
     """In by PSYNC; out by a file, to a replica, and by MIGRATE."""
-    monkeypatch.setattr(held_deadlines, "SCANNED_FIELDS", 300)
+    monkeypatch.setattr(suspended_expiry, "SCANNED_FIELDS", 300)
     rng = random.Random(seed)
     fill(source)
     with following(source, node) as applying:

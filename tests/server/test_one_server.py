@@ -162,7 +162,7 @@ def test_peers_are_not_asked_during_an_upgrade(served):
 def test_a_long_status_lets_other_clients_go_in_between(served, monkeypatch):
     client, other = served.client(1), served.client(1)
     whole = json.loads(client.call("REDRAFT", "STATUS"))
-    monkeypatch.setattr("redraft.server.node_commands.info.STATUS_SLICE_GROUPS", 2)
+    monkeypatch.setattr("redraft.server.node_commands.info.sections.STATUS_SLICE_GROUPS", 2)
     monkeypatch.setattr("redraft.node.runtime.scheduler.SCRIPT_SLICE_MS", -1)
     client.post("REDRAFT", "STATUS")
     assert other.call("PING") == "PONG"

@@ -8,8 +8,8 @@ import pytest
 
 from redraft.tools.client import TransferError
 from redraft.tools.transfer import spool
-from redraft.tools.transfer.held_deadlines import HOLD_MS
 from redraft.tools.transfer.replicated_commands import translate
+from redraft.tools.transfer.suspended_expiry import SUSPENSION_MS
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ from redraft.tools.transfer.replicated_commands import translate
 )
 def test_commands_of_other_releases_are_translated(sent: str, expected: str) -> None:
     """Relative times, and options that a client of redraft may not send."""
-    words = expected.replace("HELD", str(HOLD_MS + 3000)).encode().split()
+    words = expected.replace("HELD", str(SUSPENSION_MS + 3000)).encode().split()
     assert translate(sent.encode().split(), 1000) == [words]
 
 
@@ -36,7 +36,7 @@ def test_commands_of_other_releases_are_translated(sent: str, expected: str) -> 
     [
         "ts.add k 1 1",
         "evalsha 0 0",
-        f"pexpireat k {HOLD_MS}",
+        f"pexpireat k {SUSPENSION_MS}",
         "cluster flushslot 1",
         "geosearchstore k g bypolygon 3 0 0 0 1 1 0 count 1 any",
         "set k v px",

@@ -29,8 +29,8 @@ from redraft.server.monitoring.vitals import (
     Overview,
     Vitals,
 )
-from redraft.server.node_commands.info import sections
-from redraft.server.node_commands.info_memory import resident_bytes
+from redraft.server.node_commands.info.memory import resident_bytes
+from redraft.server.node_commands.info.sections import sections
 from redraft.server.sessions.handler import reply_when
 
 if TYPE_CHECKING:

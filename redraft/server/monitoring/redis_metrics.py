@@ -1,6 +1,6 @@
 """The metrics that redis_exporter makes of a Redis server, under its names.
 
-Fields of INFO that are always 0 here (`redraft.server.node_commands.info_zeros`) are left out.
+Fields of INFO that are always 0 here (`redraft.server.node_commands.info.zero_fields`) are left out.
 """
 
 from __future__ import annotations

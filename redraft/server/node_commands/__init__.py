@@ -13,15 +13,12 @@ from redraft.server.node_commands import (
     client,
     client_tracking,
     cluster,
-    cluster_probes,
     command,
     config,
     connection,
     debug,
     diagnostics,
     durability,
-    info,
-    info_memory,
     keyspace,
     migrate,
     multi,
@@ -29,7 +26,8 @@ from redraft.server.node_commands import (
     replication,
     scripting,
 )
-from redraft.server.node_commands.server_version import module_list
+from redraft.server.node_commands.info import cluster_probes, memory, sections
+from redraft.server.node_commands.info.server_version import module_list
 from redraft.server.sessions.handler import Handler, MachineCommand, container
 from redraft.server.sessions.session import Services
 
@@ -42,7 +40,7 @@ SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     b"latency": diagnostics.LATENCY,
     b"module": {b"list": lambda connection, _args: module_list(connection)},
     b"pubsub": pubsub.SUBCOMMANDS,
-    b"redraft": info.SUBCOMMANDS | keyspace.SUBCOMMANDS | admin.SUBCOMMANDS | backup.SUBCOMMANDS,
+    b"redraft": sections.SUBCOMMANDS | keyspace.SUBCOMMANDS | admin.SUBCOMMANDS | backup.SUBCOMMANDS,
     b"script": scripting.SCRIPT,
     b"slowlog": diagnostics.COMMAND_LOG,
 }
@@ -58,11 +56,11 @@ HANDLERS: dict[bytes, Handler] = {
     b"cluster": cluster_probes.unless_hidden(container(b"cluster", cluster.SUBCOMMANDS)),
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),
     b"debug": debug.debug,
-    b"info": info.info,
-    b"memory": info_memory.memory_stats,  # groups execute the other subcommands
+    b"info": sections.info,
+    b"memory": memory.memory_stats,  # groups execute the other subcommands
     b"migrate": migrate.migrate,
     b"monitor": diagnostics.monitor,
-    b"role": info.role,
+    b"role": sections.role,
 }
 """By name in lower case.  A handler gets a number of arguments that the command table accepts."""
 

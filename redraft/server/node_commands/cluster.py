@@ -32,7 +32,7 @@ from redraft.server.cluster.cluster_replies import (
 )
 from redraft.server.cluster.reply_cache import CachedReply, Content
 from redraft.server.node_commands.cluster_migration import migration
-from redraft.server.node_commands.server_version import has_shards_by_primary
+from redraft.server.node_commands.info.server_version import has_shards_by_primary
 from redraft.server.node_commands.slot_stats import slot_stats
 from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Encoded, Status, Text, Value, encode

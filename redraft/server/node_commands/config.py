@@ -27,8 +27,8 @@ from redraft.node.transport.security import RELOADABLE
 from redraft.replica.topology_applier import topology_request
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.acl import change_users
-from redraft.server.node_commands.cluster_probes import client_port_mode
-from redraft.server.node_commands.server_version import hello_version
+from redraft.server.node_commands.info.cluster_probes import client_port_mode
+from redraft.server.node_commands.info.server_version import hello_version
 from redraft.server.ports import open_files
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import (

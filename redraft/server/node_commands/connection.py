@@ -9,7 +9,7 @@ from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX, wrong_arity
 from redraft.commands.table.claims import versions
 from redraft.server.node_commands.client import check_name
-from redraft.server.node_commands.server_version import hello_version, module_list
+from redraft.server.node_commands.info.server_version import hello_version, module_list
 from redraft.server.protocol.resp_encoder import OK, Status, Text, Value
 from redraft.server.sessions import authentication, subscriptions
 from redraft.server.sessions.handler import Handler

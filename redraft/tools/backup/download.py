@@ -127,7 +127,7 @@ def take_backup(
 
 
 @contextmanager
-def held_backup(
+def pinned_backup(
     endpoint: Endpoint, directory: Path, connect: Callable[[Endpoint], Client], sleep: Callable[[float], None]
 ) -> Iterator[tuple[Sources, str]]:
     """Write a backup; within this, the nodes keep the logs after it under the name that is yielded.

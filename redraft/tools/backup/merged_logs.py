@@ -38,7 +38,7 @@ class StreamError(RedraftError):
 
 
 @dataclass(slots=True, eq=False)
-class _Transaction:
+class _JointCommit:
     groups: list[int]
     votes: int = 0
     """Those that the sequence has passed."""
@@ -50,7 +50,7 @@ class _Transaction:
 class _Step(NamedTuple):
     """A group's yes to a transaction, or its COMMIT."""
 
-    transaction: _Transaction
+    transaction: _JointCommit
     is_vote: bool
 
 
@@ -67,7 +67,7 @@ class _Group:
         self.propagation = Propagation(replay.keyspace)
         self.items: deque[_Item] = deque()
         self.size = 0
-        self.prepared: dict[TransactionId, _Transaction] = {}
+        self.prepared: dict[TransactionId, _JointCommit] = {}
 
 
 class MergedLogs:
@@ -77,7 +77,7 @@ class MergedLogs:
         """`split_off` takes a parent, a migration and the new group, and returns that with its entries."""
         self._split_off = split_off
         self._groups: dict[int, _Group] = {}
-        self._transactions: dict[TransactionId, _Transaction] = {}
+        self._transactions: dict[TransactionId, _JointCommit] = {}
         """Those that are not over, and that not all groups have executed."""
         self._frozen: dict[int, int] = {}
         """By migration, the last attempt whose FREEZE the sequence has passed."""
@@ -166,7 +166,7 @@ class MergedLogs:
                 return [effects]
         return []
 
-    def _outcome(self, transaction: _Transaction) -> list[list[Effect]] | None:
+    def _outcome(self, transaction: _JointCommit) -> list[list[Effect]] | None:
         for group in transaction.groups:
             while group not in transaction.parts and not transaction.is_over:
                 if self._groups[group].size > AHEAD_BYTES_MAX:
@@ -225,7 +225,7 @@ class MergedLogs:
             self._transactions.pop(aborted, None)
         for each, vote in prepared.items():
             if each not in group.prepared:
-                transaction = self._transactions.setdefault(each, _Transaction(vote.groups))
+                transaction = self._transactions.setdefault(each, _JointCommit(vote.groups))
                 group.prepared[each] = transaction
                 add(_Step(transaction, is_vote=True))
 

@@ -21,7 +21,7 @@ from redraft.base.resp import encode_request
 from redraft.node.snapshots.backup_pins import PIN_MS
 from redraft.raft.entry import Entry
 from redraft.storage.archive.frames import entries_of
-from redraft.tools.backup.download import held_backup
+from redraft.tools.backup.download import pinned_backup
 from redraft.tools.backup.export import exported_records
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.manifest import read_manifest
@@ -74,9 +74,9 @@ def open_stream(
 ) -> Iterator[ReplicationStream]:
     """Write the RDB file; the copy of the keys is kept beside it.  Raises a RedraftError or OSError."""
     backup = path.with_name("backup")
-    with held_backup(endpoint, backup, connect, sleep) as (sources, name):
+    with pinned_backup(endpoint, backup, connect, sleep) as (sources, name):
         cluster = _Cluster(sources, name, read_manifest(backup).indexes, endpoint.timeout_s, sleep)
-        with repeating(cluster.renew_holds, RENEW_S), open_backup(backup, path.parent) as state:
+        with repeating(cluster.renew_pins, RENEW_S), open_backup(backup, path.parent) as state:
             shutil.rmtree(backup)
             state.unix_ms = 0  # the groups may still prolong a key that has expired by this clock
             with path.open("wb") as file:
@@ -104,16 +104,16 @@ class _Cluster:
         self._failure: TransferError | None = None
         """Of a renewal; the next read raises it."""
 
-    def renew_holds(self) -> None:
+    def renew_pins(self) -> None:
         """Keep the nodes from dropping their logs while the file is made, sent and loaded, however long."""
         with self._connections_lock:
             try:
                 if self._failure is None:
-                    self._renew_holds()
+                    self._renew_pins()
             except TransferError as error:
                 self._failure = error
 
-    def _renew_holds(self) -> None:
+    def _renew_pins(self) -> None:
         for group in self._needed_after.keys() & self._sources.groups:
             node, after = self._sources.node_of(group), self._needed_after[group]
             with suppress(UnavailableError):  # another node is asked next time

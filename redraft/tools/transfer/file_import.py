@@ -24,12 +24,12 @@ from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.tools.client import TransferError, encode_command
 from redraft.tools.transfer.append_only import CommandLog, Commands, is_part, listed_files
 from redraft.tools.transfer.follower import OWN_COMMANDS, Follower
-from redraft.tools.transfer.held_deadlines import hold_record, release_deadlines
 from redraft.tools.transfer.json_dialects import JsonModule, check_commands
 from redraft.tools.transfer.rdb_file import BLOCK_BYTES, COMMANDS_BEGIN, RdbFile, check_unconverted, mapped
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.replicated_commands import is_json, keys_of, translate
 from redraft.tools.transfer.reporter import Reporter
+from redraft.tools.transfer.suspended_expiry import release_deadlines, suspend_record
 from redraft.tools.transfer.target import (
     POSITION_KEY,
     PROGRESS_STEP,
@@ -215,7 +215,7 @@ class _FileImport:
         now_ms, self._expired = 1000 * time.time(), 0
         for record in islice(self._base.records() if self._base else (), start, None):
             if self.command_bytes:
-                yield hold_record(record)
+                yield suspend_record(record)
             elif record.expires_at_ms is None or record.expires_at_ms > now_ms:
                 yield record
             else:

@@ -27,11 +27,11 @@ from redraft.commands.generic.data_types import MODULE_OF_COMMAND
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.tools.client import SCAN_KEYS, Command, RefusedError
 from redraft.tools.transfer.follower import COPIED_BYTES_MAX, Follower, Key, Step
-from redraft.tools.transfer.held_deadlines import hold_record
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.replication import ReplicationLink
 from redraft.tools.transfer.scan_import import read_source
 from redraft.tools.transfer.source import Source
+from redraft.tools.transfer.suspended_expiry import suspend_record
 from redraft.tools.transfer.target import POSITION_KEY, Position, Target
 from redraft.tools.transfer.values import commands_for, timed_fields
 
@@ -123,7 +123,7 @@ class LiveFollower(Follower):
             self._copied_offset = self._source.offset(self._copied_history)
             missing -= records.keys()
             if records:
-                self._store(database, list(map(hold_record, records.values())))
+                self._store(database, list(map(suspend_record, records.values())))
         if missing:
             self._write([("SELECT", database), ("DEL", *missing)])
 

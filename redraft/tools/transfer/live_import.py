@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from redraft.tools.client import RefusedError, TransferError
 from redraft.tools.transfer import scan_import
-from redraft.tools.transfer.held_deadlines import release_deadlines
 from redraft.tools.transfer.live_follower import stale_keys, stale_set
 from redraft.tools.transfer.psync_import import PsyncImport
 from redraft.tools.transfer.records import quoted
 from redraft.tools.transfer.replication import ReplicationLink
 from redraft.tools.transfer.reporter import Reporter
 from redraft.tools.transfer.source import Source
+from redraft.tools.transfer.suspended_expiry import release_deadlines
 from redraft.tools.transfer.target import Phase, Position, Target, unfinished
 
 _REPLICATING = (Phase.FOLLOW, Phase.RELEASE)

@@ -3,9 +3,9 @@
 Redis replicates only commands that have changed something, so their conditions are known to hold, and it has
 replaced what is random, blocking or scripted by its effects.  Since 7.0 it sends all deadlines as Unix times.
 
-Most commands are passed on as they are.  Deadlines are held (`redraft.tools.transfer.held_deadlines`), and
-some commands are replaced by simpler ones, which a transaction can divide over the groups.  A command with
-more items than the cluster takes at once becomes several.
+Most commands are passed on as they are.  Deadlines are suspended (`redraft.tools.transfer.suspended_expiry`),
+and some commands are replaced by simpler ones, which a transaction can divide over the groups.  A command
+with more items than the cluster takes at once becomes several.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from redraft.commands.streams.idempotence import content_id
 from redraft.commands.streams.references import RULES
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.tools.client import TransferError
-from redraft.tools.transfer.held_deadlines import hold, hold_field, hold_record
 from redraft.tools.transfer.records import KeyRecord, quoted
+from redraft.tools.transfer.suspended_expiry import suspend, suspend_field, suspend_record
 from redraft.tools.transfer.values import commands_for
 
 PART_ITEMS: Final = 100_000
@@ -121,7 +121,7 @@ def _unix_ms(kind: bytes, time: bytes, now_ms: int) -> int:
 
 
 def _deadline(kind: bytes, time: bytes, now_ms: int) -> bytes:
-    return b"%d" % hold(_unix_ms(kind, time, now_ms))
+    return b"%d" % suspend(_unix_ms(kind, time, now_ms))
 
 
 def _set(words: Words, now_ms: int) -> list[Words]:
@@ -155,7 +155,7 @@ def _restore(words: Words, now_ms: int) -> list[Words]:
     """The cluster's RESTORE may be too old for the payload."""
     _, key, time, payload, *options = words
     kind = b"pxat" if b"absttl" in map(bytes.lower, options) else b"px"
-    record = hold_record(KeyRecord(0, key, _unix_ms(kind, time, now_ms) if int(time) else None, payload))
+    record = suspend_record(KeyRecord(0, key, _unix_ms(kind, time, now_ms) if int(time) else None, payload))
     commands = [
         [word if isinstance(word, bytes) else str(word).encode() for word in each]
         for each in commands_for(record)
@@ -170,7 +170,7 @@ def _field_expiry(options: Words, now_ms: int) -> Words:
     """Return the option among those of HSETEX or HGETEX that sets or keeps the time."""
     for at, option in enumerate(options):
         if option in _TIMES:
-            return [b"pxat", b"%d" % hold_field(_unix_ms(option, options[at + 1], now_ms))]
+            return [b"pxat", b"%d" % suspend_field(_unix_ms(option, options[at + 1], now_ms))]
     return [option for option in options if option in {b"keepttl", b"persist"}]
 
 
@@ -188,7 +188,7 @@ def _hgetex(words: Words, now_ms: int) -> list[Words]:
 
 def _hexpire(kind: bytes, words: Words, now_ms: int) -> list[Words]:
     """The condition stays: Valkey also names the fields for which it did not hold."""
-    return [[b"hpexpireat", words[1], b"%d" % hold_field(_unix_ms(kind, words[2], now_ms)), *words[3:]]]
+    return [[b"hpexpireat", words[1], b"%d" % suspend_field(_unix_ms(kind, words[2], now_ms)), *words[3:]]]
 
 
 def _add_members(width: int, words: Words, _now_ms: int) -> list[Words]:

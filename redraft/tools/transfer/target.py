@@ -52,7 +52,7 @@ class Phase(StrEnum):
     FILE = auto()
     """Load the keys of a file, from the `offset`-th on."""
     BASE = auto()
-    """Likewise, with held deadlines: the file is the start of an append-only file."""
+    """Likewise, with suspended deadlines: the file is the start of an append-only file."""
     REPLAY = auto()
     """Apply the commands of an append-only file after byte `offset`, and then do as in RELEASE."""
     SNAPSHOT = auto()
@@ -79,7 +79,7 @@ class Position(msgspec.Struct, frozen=True):
     offset: int = 0
     database: int = 0
     holds_fields: bool = False
-    """Whether fields of hashes may have held deadlines (`redraft.tools.transfer.held_deadlines`)."""
+    """Whether fields of hashes may have suspended deadlines (`redraft.tools.transfer.suspended_expiry`)."""
 
 
 class TakenOverError(TransferError):

@@ -28,10 +28,10 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.table.claims import versions
 from redraft.node.runtime.scheduler import pause_if_due
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.node_commands.cluster_probes import cluster_refusal
-from redraft.server.node_commands.info_memory import memory_fields
-from redraft.server.node_commands.info_zeros import ZERO_FIELDS
-from redraft.server.node_commands.server_version import module_lines
+from redraft.server.node_commands.info.cluster_probes import cluster_refusal
+from redraft.server.node_commands.info.memory import memory_fields
+from redraft.server.node_commands.info.server_version import module_lines
+from redraft.server.node_commands.info.zero_fields import ZERO_FIELDS
 from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Text, Value
 from redraft.server.pubsub.channels import ChannelKind

@@ -20,33 +20,33 @@ from redraft.tools.transfer.reporter import Reporter
 from redraft.tools.transfer.target import Target
 from redraft.tools.transfer.values import field_time_commands, timed_fields
 
-HOLD_MS: Final = 7_310_000_000_000_000
+SUSPENSION_MS: Final = 7_310_000_000_000_000
 """About 230,000 years, and far from the round numbers that programs use for "never"."""
 _FAR_MS: Final = 10_000_000_000_000
 """The year 2286: later deadlines are stored as they are."""
-_HELD: Final = range(HOLD_MS, HOLD_MS + _FAR_MS)
+_SUSPENDED: Final = range(SUSPENSION_MS, SUSPENSION_MS + _FAR_MS)
 
-FIELD_HOLD_MS: Final = 35_000_000_000_000
-"""About 1,100 years, as fields can't expire as late as keys.  All earlier times are held, so that times keep
-their order: sources replicate the conditions GT and LT of fields."""
-_HELD_FIELDS: Final = range(FIELD_HOLD_MS, 2 * FIELD_HOLD_MS)
+FIELD_SUSPENSION_MS: Final = 35_000_000_000_000
+"""About 1,100 years, as fields can't expire as late as keys.  All earlier times are suspended, so that they
+keep their order: sources replicate the conditions GT and LT of fields."""
+_SUSPENDED_FIELDS: Final = range(FIELD_SUSPENSION_MS, 2 * FIELD_SUSPENSION_MS)
 SCANNED_FIELDS: Final = 10_000
 """Of all hashes that are scanned together."""
 
 
-def hold(deadline_ms: int) -> int:
+def suspend(deadline_ms: int) -> int:
     """Return the deadline to store for a key."""
-    if deadline_ms in _HELD:
+    if deadline_ms in _SUSPENDED:
         raise _reserved("key", deadline_ms)
-    return deadline_ms if deadline_ms >= _FAR_MS else max(0, deadline_ms) + HOLD_MS
+    return deadline_ms if deadline_ms >= _FAR_MS else max(0, deadline_ms) + SUSPENSION_MS
 
 
-def hold_field(deadline_ms: int) -> int:
+def suspend_field(deadline_ms: int) -> int:
     """Return the deadline to store for a field."""
-    if deadline_ms in _HELD_FIELDS:
+    if deadline_ms in _SUSPENDED_FIELDS:
         raise _reserved("field", deadline_ms)
-    if deadline_ms < FIELD_HOLD_MS:
-        return max(0, deadline_ms) + FIELD_HOLD_MS
+    if deadline_ms < FIELD_SUSPENSION_MS:
+        return max(0, deadline_ms) + FIELD_SUSPENSION_MS
     return min(deadline_ms, FIELD_DEADLINE_MS_MAX)
 
 
@@ -57,13 +57,13 @@ def _reserved(what: str, deadline_ms: int) -> TransferError:
     )
 
 
-def hold_record(record: KeyRecord) -> KeyRecord:
+def suspend_record(record: KeyRecord) -> KeyRecord:
     """Return the record to store."""
     database, key, deadline_ms, payload = record
     if fields := timed_fields(record):
-        held = [(field, value, at and hold_field(at)) for field, value, at in fields]
-        payload = add_footer(hash_payload.encode(hash_payload.TIMED, held))
-    return KeyRecord(database, key, None if deadline_ms is None else hold(deadline_ms), payload)
+        suspended = [(field, value, at and suspend_field(at)) for field, value, at in fields]
+        payload = add_footer(hash_payload.encode(hash_payload.TIMED, suspended))
+    return KeyRecord(database, key, None if deadline_ms is None else suspend(deadline_ms), payload)
 
 
 def release_deadlines(target: Target, reporter: Reporter, databases: Container[int]) -> None:
@@ -76,8 +76,8 @@ def release_deadlines(target: Target, reporter: Reporter, databases: Container[i
         for database in with_keys:
             for _, keys in client.scan(database):
                 times = client.call_in(database, [("PEXPIRETIME", key) for key in keys])
-                held = [(key, ms) for key, ms in zip(keys, times, strict=True) if ms in _HELD]
-                client.call_in(database, [("PEXPIREAT", key, ms - HOLD_MS) for key, ms in held])
+                suspended = [(key, ms) for key, ms in zip(keys, times, strict=True) if ms in _SUSPENDED]
+                client.call_in(database, [("PEXPIREAT", key, ms - SUSPENSION_MS) for key, ms in suspended])
                 meter.update(done := done + len(keys))
         for database in with_fields:
             for _, keys in client.scan(database, "TYPE", "hash"):
@@ -97,6 +97,8 @@ def _release_fields(client: Client, database: int, keys: list[bytes]) -> None:
         )
         commands: list[Command] = []
         for (key, fields), times in zip(found.items(), replies, strict=True):
-            held = (each for each in zip(fields, times, strict=True) if each[1] in _HELD_FIELDS)
-            commands += field_time_commands(key, ((field, at - FIELD_HOLD_MS) for field, at in held))
+            suspended = (each for each in zip(fields, times, strict=True) if each[1] in _SUSPENDED_FIELDS)
+            commands += field_time_commands(
+                key, ((field, at - FIELD_SUSPENSION_MS) for field, at in suspended)
+            )
         client.call_in(database, commands)
