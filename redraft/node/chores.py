@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from redraft.node.node import Node
 
 OFTEN_MS: Final = 100.0
+RECOVERY_MS: Final = 250.0
 SELDOM_MS: Final = 500.0
 SECOND_MS: Final = 1000.0
 
@@ -62,7 +63,7 @@ def chores_of(node: Node) -> Periodic:
         (OFTEN_MS, node.change_feed.check_leaders),
         (EVERY_TICK, node.publisher.forget_old),
         # Transactions
-        (EVERY_TICK, lambda: context.transactions.tick(now_ms())),
+        (RECOVERY_MS, lambda: context.transactions.review()),  # noqa: PLW0108 - the front end replaces it
         # Slots, placement and the topology
         (EVERY_TICK, node.divisions.begin_possible),
         (EVERY_TICK, node.migrations.follow_topology),

@@ -457,7 +457,7 @@ class Node:
     @property
     def drained(self) -> bool:
         """Whether every request was answered, and every transaction has ended."""
-        return self.requests.drained and self.context.transactions.drained
+        return self.requests.drained and self.context.transactions.idle
 
     @property
     def unborn_groups(self) -> set[int]:

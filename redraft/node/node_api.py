@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any
 from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.status import info_of, status_in_parts, status_of
+from redraft.replica import local_reads
 from redraft.storage.keyspace.group_votes import Phase
+from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
     from redraft.base.config import Config
@@ -71,6 +73,11 @@ class NodeApi:
         """Return the applied state of this node's replica of a group, for reading; None without a replica."""
         replica = self._node.replicas.get(group)
         return replica.applier.keyspace if replica is not None else None
+
+    def script_record(self, key: bytes) -> bytes | None:
+        """Return a record of `redraft.replica.stored_scripts`, if this node has a replica of the topology."""
+        replica = self._node.replicas.get(TOPOLOGY_GROUP)
+        return local_reads.latest_record(replica, key) if replica is not None else None
 
     def leader_time(self, group: int) -> tuple[int, int] | None:
         """Return a group's clock and its offset from Unix time if this node leads it, as far as it knows."""

@@ -5,7 +5,7 @@
     anything else        an atomic commit (`redraft.transactions.commit`) that watches the unlocked keys
 
 A write set can't fail once all groups have voted yes, and its keys stay locked until it is stored.  So the
-clients of a batch are answered then (`redraft.transactions.workspace_batches`).
+clients of a batch are answered then.
 
 ConflictError means that nothing was written.  AbortError has the reply for the clients, which may say that
 the outcome is not known.
@@ -13,7 +13,9 @@ the outcome is not known.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from redraft.accel.scan import key_slot
@@ -25,13 +27,12 @@ from redraft.node.runtime.questions import send_all
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.transactions.commit import NOT_UPGRADED, Branches, Commit
+from redraft.transactions.commit import NOT_UPGRADED, Branches, Commit, Steps
 from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
-    from redraft.transactions.coordinator import Coordinator
     from redraft.transactions.read_set import ReadSet
-    from redraft.transactions.retries import Retries
+    from redraft.transactions.transaction import Retries
     from redraft.transactions.workspace import Workspace
 
 
@@ -49,33 +50,37 @@ class OvertakenError(Exception):
 class Attempt:
     """Ends by `release`, also after `commit`."""
 
-    def __init__(self, coordinator: Coordinator, retries: Retries, latch: Latch | None = None) -> None:
-        self._coordinator = coordinator
-        self._latch = latch or Latch()
-        self._is_batch = latch is not None
+    def __init__(self, steps: Steps, retries: Retries, latch: Latch | None = None) -> None:
+        self._steps = steps
+        self._latch = latch or Latch(steps.node.latches, steps.node.scheduler)
         self._retries = retries
         self._locks: Commit | None = None
         self.decided: Commit | None = None
-        """A commit whose clients may be answered, and which the batch has to finish."""
-        self.slot_map = coordinator.node.group_of_slot
+        """A commit that can't fail any more, and for whose end `release` waits."""
+        self.slot_map = steps.node.group_of_slot
 
     def lock(self, keys: Collection[bytes] | None) -> None:
         """Wait for the locks of some keys; None: of all."""
-        commit = Commit(self._coordinator, self._retries, self._latch)
+        commit = Commit(self._steps, self._retries, self._latch)
         commit.lock(_locks(keys, self.slot_map))
         self._locks = commit
 
     def release(self) -> None:
-        """Unlock the keys, if any are locked."""
-        if self._locks is not None:
+        """Unlock the keys.  After that, a new try reads what this one has written."""
+        if self.decided is not None:
+            with suppress(AbortError):  # The groups' leaders take over.
+                self.decided.commit()
+        elif self._locks is not None:
             self._locks.release()
-        if not self.decided:
-            self._coordinator.node.latches.release(self._latch)
+        self._latch.release()
 
-    def commit(self, workspace: Workspace, author: int = 0, *, may_wait: bool = False) -> None:
+    def commit(
+        self, workspace: Workspace, author: int = 0, *, may_wait: bool = False, answers_early: bool = False
+    ) -> None:
         """Store the writes if all that was read is still so; `author` is as in `Request`.
 
-        With `may_wait` it raises OvertakenError instead of sending an entry that is likely to fail.
+        With `may_wait` it raises OvertakenError instead of sending an entry that is likely to fail.  With
+        `answers_early` it may return before the groups have executed COMMIT.
         """
         reads, writes, locks = workspace.reads, workspace.write_sets(), self._locks
         workspace.close()  # or this node would copy the trees that it shares when it applies the writes
@@ -100,26 +105,24 @@ class Attempt:
         else:
             if is_unconfirmed:  # a vote does not check the view's time
                 _confirm(reads)
-            commit = locks or Commit(self._coordinator, self._retries, self._latch)
+            commit = locks or Commit(self._steps, self._retries, self._latch)
             has_all_locks = not any(reads.unlocked(view.records) for view in views.values())
             branches = _branches(workspace, writes)
             commit.vote(branches, frees_reads=has_all_locks)
-            if self._is_batch and self._may_answer_early(branches):
-                self._locks = None
+            if answers_early and self._may_answer_early(branches):
                 self.decided = commit
             else:
                 _check(reply for replies in commit.commit().values() for reply in replies)
 
     def _is_overtaken(self, group: int, keys: list[bytes]) -> bool:
-        latches, wanted = self._coordinator.node.latches, Latch()
-        if self._latch.keys:  # it has waited already
+        latches = self._steps.node.latches
+        if self._latch.keys:  # It has waited already.
             return False
-        wanted.keys.update(keys)
-        return latches.is_written(wanted, (group,)) or bool(latches.by_key and latches.holder(keys))
+        return latches.is_written(set(keys), (group,)) or bool(latches.by_key and latches.holder(keys))
 
     def _may_answer_early(self, branches: Branches) -> bool:
         """Whether nothing has to come before the replies: an invalidation, or the hold of a woken client."""
-        node = self._coordinator.node
+        node = self._steps.node
         slots = (slot for own in branches.values() for branch in own for slot in branch.slots)
         return not (node.change_feed.is_listening or node.reservations.has_waiters(slots))
 
@@ -138,9 +141,9 @@ class Attempt:
             requests[group] = encode_write_set(
                 view.index, checked[group], own, events, latest_ms, expired_fields=expired
             )
-        replies = send_all(self._coordinator.node.submit, requests, write=True, author=author)
+        replies = send_all(self._steps.node.submit, requests, write=True, author=author)
         if self._latch.keys:
-            self._coordinator.node.latches.end(self._latch)
+            self._latch.end()
         _check(replies.result().values())
 
 
@@ -160,21 +163,12 @@ def _check(replies: Iterable[bytes]) -> None:
 
 
 def _locks(keys: Collection[bytes] | None, slot_map: Sequence[int]) -> Branches:
-    branches: dict[int, list[Branch]] = {}
-
-    def branch_of(slot: int) -> Branch:
-        group = slot_map[slot]
-        if group not in branches:
-            branches[group] = [Branch([], [], [], whole_slots=keys is None)]
-        branches[group][0].slots.append(slot)
-        return branches[group][0]
-
-    if keys is None:
-        for slot in range(len(slot_map)):
-            branch_of(slot)
+    branches: dict[int, list[Branch]] = defaultdict(lambda: [Branch([], [], [], whole_slots=keys is None)])
+    for slot in range(len(slot_map)) if keys is None else map(key_slot, keys):
+        branches[slot_map[slot]][0].slots.append(slot)
     for key in keys or ():
-        branch_of(key_slot(key)).keys.append(key)
-    return branches
+        branches[slot_map[key_slot(key)]][0].keys.append(key)
+    return dict(branches)
 
 
 def _branches(workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]]) -> Branches:

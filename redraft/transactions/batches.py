@@ -10,9 +10,10 @@ Must not know: what the commands are, and how a batch is executed.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
+from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchDelay, BatchWindow
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
@@ -45,7 +46,7 @@ class RunningBatch(Generic[_Item]):
         return items
 
     def __call__(self, answered: int) -> None:
-        """See `Done`."""
+        """Let the queue's next batch go.  Only the first call counts."""
         queue = self._queue
         if queue.running is self:
             queue.running = None
@@ -58,8 +59,6 @@ Execute = Callable[[list[_Item], RunningBatch[_Item]], object]
 
 
 class _Queue(Generic[_Item]):
-    __slots__ = ("_execute", "_now_ms", "clients", "delay", "items", "running", "size", "started_ms")
-
     def __init__(self, window: BatchWindow, execute: Execute[_Item]) -> None:
         self._execute = execute
         self._now_ms = window.now_ms
@@ -67,18 +66,7 @@ class _Queue(Generic[_Item]):
         self.size = self.clients = 0
         self.items: list[_Item] = []
         self.delay = BatchDelay(window, self._start_if_due)
-        self.started_ms = 0.0
-
-    def add(self, items: Sequence[_Item], clients: int, size: int) -> None:
-        is_first = not self.items
-        self.items += items
-        self.clients += clients
-        self.size += size
-        self.delay.arrived(clients)
-        if self.clients >= BATCH_CLIENTS_MAX or self.size >= BATCH_BYTES_MAX:
-            self.start()
-        elif is_first and self.running is None:
-            self.delay.retry_soon()
+        self.started_ms = window.now_ms()
 
     def _start_if_due(self) -> None:
         if self.items and self.running is None and self.delay.is_over(self.clients):
@@ -93,12 +81,11 @@ class _Queue(Generic[_Item]):
 class Batches(Generic[_Item]):
     """The queues of one kind of batch, by name."""
 
-    __slots__ = ("_execute", "_window", "queues")
-
-    def __init__(self, node: NodeApi, clients_max: int, execute: Execute[_Item]) -> None:
-        """`clients_max` is as in `BatchWindow`."""
-        self._execute = execute
-        self._window = BatchWindow(node.timers, node.now_ms, clients_max)
+    def __init__(self, node: NodeApi, execute: Execute[_Item]) -> None:
+        """`execute` runs as a task for each batch."""
+        self._scheduler = node.scheduler
+        self._execute = partial(node.scheduler.spawn, execute)
+        self._window = BatchWindow(node.timers, node.now_ms, WRITE_CLIENTS_MAX)
         self.queues: dict[Hashable, _Queue[_Item]] = {}
 
     def add(self, name: Hashable, items: Sequence[_Item], clients: int = 1, size: int = 0) -> None:
@@ -106,21 +93,26 @@ class Batches(Generic[_Item]):
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = _Queue(self._window, self._execute)
-            queue.started_ms = self._window.now_ms()
-        queue.add(items, clients, size)
+            self._scheduler.call_later(partial(self._watch, name), BUSY_MS_MAX)
+        is_first = not queue.items
+        queue.items += items
+        queue.clients += clients
+        queue.size += size
+        queue.delay.arrived(clients)
+        if queue.clients >= BATCH_CLIENTS_MAX or queue.size >= BATCH_BYTES_MAX:
+            queue.start()
+        elif is_first and queue.running is None:
+            queue.delay.retry_soon()
 
-    @property
-    def waiting(self) -> bool:
-        """Whether any commands wait for their batch to leave."""
-        return any(queue.items for queue in self.queues.values())
-
-    def tick(self, now_ms: float) -> None:
-        """Start the batches behind slow ones, and forget the queues that are not in use."""
-        for name, queue in list(self.queues.items()):
-            if now_ms - queue.started_ms < BUSY_MS_MAX:
-                continue
-            if queue.items:
-                queue.start()
-            else:
-                queue.delay.close()
-                del self.queues[name]
+    def _watch(self, name: Hashable) -> None:
+        """Start the batch behind a slow one, and forget a queue that is not in use."""
+        queue = self.queues[name]
+        left_ms = queue.started_ms + BUSY_MS_MAX - self._scheduler.now_ms()
+        if left_ms > 0:
+            self._scheduler.call_later(partial(self._watch, name), left_ms)
+        elif queue.items:
+            self._scheduler.call_later(partial(self._watch, name), BUSY_MS_MAX)
+            queue.start()
+        else:
+            queue.delay.close()
+            del self.queues[name]

@@ -20,21 +20,33 @@ both cases the try has ended.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NoReturn
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import count
+from typing import Final, NoReturn
 
-from redraft.base.resp import error
-from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_LEADER, NO_QUORUM, SLOT_UNSERVED, locked_for_group
+from redraft.base.resp import encode_request, error
+from redraft.commands.errors import (
+    KEYS_KEPT_LOCKED,
+    NO_LEADER,
+    NO_QUORUM,
+    REPLIES_TOO_LARGE,
+    SLOT_UNSERVED,
+    locked_for_group,
+)
 from redraft.commands.reply import REFUSED
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
-from redraft.node.runtime.questions import Round, send_all
-from redraft.node.runtime.scheduler import Event, current_task, sleep
+from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
+from redraft.node.runtime.scheduler import Task, current_task, sleep, wait_until
+from redraft.replica.proposals import MISCONF
+from redraft.replica.request import PriorityRequest
 from redraft.replica.state.group_transactions import (
     ALL,
     CHANGED,
     LOCKED,
+    NAME,
     NO,
     RESERVED,
     SOME,
@@ -46,16 +58,18 @@ from redraft.replica.state.group_transactions import (
     is_yes,
     left_out_by,
 )
+from redraft.replica.state.shared_locks import may_share
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
-from redraft.storage.keyspace.group_votes import Branch, locks_of
-from redraft.transactions.lock_waits import PATIENT_MS, RENEW_MS
-from redraft.transactions.retries import LockedError, ReservedError, Retries
+from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
+from redraft.transactions.lock_waits import PATIENT_MS, RENEW_MS, LockWaits
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.steps import NOT_FORWARDED
+from redraft.transactions.transaction import LockedError, ReservedError, Retries
 
-if TYPE_CHECKING:
-    from redraft.transactions.coordinator import Coordinator
-
+NOT_FORWARDED: Final = error(REPLIES_TOO_LARGE)
+"""Instead of a reply: the group has executed the step."""
+FORGET_MS: Final = 100.0
+"""How often groups are told which transactions they may forget."""
+_ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"FORGET")
 NOT_UPGRADED: Final = b"-ERR unknown subcommand"
 """From a group whose leader has not heard yet that all nodes know transactions over several groups."""
 _LOST: Final = (b"-TIMEOUT", NOT_FORWARDED)
@@ -67,48 +81,93 @@ Replies = Mapping[int, Sequence[bytes]]
 """By group, the reply to each request that it has executed."""
 
 
+def _ignore(_answer: Answer) -> None:
+    """If the step is lost, the group's leader finds that out (`redraft.transactions.recovery`)."""
+
+
+class Steps:
+    """Sends the steps of a node's transactions to the groups' logs.
+
+    A step that unlocks keys is taken by a full disk too, and FORGET is repeated until it arrives.
+    """
+
+    def __init__(self, node: NodeApi) -> None:
+        self.node = node
+        self.lock_waits = LockWaits(node, self.send)
+        self.numbers = count(1)
+        self.active: set[TransactionId] = set()
+        """The tries that may have locks."""
+        self._submit = node.submit
+        self._to_forget: dict[int, list[bytes]] = {}
+        self._forgotten_ms = 0.0
+
+    def send(
+        self,
+        group: int,
+        words: Sequence[bytes],
+        then: Callable[[Answer], None] = _ignore,
+        has_priority: bool = False,
+    ) -> None:
+        """Send a step, given as its name and its arguments; `then` gets the answer."""
+        data = encode_request([b"REDRAFT", NAME, *words])
+        if words[0] in _ENDING_STEPS:
+            then = partial(self._unless_full, group, data, then)
+        step = Question(group, data, then, write=True)
+        self._submit(PriorityRequest(step) if has_priority else step)
+
+    def _unless_full(self, group: int, data: bytes, then: Callable[[Answer], None], answer: Answer) -> None:
+        if answer.reply == MISCONF:  # The reserve is used only now, as such a request shares no batch.
+            self._submit(Question(group, data, then, write=True, uses_reserve=True))
+        else:
+            then(answer)
+
+    def send_all(self, steps: Mapping[int, Sequence[bytes]], has_priority: bool = False) -> Round:
+        """Send a step to each of some groups."""
+        replies = Round(steps)
+        for group, words in steps.items():
+            self.send(group, words, partial(replies.take, group), has_priority)
+        return replies
+
+    def ask_all(self, groups: Iterable[int], *words: bytes) -> dict[int, bytes]:
+        """Send the same step to some groups, and return their replies."""
+        return self.send_all(dict.fromkeys(groups, words)).result()
+
+    def forget(self, groups: Iterable[int], *transactions: bytes) -> None:
+        """Let groups forget transactions about which nobody will ask any more."""
+        node = self.node
+        for group in groups:
+            if not self._to_forget:
+                node.scheduler.call_later(self._send_forget, self._forgotten_ms + FORGET_MS - node.now_ms())
+            self._to_forget.setdefault(group, []).extend(transactions)
+
+    def _send_forget(self) -> None:
+        self._forgotten_ms = self.node.now_ms()
+        to_forget, self._to_forget = self._to_forget, {}
+        for group, transactions in to_forget.items():
+            self.send(group, [b"FORGET", *transactions], partial(self._forgotten, group, transactions))
+
+    def _forgotten(self, group: int, transactions: list[bytes], answer: Answer) -> None:
+        if answer.status not in {Status.DONE, Status.MOVED}:
+            self.forget([group], *transactions)
+
+
 class Commit:
-    """Runs in a task."""
+    """One try.  Its methods wait, so it runs in a task."""
 
-    __slots__ = (
-        "_answers",
-        "_branches",
-        "_claimed",
-        "_commit",
-        "_coordinator",
-        "_has_waited",
-        "_id",
-        "_is_voting",
-        "_latched",
-        "_leased",
-        "_node",
-        "_renew_ms",
-        "_retries",
-        "_steps",
-        "_task",
-        "_word",
-        "locked",
-        "until_ms",
-    )  # fmt: skip
-    _answers: Round
-    _commit: tuple[bytes, ...]
-
-    def __init__(self, coordinator: Coordinator, retries: Retries, latch: Latch | None = None) -> None:
-        self._coordinator = coordinator
-        self._node = coordinator.node
-        self._steps = coordinator.steps
-        self._task = current_task()
-        self._latched = latch or Latch()
+    def __init__(self, steps: Steps, retries: Retries, latch: Latch | None = None) -> None:
+        self._steps = steps
+        self._node = node = steps.node
+        self._latch = latch or Latch(node.latches, node.scheduler)
         self._retries = retries
-        self._id = self._steps.new_id()
+        self._id = TransactionId(node.node_id, node.incarnation, next(steps.numbers))
         self._word = self._id.encode()
         self._branches: Branches = {}
         self._leased: list[int] = []
         """The groups that have executed LOCK."""
         self._claimed: set[int] = set()
         """Those in whose queues it has waited."""
-        self._renew_ms = math.inf
-        """Infinite unless it has leases that it wants to keep."""
+        self._keeper: Task | None = None
+        """The task that renews the leases, until it gives them up."""
         self._is_voting = self._has_waited = False
         self.until_ms = math.inf
         """When it stops waiting for keys at the latest, on the request clock."""
@@ -120,8 +179,8 @@ class Commit:
     def lock(self, branches: Branches) -> Replies:
         """Wait for the locks of branches that only read; return their replies."""
         self._begin(branches, in_order=True)
-        self._latch(branches)
-        self._renew_ms = self._node.now_ms() + RENEW_MS
+        self._latch_keys(branches)
+        self._keeper = self._node.scheduler.spawn(self._keep_leases, current_task())
         replies = self._ask_in_order(
             {group: [b"LOCK", self._word, encode_branches(own)] for group, own in branches.items()}
         )
@@ -147,24 +206,22 @@ class Commit:
 
     def release(self) -> None:
         """End a try that has asked for no vote; it may have ended already."""
-        if self._coordinator.active.pop(self._id, None) is not None:
+        if self._id in self._steps.active:
             assert not self._is_voting
-            self._abort(self._claimed.union(self._leased))
-            self._steps.forget(self._word, self._leased)  # a leader that has ended a lock keeps a no
-            self._node.latches.release(self._latched)
+            self._end_aborted(())
+            self._steps.forget(self._leased, self._word)  # A leader that has ended a lock keeps a no.
 
-    def tick(self, now_ms: float) -> None:
-        """Renew the leases, or give them up."""
-        if not self._leased or self._renew_ms == math.inf:
-            return
-        asked = self._task.event.value if isinstance(self._task.event, Round) else ()
-        if not (self._is_voting or all(map(self._node.has_leader, asked))):
-            self._renew_ms = math.inf
-            self._abort(self._leased)
-        elif now_ms >= self._renew_ms:
-            self._renew_ms = now_ms + RENEW_MS
-            for group in self._leased:
-                self._steps.send(group, [b"RENEW", self._word])
+    def _keep_leases(self, owner: Task) -> None:
+        """Renew the leases, and give them up if their owner waits for a group without a leader."""
+
+        def is_stalled() -> bool:
+            asked = owner.event.value if isinstance(owner.event, Round) else ()
+            return bool(self._leased) and not self._is_voting and not all(map(self._node.has_leader, asked))
+
+        while not wait_until(is_stalled, RENEW_MS):
+            self._steps.send_all(dict.fromkeys(self._leased, (b"RENEW", self._word)))
+        self._keeper = None
+        self._abort(self._leased)
 
     # ---- votes ----
 
@@ -177,15 +234,15 @@ class Commit:
         leased, mode = self._leased, ALL if in_order or self._leased else SOME
         if not leased:
             self._begin(branches, in_order=in_order)
-        elif self._renew_ms == math.inf:  # the ABORT of `tick` may arrive after a yes, and would undo it
+        elif self._keeper is None:  # Its ABORT may arrive after a yes, and would undo it.
             self.release()
             raise LockedError(error(NO_LEADER))
         if self._has_waited and len(branches) > 1:
             for own in self._branches.values():
-                self._coordinator.lock_waits.note_busy(locks_of(own)[1])
+                self._steps.lock_waits.note_busy(locks_of(own)[1])
         self._is_voting = True
-        if not self._latched.keys:
-            self._latch(branches)
+        if not self._latch.keys:
+            self._latch_keys(branches)
         self._branches = branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
         leased_mode = WRITES if frees_reads and self._node.semantics >= RELEASE_0_3 else LOCKED
         groups = b",".join([b"%d" % group for group in branches])
@@ -200,13 +257,14 @@ class Commit:
             for group, own in branches.items()
         }
         votes = self._ask_in_order(steps) if in_order else self._ask(steps)
-        self._renew_ms = math.inf
+        if self._keeper is not None:
+            self._keeper.cancel()
         if not all(map(is_yes, votes.values())):
             self._settle(votes)
         left_out = left_out_by(votes.values())
         self._commit = (b"COMMIT", self._word, *left_out)
         self._answers = self._steps.send_all(dict.fromkeys(branches, self._commit))
-        self._node.latches.end(self._latched)
+        self._latch.end()
         return set(map(int, left_out))
 
     def _settle(self, votes: dict[int, bytes]) -> None:
@@ -218,45 +276,37 @@ class Commit:
             if len(lost) < len(refused) or len(votes) < len(self._branches):
                 self._end_aborted(votes.keys() - refused.keys() | set(lost))
                 if NO in refused.values() and not (lost or was_lost):  # no PREPARE is under way
-                    self._steps.forget(self._word, self._branches)
+                    self._steps.forget(self._branches, self._word)
                 self._raise({group: refused[group] for group in refused.keys() - lost} or refused)
             if not lost:
                 return
             self._wait_for_groups(pauses=was_lost)
             was_lost = True
-            answers = self._ask_for_votes(lost)
+            answers = self._steps.ask_all(lost, b"ASK", self._word)
             votes |= {group: answer for group, answer in answers.items() if is_yes(answer)}
             if not {NO, REFUSED}.isdisjoint(answers.values()):  # REFUSED: it is gone, so it keeps no yes
                 self._end_aborted(votes)
                 raise AbortError(error(NO_QUORUM))  # others may have committed and forgotten it meanwhile
 
-    def _ask_for_votes(self, groups: list[int]) -> dict[int, bytes]:
-        return self._steps.ask_all(groups, b"ASK", self._word)
-
     def commit(self) -> Replies:
         """Wait until all groups have executed COMMIT; return the replies."""
         replies = self._answers.result()
-        self._node.latches.release(self._latched)
+        self._latch.release()
         while lost := [
             group for group, each in replies.items() if each[:1] == b"-" and each != NOT_FORWARDED
         ]:
             self._wait_for_groups(pauses=True)
             replies |= self._steps.ask_all(lost, *self._commit)
-        self._steps.forget(self._word, self._branches)
-        del self._coordinator.active[self._id]
+        self._steps.forget(self._branches, self._word)
+        self._steps.active.remove(self._id)
         if not all([reply.startswith(b"$") for reply in replies.values()]):  # noqa: C419 - faster
             raise AbortError(NOT_FORWARDED if NOT_FORWARDED in replies.values() else error(NO_QUORUM))
         return {group: decode_replies(reply) for group, reply in replies.items()}
 
-    def finish(self) -> None:
-        """Do what `commit` does, when the clients have their replies: COMMIT can't fail any more."""
-        with suppress(AbortError):  # the groups' leaders take over
-            self.commit()
-
     def _wait_for_groups(self, *, pauses: bool) -> None:
         """Before a step is repeated: after the request's time the groups' leaders take over."""
         if self._retries.waited_ms > self._node.config.request_timeout_ms:
-            del self._coordinator.active[self._id]
+            self._steps.active.remove(self._id)
             raise AbortError(error(NO_QUORUM))
         if pauses:
             sleep()
@@ -272,7 +322,7 @@ class Commit:
         while obstacle := self._obstacle(in_order=in_order):
             if self._retries.is_late or node.request_clock_ms() >= self.until_ms:
                 raise LockedError(obstacle)
-            node.latches.release(self._latched)
+            self._latch.release()
             sleep()
             if node.group_of_slot is not slot_map:
                 raise LockedError(obstacle)
@@ -281,12 +331,12 @@ class Commit:
             replies = send_all(node.submit, dict.fromkeys(branches, INDEX_REQUEST)).result()
             if failed := {group: each for group, each in replies.items() if each[:1] != b"$"}:
                 self._raise(failed)
-        self._coordinator.active[self._id] = self
+        self._steps.active.add(self._id)
 
-    def _latch(self, branches: Branches) -> None:
+    def _latch_keys(self, branches: Branches) -> None:
         """Let this node's other requests wait for the keys, rather than be refused."""
         keys = [key for own in branches.values() for branch in own for key in branch.keys]
-        self._node.latches.take(self._latched, keys)
+        self._latch.take(keys)
 
     def _obstacle(self, *, in_order: bool) -> bytes | None:
         if not all(map(self._node.has_leader, self._branches)):
@@ -294,13 +344,12 @@ class Commit:
                 raise AbortError(refusal)
             return error(NO_LEADER)
         for group, own in self._branches.items() if in_order else ():
-            if stalled_by := self._coordinator.lock_waits.stalled_by(group, *locks_of(own)):
+            if stalled_by := self._steps.lock_waits.stalled_by(group, *locks_of(own)):
                 return error(locked_for_group(stalled_by))
         return None
 
     def _ask(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
-        answers = self._steps.send_all(steps, self._retries.has_priority)
-        return answers.result()
+        return self._steps.send_all(steps, self._retries.has_priority).result()
 
     def _ask_in_order(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, bytes]:
         """Ask one group after the other, waiting for locked keys; stop at the first that locks nothing."""
@@ -322,7 +371,7 @@ class Commit:
 
     def _wait_for_turn(self, group: int, until_ms: float) -> bool:
         """Wait in a group's queue for locked keys; return False to give up."""
-        waits, branches = self._coordinator.lock_waits, self._branches[group]
+        waits, branches = self._steps.lock_waits, self._branches[group]
         slots, keys = locks_of(branches)
         while (
             self._node.request_clock_ms() < until_ms
@@ -330,12 +379,13 @@ class Commit:
             and waits.owns(group, slots)
             and not waits.stalled_by(group, slots, keys)
         ):
-            shares = self._is_voting and group not in self._claimed  # else it may have tried that in its turn
+            # A try that has waited before may have been refused a shared lock in its turn.
+            shares = self._is_voting and group not in self._claimed and all(map(may_share, branches))
+            if self._is_voting and not shares:
+                waits.note_busy(keys)
             self._claimed.add(group)
             self._has_waited = True
-            turn: Event[bool] = Event()
-            waits.wait(group, branches, self._id, turn.set, shares=shares, writes=self._is_voting)
-            if turn.result():
+            if waits.wait_for_turn(group, self._id, slots, keys, shares=shares):
                 return True
         return False
 
@@ -344,9 +394,11 @@ class Commit:
             self._steps.send(group, [b"ABORT", self._word])
 
     def _end_aborted(self, groups: Iterable[int]) -> None:
+        if self._keeper is not None:
+            self._keeper.cancel()
         self._abort(self._claimed.union(self._leased, groups))
-        del self._coordinator.active[self._id]
-        self._node.latches.release(self._latched)
+        self._steps.active.remove(self._id)
+        self._latch.release()
 
     def _raise(self, refused: Mapping[int, bytes]) -> NoReturn:
         """Raise what follows from replies by which nothing was executed; a lasting cause counts first."""
@@ -362,4 +414,4 @@ class Commit:
             raise ReservedError
         group = min(refused)
         locks = locks_of(self._branches[group])
-        raise LockedError(self._coordinator.lock_waits.cause(group, *locks, KEYS_KEPT_LOCKED))
+        raise LockedError(self._steps.lock_waits.cause(group, *locks, KEYS_KEPT_LOCKED))

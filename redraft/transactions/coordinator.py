@@ -10,75 +10,61 @@ Must not know: connections, pipelines, the front end.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
-from redraft.commands.errors import CROSSSLOT, KEYS_KEPT_LOCKED, NOT_EXECUTED, TRANSACTION_TOO_LARGE
+from redraft.commands.errors import CROSSSLOT, NOT_EXECUTED, TRANSACTION_TOO_LARGE
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX
 from redraft.node.runtime.scheduler import Event
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 from redraft.transactions import optimistic, reads, writes
-from redraft.transactions.batches import Batches, RunningBatch
-from redraft.transactions.division import ClientCommand, make_plan
-from redraft.transactions.lock_waits import LockWaits
+from redraft.transactions.batches import Batches, Execute
+from redraft.transactions.commit import Steps
 from redraft.transactions.outcomes import (
     Executed,
     Failed,
     Outcome,
-    Refused,
     Then,
     WatchedKeyChanged,
     outcome_of_error,
 )
+from redraft.transactions.plan import ClientCommand, make_plan
 from redraft.transactions.recovery import Recovery
-from redraft.transactions.retries import READ_TRIES, WRITE_TRIES, ReservedError
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.steps import Steps
-from redraft.transactions.transaction import Transaction, WatchedKey
+from redraft.transactions.transaction import READ_TRIES, WRITE_TRIES, Transaction, WatchedKey
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
-    from redraft.storage.keyspace.group_votes import TransactionId
-    from redraft.transactions.commit import Commit
-    from redraft.transactions.workspace import Workspace
 
 SHARED_QUEUE_GROUPS_MAX: Final = 8
 """A batch has a branch for each client in each of its groups, if only an empty one."""
 
-_Item = TypeVar("_Item")
-_Read = Callable[["Coordinator", Transaction], Outcome]
-
 
 class Coordinator:
-    """One node's; implements `redraft.node.runtime.context.Transactions`."""
+    """Executes the transactions of a node's clients.  Implements `node.runtime.context.Transactions`."""
 
-    def __init__(self, node: NodeApi, new_seed: Callable[[], int] = lambda: random.getrandbits(63)) -> None:
+    def __init__(self, node: NodeApi) -> None:
         self.node = node
-        self.new_seed = new_seed
-        self.spawn = node.scheduler.spawn
         self.steps = Steps(node)
-        self.lock_waits = LockWaits(node, self.steps)
-        self.recovery = Recovery(self)
+        self.lock_waits = self.steps.lock_waits
         self.applied = self.lock_waits.applied
-        self.active: dict[TransactionId, Commit] = {}
-        """The tries that may have locks."""
+        self.recovery = Recovery(self.steps)
+        self.count_lookups: reads.CountLookups = lambda _hits, _missed: None
+        self.count_workspace: optimistic.CountWorkspace = lambda _workspace: None
         self.batches: list[Batches[Any]] = []
-        self._lookups = self.new_batches(reads.look_up)
-        self._writes = self.new_batches(writes.write_batch)
-        self._on_workspace = self.new_batches(optimistic.run_commands)
-        self._groups: object = None
+        self._lookups = self.new_batches(
+            lambda batch, done: reads.look_up(node, self.count_lookups, batch, done)
+        )
+        self._writes = self.new_batches(partial(writes.execute, self.steps))
+        self._on_workspace = self.new_batches(
+            lambda jobs, running: optimistic.Batch(self.steps, self.count_workspace, jobs, running).run()
+        )
         self._has_one_quorum = False
-        self.count_lookups: Callable[[int, list[bytes]], None] = lambda _hits, _missed: None
-        """Takes the number of keys that a lookup has found, and the others."""
-        self.count_workspace: Callable[[Workspace], None] = lambda _workspace: None
-        """Takes one that was committed."""
         node.transactions = self
 
     # ---- what clients ask for ----
@@ -97,7 +83,7 @@ class Coordinator:
         A blocking command does not block.  With `has_priority` it may take an element that is reserved for
         a blocked client.  It is refused if `is_wanted` returns False just before it would be executed.
         """
-        transaction = Transaction(self.node, commands, then, watched, has_priority, is_wanted)
+        transaction = Transaction(self.node, self.start, commands, then, watched, has_priority, is_wanted)
         if transaction.writes and sum([len(each.request) for each in commands]) > TRANSACTION_BYTES_MAX:
             then(Failed(error(TRANSACTION_TOO_LARGE)))
         else:
@@ -117,13 +103,13 @@ class Coordinator:
         It reads nothing before, so the workers of a queue don't conflict with its producers.  The outcome is
         `Refused` if a key is reserved, and `WatchedKeyChanged` if it exists, is locked or has no leader.
         """
-        write = Transaction(self.node, [command], then, (), has_priority, is_wanted)
+        write = Transaction(self.node, self.start, [command], then, (), has_priority, is_wanted)
         write.absent = tuple(absent)
         self.start(write)
 
     def read_keyspace(self, command: ClientCommand, then: Then) -> None:
         """Execute DBSIZE or KEYS outside MULTI, which need not be of one instant."""
-        transaction = Transaction(self.node, [command], then)
+        transaction = Transaction(self.node, self.start, [command], then)
         transaction.is_loose = True
         self.start(transaction)
 
@@ -145,7 +131,7 @@ class Coordinator:
             elif len(commands) > 1 and outcome.reply.startswith(
                 (*NOT_EXECUTED, error(TRANSACTION_TOO_LARGE), error(TOO_MUCH_WORK))
             ):
-                self.spawn(one_by_one, outcome.reply)
+                self.node.scheduler.spawn(one_by_one, outcome.reply)
             else:
                 then([outcome.reply] * len(commands))
 
@@ -173,23 +159,6 @@ class Coordinator:
         else:
             self._start_read(transaction)
 
-    def start_alone(self, transaction: Transaction) -> None:
-        """Begin the next try without other clients, one of whom may have made the last one fail."""
-        transaction.is_batched = False
-        self.start(transaction)
-
-    def retry(self, transaction: Transaction, conflict: ConflictError) -> None:
-        """Begin the next try after a conflict, if there is time."""
-        if transaction.absent:
-            is_reserved = isinstance(conflict, ReservedError)
-            transaction.then(Refused(error(KEYS_KEPT_LOCKED)) if is_reserved else WatchedKeyChanged())
-        elif (outcome := transaction.give_up(conflict)) is not None:
-            transaction.then(outcome)
-        elif transaction.should_pause:
-            self.node.scheduler.call_later(partial(self.start, transaction))
-        else:
-            self.start(transaction)
-
     def _start_write(self, write: Transaction) -> None:
         write.optimistic_tries = WRITE_TRIES
         if (write.is_wanted is not None and not write.absent) or (
@@ -201,10 +170,12 @@ class Coordinator:
                 self._start_on_workspace(write)
         elif (outcome := writes.objection(write)) is not None:
             write.then(outcome)
-        elif (queue := writes.queue_of(self, write)) is not None and write.is_batched:
+        elif (
+            queue := writes.queue_of(self.steps, write, self._quorums_of(write.branches))
+        ) is not None and write.is_batched:
             self._writes.add(queue, [write], 1, sum([len(each.request) for each in write.commands]))
         else:
-            self.spawn(writes.write_alone, self, write)
+            self.node.scheduler.spawn(writes.execute, self.steps, [write])
 
     def _start_read(self, read: Transaction) -> None:
         node, command = self.node, read.commands[0]
@@ -214,25 +185,25 @@ class Coordinator:
         if is_lookup and read.is_batched and can_lock:
             read.groups = list(map(slot_map.__getitem__, slots_of_keys(command.keys)))
             if 0 not in read.groups:
-                queue = command.row.name, command.proto, self.quorums_of(read.groups)
+                queue = command.row.name, command.proto, self._quorums_of(read.groups)
                 self._lookups.add(queue, [read], 1, len(command.request))
                 return
         if read.is_loose and not read.waits_for_locks:
-            self.spawn(self._try_read, reads.read_keyspace, read)
+            self.node.scheduler.spawn(self._try_read, reads.read_keyspace, read)
             return
         read.slot_map, read.plan = slot_map, make_plan(read.commands, slot_map)
         if read.plan is None or any(each.row.has_patterns for each in read.commands):
             self._start_on_workspace(read)  # also for SORT, as only keys with a name can be watched
         elif can_lock and (read.waits_for_locks or any(each.row.all_groups for each in read.commands)):
-            self.spawn(self._try_read, reads.read_locked, read)
+            self.node.scheduler.spawn(self._try_read, reads.read_locked, read)
         else:
-            self.spawn(self._try_read, reads.read, read)
+            self.node.scheduler.spawn(self._try_read, reads.read, read)
 
-    def _try_read(self, way: _Read, read: Transaction) -> None:
+    def _try_read(self, way: Callable[[Steps, Transaction], Outcome], read: Transaction) -> None:
         try:
-            outcome = way(self, read)
+            outcome = way(self.steps, read)
         except ConflictError as conflict:
-            self.retry(read, conflict)
+            read.retry(conflict)
         except AbortError as failure:
             read.then(outcome_of_error(failure.reply))
         else:
@@ -242,20 +213,17 @@ class Coordinator:
         if self.node.semantics < RELEASE_0_2:
             transaction.then(Failed(error(CROSSSLOT)))
             return
-        quorums = self.quorums_of(map(self.node.group_of_slot.__getitem__, slots_of_keys(transaction.keys)))
+        quorums = self._quorums_of(map(self.node.group_of_slot.__getitem__, slots_of_keys(transaction.keys)))
         self._on_workspace.add((quorums, transaction.writes, transaction.has_priority), [transaction])
 
-    # ---- what tries use ----
+    # ---- batches ----
 
-    def new_batches(
-        self, execute: Callable[[Coordinator, list[_Item], RunningBatch[_Item]], None]
-    ) -> Batches[_Item]:
+    def new_batches(self, execute: Execute[Any]) -> Batches[Any]:
         """Return the queues for a kind of batch, each of which is executed in a task."""
-        batches: Batches[_Item] = Batches(self.node, WRITE_CLIENTS_MAX, partial(self.spawn, execute, self))
-        self.batches.append(batches)
-        return batches
+        self.batches.append(Batches(self.node, execute))
+        return self.batches[-1]
 
-    def quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
+    def _quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
         """Return what commands have in common that may share a batch with one that needs these groups.
 
         A batch waits for all its groups, and groups with the same voters lose their quorums together.
@@ -264,28 +232,16 @@ class Coordinator:
 
     # ---- the node ----
 
-    def tick(self, now_ms: float) -> None:
-        """Go on with what waits, and look for what other nodes have abandoned."""
-        for batches in self.batches:
-            batches.tick(now_ms)
-        for commit in list(self.active.values()):
-            commit.tick(now_ms)
-        self.lock_waits.tick(now_ms)
-        self.steps.tick(now_ms)
-        self.recovery.tick(now_ms)
-        if (groups := self.node.groups) is not self._groups:
-            self._groups = groups
-            self._has_one_quorum = (
-                len(groups) <= SHARED_QUEUE_GROUPS_MAX
-                and len({frozenset(group.voters) for group in groups}) == 1
-            )
-
-    @property
-    def drained(self) -> bool:
-        """Whether no client's commands wait here, and none has locks."""
-        return not (self.active or self.recovery.active or any(batches.waiting for batches in self.batches))
+    def review(self) -> None:
+        """Finish abandoned transactions, and see whether all groups may share their batches."""
+        self.recovery.search()
+        groups = self.node.groups
+        self._has_one_quorum = (
+            len(groups) <= SHARED_QUEUE_GROUPS_MAX and len({frozenset(group.voters) for group in groups}) == 1
+        )
 
     @property
     def idle(self) -> bool:
-        """Whether nothing needs frequent ticks."""
-        return self.drained and not self.steps.to_forget
+        """Whether no client's commands wait here, and none has locks."""
+        waiting = (queue.items for batches in self.batches for queue in batches.queues.values())
+        return not (self.steps.active or self.recovery.active or any(waiting))

@@ -6,24 +6,23 @@ node's replica shows when its turn has come; without a replica the group is aske
 
 from __future__ import annotations
 
-import math
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.runtime.questions import Answer
+from redraft.node.runtime.scheduler import Event, wait
+from redraft.replica import local_reads
 from redraft.replica.state.group_transactions import YES
-from redraft.replica.state.shared_locks import may_share
-from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
-from redraft.storage.keyspace.keyspace import NO_SLOTS
+from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.topology.slots import encode_ranges, ranges_of
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
     from redraft.replica.replica import Replica
-    from redraft.transactions.steps import Steps
 
 PATIENT_MS: Final = 400.0
 """How long a transaction that has locked some groups waits for the keys of others before it releases all."""
@@ -32,49 +31,43 @@ RENEW_MS: Final = 300.0
 ASK_MS: Final = 40.0
 """The same at a node without a replica of the group, which learns in this way that its turn has come."""
 BUSY_MS: Final = 200.0
-"""For so long, or twice as long, tries at keys that were waited for are not optimistic."""
+"""Tries are not optimistic for one or two such periods after a write has waited for one of their keys."""
 BUSY_KEYS_MAX: Final = 4096
 
 Keys = Collection[bytes] | None
 """None: all keys of the slots."""
 
 
-class _Waiter(NamedTuple):
-    transaction_id: TransactionId
-    slots: Collection[int]
-    keys: Keys
-    since_ms: float
-    then: Callable[[bool], None]
-    may_share: bool
-    """Whether it tries as soon as it is the next one, as it may get its keys while they are locked."""
-
-
 class LockWaits:
-    """One node's."""
+    """Tells why keys are refused, and lets a node's transactions wait for them."""
 
-    __slots__ = ("_busy", "_busy_ms", "_node", "_releases", "_steps", "_was_busy", "waiters")
-
-    def __init__(self, node: NodeApi, steps: Steps) -> None:
+    def __init__(self, node: NodeApi, send_step: Callable[..., None]) -> None:
         self._node = node
-        self._steps = steps
-        self.waiters: dict[int, list[_Waiter]] = {}
-        """By group."""
+        self._send_step = send_step
+        self._released: defaultdict[int, Event[None]] = defaultdict(Event)
+        """A group's event is notified when the turn of a waiting transaction may have come."""
         self._releases: dict[int, int] = {}
-        """By group, as its votes counted them when this node last looked whose turn it is."""
+        """The number of releases that each group had counted at its last notification."""
         self._busy: set[bytes] = set()
-        self._was_busy: set[bytes] = set()
-        """The keys that were waited for since `_busy_ms`; and these with those of the period before."""
-        self._busy_ms = 0.0
+        """The keys that writes have waited for in this period or the last one."""
+        self._newly_busy: set[bytes] = set()
 
     def are_busy(self, keys: Iterable[bytes]) -> bool:
         """Whether one of these keys was just waited for: a try that does not wait would be in vain."""
-        return bool(self._was_busy) and not self._was_busy.isdisjoint(keys)
+        return bool(self._busy) and not self._busy.isdisjoint(keys)
 
     def note_busy(self, keys: Keys) -> None:
         """A write has had to wait for these keys.  Reads don't count: they would keep each other waiting."""
-        if keys and len(self._was_busy) + len(keys) <= BUSY_KEYS_MAX:
+        if keys and len(self._busy) + len(keys) <= BUSY_KEYS_MAX:
+            if not self._busy:
+                self._node.scheduler.call_later(self._end_period, BUSY_MS - self._node.now_ms() % BUSY_MS)
             self._busy.update(keys)
-            self._was_busy.update(keys)
+            self._newly_busy.update(keys)
+
+    def _end_period(self) -> None:
+        self._busy, self._newly_busy = self._newly_busy, set()
+        if self._busy:
+            self._node.scheduler.call_later(self._end_period, BUSY_MS)
 
     def is_locked(self, group: int, slots: Collection[int], keys: Keys) -> bool:
         """Whether a transaction has locked any of these keys; without a replica any key may be locked."""
@@ -95,7 +88,7 @@ class LockWaits:
             return error(locked_for_group(stalled_by))
         replica = self._node.replicas.get(group)
         if replica is not None:
-            is_migrating = not replica.applier.keyspace.foreign.isdisjoint(slots)
+            is_migrating = not local_reads.serves(replica, slots)
         else:
             is_migrating = any(group in {each.source, each.target} for each in self._node.migrations)
         return error(SLOT_MIGRATING if is_migrating else locked)
@@ -108,35 +101,34 @@ class LockWaits:
     def keep_free(self, group: int, slots: Iterable[int]) -> None:
         """Let no transaction lock these slots for a moment, as other commands have waited for them."""
         if wanted := set(slots):  # a refused command may have none
-            self._steps.send(group, [b"KEEPFREE", encode_ranges(ranges_of(wanted))])
+            self._send_step(group, [b"KEEPFREE", encode_ranges(ranges_of(wanted))])
 
-    def wait(
-        self,
-        group: int,
-        branches: Sequence[Branch],
-        transaction_id: TransactionId,
-        then: Callable[[bool], None],
-        *,
-        shares: bool,
-        writes: bool,
-    ) -> None:
-        """Queue a transaction; `then` gets True in its turn, or False when its place has to be renewed."""
-        slots, keys = locks_of(branches)
-        shares = shares and all(map(may_share, branches))
-        waiter = _Waiter(transaction_id, slots, keys, self._node.now_ms(), then, shares)
-        self.waiters.setdefault(group, []).append(waiter)
-        if writes and not shares:
-            self.note_busy(keys)
+    def wait_for_turn(
+        self, group: int, transaction_id: TransactionId, slots: Collection[int], keys: Keys, *, shares: bool
+    ) -> bool:
+        """Queue a transaction.  Return True in its turn, and False when its place has to be renewed.
+
+        One that `shares` its locks need only be the next, as it may get its keys while they are locked.
+        """
+        node, released, is_granted = self._node, self._released[group], False
 
         def claimed(answer: Answer) -> None:
-            if answer.reply == YES and waiter in self.waiters.get(group, ()):
-                self.waiters[group].remove(waiter)
-                then(True)
+            nonlocal is_granted
+            if is_granted := answer.reply == YES:
+                released.notify()
 
-        ranges = encode_ranges(ranges_of(set(slots)))
-        self._steps.send(
-            group, [b"CLAIM", transaction_id.encode(), ranges, *dict.fromkeys(keys or ())], claimed
-        )
+        claim = [b"CLAIM", transaction_id.encode(), encode_ranges(ranges_of(set(slots)))]
+        self._send_step(group, [*claim, *dict.fromkeys(keys or ())], claimed)
+        until_ms = node.now_ms() + (RENEW_MS if group in node.replicas else ASK_MS)
+        while not is_granted and node.now_ms() < until_ms and self.owns(group, slots):
+            wait(released, 0)
+            if (
+                (replica := node.replicas.get(group)) is not None
+                and (shares or not replica.transactions.locks(slots, keys))
+                and local_reads.is_next_to_lock(replica, transaction_id)
+            ):
+                return True
+        return is_granted
 
     def applied(self, replica: Replica) -> Sequence[int]:
         """Wake the transactions whose turn it is now; return the followers at which commands may wait."""
@@ -144,39 +136,11 @@ class LockWaits:
         if votes.releases == self._releases.get(group, 0):
             return ()
         self._releases[group] = votes.releases
-        if group in self.waiters:
-            self._wake(group, -math.inf)
+        if group in self._released:
+            self._released[group].notify()
         if not (votes.claims or replica.await_unlock) or not replica.leads:
             return ()
         peers = replica.await_unlock.union([each.origin for each in votes.claims])
         if not votes.locked:
             replica.await_unlock.clear()
         return [peer for peer in replica.raft.progress if peer in peers]
-
-    def tick(self, now_ms: float) -> None:
-        """Let waiting transactions renew their places."""
-        if now_ms - self._busy_ms > BUSY_MS:
-            self._was_busy, self._busy, self._busy_ms = self._busy, set(), now_ms
-        for group in list(self.waiters):
-            self._wake(group, now_ms)
-
-    def _wake(self, group: int, now_ms: float) -> None:
-        replica = self._node.replicas.get(group)
-        following: Collection[TransactionId] = ()
-        foreign = NO_SLOTS
-        if replica is not None:
-            keyspace = replica.applier.keyspace
-            foreign = keyspace.foreign
-            following = keyspace.transactions.next_to_lock(replica.applier.clock_ms)
-        renew_ms = RENEW_MS if replica is not None else ASK_MS
-        for each in self.waiters.pop(group, ()):
-            if (
-                each.transaction_id in following
-                and foreign.isdisjoint(each.slots)
-                and (each.may_share or not self.is_locked(group, each.slots, each.keys))
-            ):
-                each.then(True)
-            elif now_ms - each.since_ms >= renew_ms or not self.owns(group, each.slots):
-                each.then(False)
-            else:
-                self.waiters.setdefault(group, []).append(each)

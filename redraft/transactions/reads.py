@@ -15,7 +15,7 @@ All but the first return the outcome, or raise what `redraft.transactions.commit
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, compress, repeat
 from typing import TYPE_CHECKING, Final
 
@@ -24,28 +24,31 @@ from redraft.commands.command import Merge
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.keyspace_commands import COMMITS
 from redraft.commands.reply import NIL, NULL_ARRAY, ONE, REFUSED, ZERO
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.replica.request import TRYAGAIN
 from redraft.replica.state.group_reads import NO_REPLY, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions.commit import Commit
+from redraft.transactions.commit import Commit, Steps
 from redraft.transactions.outcomes import Executed, outcome_of_error
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.split_commands import for_slots, merge_replies
 
 if TYPE_CHECKING:
     from redraft.transactions.batches import Done
-    from redraft.transactions.coordinator import Coordinator
     from redraft.transactions.transaction import Transaction
 
 LOOKUP_TRIES: Final = 3
-"""So many of a read's optimistic tries share a batch."""
+"""The number of a read's optimistic tries that share a batch."""
 _MISSING: Final = (NIL[2], NIL[3], ZERO)
 
+CountLookups = Callable[[int, list[bytes]], None]
+"""Takes the number of keys that a lookup has found, and the other keys."""
 
-def look_up(coordinator: Coordinator, batch: list[Transaction], done: Done) -> None:
+
+def look_up(node: NodeApi, count: CountLookups, batch: list[Transaction], done: Done) -> None:
     """Execute the same command for many clients; those with a changed or locked key try again."""
-    node, first = coordinator.node, batch[0].commands[0]
+    first = batch[0].commands[0]
     keys: defaultdict[int, list[bytes]] = defaultdict(list)
     known: dict[int, int] = {}
     for lookup in batch:
@@ -53,29 +56,29 @@ def look_up(coordinator: Coordinator, batch: list[Transaction], done: Done) -> N
             keys[group].append(key)
         if lookup.indexes:
             known.update(lookup.indexes)
-    requests = [
-        (group, encode_lookup(max(node.applied_index(group), known.get(group, 0)), first.row.per_key, own))
+    requests = {
+        group: encode_lookup(max(node.applied_index(group), known.get(group, 0)), first.row.per_key, own)
         for group, own in keys.items()
-    ]
-    replies = _ask(coordinator, requests, proto=first.proto)
+    }
+    replies = send_all(node.submit, requests, proto=first.proto).result().values()
     done(len(batch))
     failure = next((reply for reply in replies if not reply.startswith(b"$")), None)
     if failure is None:
-        _answer(coordinator, batch, keys, replies)
+        _answer(count, batch, keys, replies)
         return
     for lookup in batch:  # a group is not available; or it is gone, or the error may concern one command only
         if failure.startswith((REFUSED, b"-ERR")) or keys.keys() != set(lookup.groups):
-            coordinator.start_alone(lookup)
+            lookup.start_alone()
         else:
             lookup.then(outcome_of_error(failure))
 
 
 def _answer(
-    coordinator: Coordinator, batch: list[Transaction], keys: Mapping[int, list[bytes]], replies: list[bytes]
+    count: CountLookups, batch: list[Transaction], keys: Mapping[int, list[bytes]], replies: Iterable[bytes]
 ) -> None:
     found = dict(zip(keys, map(decode_found, replies), strict=True))
     of_group = {group: chain(each.replies, repeat(NO_REPLY)) for group, each in found.items()}
-    is_sum, count = batch[0].commands[0].row.merge is Merge.SUM, coordinator.count_lookups
+    is_sum = batch[0].commands[0].row.merge is Merge.SUM
     for lookup in batch:
         own = list(map(next, map(of_group.__getitem__, lookup.groups)))
         if all(own):
@@ -84,13 +87,13 @@ def _answer(
             reply = b":%d\r\n" % own.count(ONE) if is_sum else b"*%d\r\n%b" % (len(own), b"".join(own))
             lookup.then(Executed([reply]))
         elif any(len(each.replies) < len(keys[group]) for group, each in found.items()):
-            coordinator.start_alone(lookup)  # the values are large
+            lookup.start_alone()  # the values are large
         else:
             lookup.indexes = {group: each.index for group, each in found.items()}
-            coordinator.retry(lookup, ConflictError())
+            lookup.retry(ConflictError())
 
 
-def read(coordinator: Coordinator, transaction: Transaction) -> Executed:
+def read(steps: Steps, transaction: Transaction) -> Executed:
     """Read without locks; a group lets the read wait while its keys are locked.
 
     Until all nodes know locks, counts of keys that keep changing are each group's at its own instant.
@@ -102,52 +105,44 @@ def read(coordinator: Coordinator, transaction: Transaction) -> Executed:
     keys = {group: own for group in plan.by_group if (own := plan.keys(group))}
     if transaction.waits_for_locks and all(each.row.merge is Merge.SUM for each in transaction.commands):
         keys = {}
-    indexes = _indexes(coordinator, transaction, keys)
-    requests = [
-        (
+    indexes = _indexes(steps.node, transaction, keys)
+    requests = {
+        group: plan.exec_request(
             group,
-            plan.exec_request(
-                group,
-                [(key, indexes[group]) for key in keys.get(group, ())],
-                is_counted=group not in transaction.counted,
-            ),
+            [(key, indexes[group]) for key in keys.get(group, ())],
+            is_counted=group not in transaction.counted,
         )
         for group in plan.by_group
-    ]
-    replies = dict(zip(plan.by_group, _ask(coordinator, requests, reroutes=True), strict=True))
+    }
+    replies = send_all(steps.node.submit, requests, reroutes=True).result()
     transaction.counted |= {group for group, reply in replies.items() if reply not in NULL_ARRAY}
     if any(reply in NULL_ARRAY for reply in replies.values()):
         raise ConflictError
-    _check(list(replies.values()))
-    return Executed(plan.merge_execs(replies))
+    return Executed(plan.merge_execs(_checked(replies)))
 
 
-def _indexes(
-    coordinator: Coordinator, transaction: Transaction, keys: Mapping[int, list[bytes]]
-) -> dict[int, int]:
+def _indexes(node: NodeApi, transaction: Transaction, keys: Mapping[int, list[bytes]]) -> dict[int, int]:
     """Return an index of each group.  Every other try asks for them, as the replicas may be behind."""
-    node = coordinator.node
     indexes = {group: node.applied_index(group) for group in keys}
     if all(indexes.values()) and not transaction.conflicts % 2:
         return indexes
-    requests = [(group, encode_request([b"WATCH", *own])) for group, own in keys.items()]
-    replies = _ask(coordinator, requests, reroutes=True)
-    if node.group_of_slot is not transaction.slot_map or TRYAGAIN in replies:
+    requests = {group: encode_request([b"WATCH", *own]) for group, own in keys.items()}
+    replies = send_all(node.submit, requests, reroutes=True).result()
+    if node.group_of_slot is not transaction.slot_map or TRYAGAIN in replies.values():
         raise ConflictError  # slots have migrated: the indexes may be of other groups
-    _check(replies)
-    return {group: int(reply[1:-2]) for group, reply in zip(keys, replies, strict=True)}
+    return {group: int(reply[1:-2]) for group, reply in _checked(replies).items()}
 
 
-def read_locked(coordinator: Coordinator, transaction: Transaction) -> Executed:
+def read_locked(steps: Steps, transaction: Transaction) -> Executed:
     """Let each group execute its subrequests as it locks their keys."""
-    plan, commit = transaction.plan, Commit(coordinator, transaction)
+    plan, commit = transaction.plan, Commit(steps, transaction)
     assert plan is not None
     replies = commit.lock({group: [branch] for group, branch in plan.by_group.items()})
     commit.unlock()
     return Executed(plan.merge({group: iter(own) for group, own in replies.items()}))
 
 
-def read_keyspace(coordinator: Coordinator, transaction: Transaction) -> Executed:
+def read_keyspace(steps: Steps, transaction: Transaction) -> Executed:
     """See all of a transaction over several groups, or nothing of it.
 
     A group executes the command when none of its keys is locked.  Afterwards each is asked how many such
@@ -155,7 +150,7 @@ def read_keyspace(coordinator: Coordinator, transaction: Transaction) -> Execute
     one group has shown was prepared in all its groups before the read, so these have waited for it.  Writes
     within one group are no conflict, or each DBSIZE would lock a busy cluster.
     """
-    node, (command,) = coordinator.node, transaction.commands
+    node, (command,) = steps.node, transaction.commands
     slot_map, slots = (
         node.group_of_slot,
         {group.group_id: group.slots for group in node.groups if group.slots},
@@ -164,13 +159,12 @@ def read_keyspace(coordinator: Coordinator, transaction: Transaction) -> Execute
     for group in known.keys() & node.replicas.keys():
         known[group] = max(known[group], node.replicas[group].transactions.commits)
 
-    def ask(words: Sequence[bytes]) -> list[bytes]:
-        return _check(
-            _ask(coordinator, [(group, for_slots(own, words)) for group, own in slots.items()], reroutes=True)
-        )
+    def ask(words: Sequence[bytes]) -> dict[int, bytes]:
+        requests = {group: for_slots(own, words) for group, own in slots.items()}
+        return _checked(send_all(node.submit, requests, reroutes=True).result())
 
-    reply = merge_replies(command.row.name, ask(command.words))
-    commits = {group: int(count[1:-2]) for group, count in zip(slots, ask([COMMITS]), strict=True)}
+    reply = merge_replies(command.row.name, list(ask(command.words).values()))
+    commits = {group: int(count[1:-2]) for group, count in ask([COMMITS]).items()}
     transaction.indexes = commits if node.group_of_slot is slot_map else {}  # else others may have replied
     _confirm(transaction.indexes, known)
     return Executed([reply])
@@ -181,16 +175,8 @@ def _confirm(commits: Mapping[int, int], known: Mapping[int, int]) -> None:
         raise ConflictError
 
 
-def _check(replies: list[bytes]) -> list[bytes]:
-    for reply in replies:
+def _checked(replies: dict[int, bytes]) -> dict[int, bytes]:
+    for reply in replies.values():
         if reply.startswith(b"-"):
             raise AbortError(reply)
     return replies
-
-
-def _ask(
-    coordinator: Coordinator, requests: list[tuple[int, bytes]], *, proto: int = 2, reroutes: bool = False
-) -> list[bytes]:
-    return list(
-        send_all(coordinator.node.submit, dict(requests), proto=proto, reroutes=reroutes).result().values()
-    )

@@ -11,16 +11,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from redraft.commands.reply import REFUSED
+from redraft.node.runtime.questions import Answer
 from redraft.replica.state.group_transactions import NO, is_yes, left_out_by
 from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
-from redraft.transactions.steps import NOT_FORWARDED
+from redraft.transactions.commit import NOT_FORWARDED, Steps
 
 if TYPE_CHECKING:
     from redraft.replica.replica import Replica
-    from redraft.transactions.coordinator import Coordinator
 
-SEARCH_MS: Final = 250.0
-"""How often a leader looks for abandoned transactions."""
 ABANDONED_MS: Final = 1000.0
 """A transaction counts as abandoned after this time without a step, if its coordinator is silent too."""
 SLOW_MS: Final = 5000.0
@@ -30,33 +28,19 @@ KEPT_MS: Final = 10_000.0
 
 
 class Recovery:
-    """One node's."""
+    """Finds and finishes the abandoned transactions of the groups that a node leads."""
 
-    __slots__ = (
-        "_coordinator",
-        "_node",
-        "_searched_ms",
-        "_seen",
-        "abandoned_ms",
-        "active",
-        "kept_ms",
-        "slow_ms",
-    )
-
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-        self._node = coordinator.node
-        self._searched_ms = 0.0
+    def __init__(self, steps: Steps) -> None:
+        self._steps = steps
+        self._node = steps.node
         self._seen: dict[tuple[int, TransactionId, Phase, int], float] = {}
         """When this node first saw a vote as it is now."""
         self.active: set[TransactionId] = set()
         self.abandoned_ms, self.slow_ms, self.kept_ms = ABANDONED_MS, SLOW_MS, KEPT_MS
 
-    def tick(self, now_ms: float) -> None:
+    def search(self) -> None:
         """Finish the transactions that groups led here keep for too long."""
-        if now_ms - self._searched_ms < SEARCH_MS:
-            return
-        self._searched_ms = now_ms
+        now_ms = self._node.now_ms()
         seen, self._seen = self._seen, {}
         for group, replica in list(self._node.awake_replicas.items()):
             votes = replica.transactions.votes
@@ -69,12 +53,12 @@ class Recovery:
                 since_ms = self._seen[place] = seen.get(place, now_ms)
                 if (
                     now_ms - since_ms >= self._patience_ms(transaction_id, vote, replica)
-                    and transaction_id not in self._coordinator.active
+                    and transaction_id not in self._steps.active
                     and transaction_id not in self.active
                 ):
                     self._seen[place] = now_ms
                     self.active.add(transaction_id)
-                    self._coordinator.spawn(self._finish, group, transaction_id, vote)
+                    self._node.scheduler.spawn(self._finish, group, transaction_id, vote)
 
     def _patience_ms(self, transaction_id: TransactionId, vote: Vote, replica: Replica) -> float:
         origin, incarnation, _number = transaction_id
@@ -88,7 +72,7 @@ class Recovery:
         return self.kept_ms if vote.phase is Phase.COMMITTED else self.slow_ms
 
     def _finish(self, group: int, transaction_id: TransactionId, vote: Vote) -> None:
-        steps, word = self._coordinator.steps, transaction_id.encode()
+        steps, word = self._steps, transaction_id.encode()
         if vote.phase is Phase.LOCKED:  # this question ends it, unless the group has voted meanwhile
             steps.ask_all([group], b"ASK", word)
         elif NO in (votes := self._votes(word, vote.groups)):
@@ -96,11 +80,11 @@ class Recovery:
         elif all(map(is_yes, votes)):  # else not all can be asked now: there will be another recovery
             replies = steps.ask_all(vote.groups, b"COMMIT", word, *left_out_by(votes)).values()
             if vote.phase is Phase.COMMITTED and all(map(_is_executed, replies)):
-                steps.forget(word, vote.groups)  # not earlier: the coordinator may want the replies
+                steps.forget(vote.groups, word)  # not earlier: the coordinator may want the replies
         self.active.remove(transaction_id)
 
     def _votes(self, word: bytes, groups: list[int]) -> set[bytes]:
-        replies = self._coordinator.steps.ask_all(groups, b"ASK", word)
+        replies = self._steps.ask_all(groups, b"ASK", word)
         return {
             NO if reply == REFUSED and self._node.is_gone(group) else reply
             for group, reply in replies.items()
@@ -108,4 +92,4 @@ class Recovery:
 
 
 def _is_executed(reply: bytes) -> bool:
-    return reply == NOT_FORWARDED or not reply.startswith((b"-", REFUSED))
+    return reply == NOT_FORWARDED or Answer(reply).is_done

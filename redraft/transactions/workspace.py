@@ -6,7 +6,7 @@ sees the writes until they are committed, so dropping a workspace undoes everyth
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, cast
 
@@ -15,6 +15,7 @@ from redraft.accel.glob import matching_texts
 from redraft.accel.native import NATIVE
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.accel.table import Overlay
+from redraft.accel.usage import COUNTER_NEW, count_use, uses_of
 from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of, prefix_of, split_database
@@ -27,11 +28,13 @@ from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
+from redraft.commands.semantics import RELEASE_0_4
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME
+from redraft.node.node_api import NodeApi
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import count_lookups
 from redraft.replica.state.execute_native import native_limits
-from redraft.replica.state.stored_reads import ALL_KEYS, NOW, WholeKeyspace
+from redraft.replica.state.stored_reads import ALL_KEYS, NOW, KeyUse, WholeKeyspace
 from redraft.replica.state.write_sets import KeyWrite
 from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.engine.overlay import WRITE_BYTES, OverlayEngine
@@ -42,7 +45,6 @@ from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.slots import SLOTS
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.workspace_usage import WorkspaceUsage
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -56,6 +58,8 @@ if TYPE_CHECKING:
 
 DEFERRED_BYTES: Final = 400
 """The memory of a deferred action itself."""
+COUNTED_USES_MAX: Final = 256
+"""One commit raises the frequency of a key by at most this number of uses."""
 NEW_IDS: Final = 1 << 62
 """New collections have ids above this one, which no group reaches."""
 _WEIGHTS: Final = SlotWeights()
@@ -89,7 +93,6 @@ class Workspace:
     def __init__(self, node: NodeApi, reads: ReadSet, seed: int, member_bytes: int = WRITE_BYTES) -> None:
         """For `member_bytes` see `OverlayEngine`.  It has to be closed."""
         self.reads = reads
-        self.too_large = reads.too_large
         self.waited_slots = node.reservations.waited_slots
         """The slots in which clients are blocked."""
         self._filling: set[bytes] = set()
@@ -120,13 +123,12 @@ class Workspace:
         context.begin(
             now_ms=0, write=True, seed=seed, version=node.semantics, memory_bytes_max=node.request_memory
         )
+        self.usage = context.usage = WorkspaceUsage(node, reads, seed)
         self._overlay: Overlay | None = None
         if isinstance(engine, NativeOverlay):
             limits = native_limits(node.semantics, settings), REQUEST_STEPS_MAX
             groups = reads.slot_map, reads.local_clocks
             self._overlay = Overlay(engine.table, context, *limits, *groups, self._calls_in_c)
-        self.usage = context.usage = WorkspaceUsage(node, reads, seed)
-        if self._overlay is not None:
             self._overlay.uses, self._overlay.touching = self.usage.uses, _TOUCHING
 
     def close(self) -> None:
@@ -163,7 +165,7 @@ class Workspace:
         self.deferred.append(action)
         self._deferred_bytes += size + DEFERRED_BYTES
         if self.size > TRANSACTION_BYTES_MAX:
-            raise AbortError(self.too_large)
+            raise AbortError(self.reads.too_large)
 
     def shortcut(self, fallback: Call) -> Call:
         """Return what a script calls: C executes what `allow` has named if it can, `fallback` the rest."""
@@ -199,7 +201,7 @@ class Workspace:
         if reply is None:
             reply = self._execute_handler(command, words, proto, in_script)
         if self.size > TRANSACTION_BYTES_MAX:
-            raise AbortError(self.too_large)
+            raise AbortError(self.reads.too_large)
         return reply
 
     def _note_waited_keys(self, command: Command, words: list[bytes]) -> None:
@@ -238,15 +240,12 @@ class Workspace:
             if command.kind is CommandKind.READ:
                 count_lookups(ctx, command, words)
             if keyspace.changes is not None:
-                self._record_events(keyspace.changes, command.name, words)
+                keyspace.changes.on_commit(command.name, words)
+                self._take_events(keyspace.changes)
         keyspace.journal.clear()
         if keyspace.dropped:
             keyspace.free_dropped()
         return reply
-
-    def _record_events(self, recorder: ChangeObserver, name: bytes, words: list[bytes]) -> None:
-        recorder.on_commit(name, words)
-        self._take_events(recorder)
 
     def _take_events(self, recorder: ChangeObserver) -> None:
         for event in recorder.take_events():
@@ -289,7 +288,7 @@ class Workspace:
         if self._keyspace.changes is not None:  # fields have expired even if the last command has failed
             self._take_events(self._keyspace.changes)
         if self.size > TRANSACTION_BYTES_MAX:
-            raise AbortError(self.too_large)
+            raise AbortError(self.reads.too_large)
         found: dict[int, list[KeyWrite]] = defaultdict(list, {group: [] for group in self.events})
         written = engine.written()
         for slot, (key, record) in zip(slots_of_keys(list(written)), written.items(), strict=True):
@@ -303,7 +302,7 @@ class Workspace:
                 else:  # it is new, or was renamed
                     count, member_bytes = collection_size(record)
                     if (size := size + count * engine.member_bytes + member_bytes) > TRANSACTION_BYTES_MAX:
-                        raise AbortError(self.too_large)
+                        raise AbortError(self.reads.too_large)
                     names, values = engine.members(slot, number).columns()
                     write.names, write.values, write.is_new = names, values, True
             found[group].append(write)
@@ -362,7 +361,7 @@ class Workspace:
             key = prefix_of(database) + name
             self.engine.get(key_slot(key), key)
             if self.size > TRANSACTION_BYTES_MAX:
-                raise AbortError(self.too_large)
+                raise AbortError(self.reads.too_large)
             yield key
 
     def _ask(self, groups: Sequence[int], words: list[bytes]) -> list[bytes]:
@@ -421,6 +420,51 @@ class Workspace:
             ]
             keys += _matching(options.get(b"match", b"*"), new)
         return array([bulk(cursor), bulk_array(keys)])
+
+
+class WorkspaceUsage:
+    """Implements `redraft.commands.context.Usage`.  Whoever executes a command adds its keys to `uses`.
+
+    A script may be run again, so the nodes learn of its uses only after the commit.  Until then they are
+    added to what a node with a replica of the key knows.
+    """
+
+    __slots__ = ("_node", "_reads", "_seed", "uses")
+
+    def __init__(self, node: NodeApi, reads: ReadSet, seed: int) -> None:
+        self._node, self._reads, self._seed = node, reads, seed
+        self.uses: Counter[bytes] = Counter()
+
+    def idle_seconds(self, key: bytes) -> int | None:
+        """Return the reply to OBJECT IDLETIME."""
+        seconds = self._recorded(key)[0]
+        return 0 if seconds and key in self.uses else seconds
+
+    def frequency(self, key: bytes) -> int | None:
+        """Return the reply to OBJECT FREQ."""
+        counter, count, seed = self._recorded(key)[1], self.uses[key], self._seed
+        if counter is None:
+            return None
+        if self._reads.view_of(key_slot(key)).records.get(key) is None:  # Its first use has created it.
+            counter, count = COUNTER_NEW, count - 1
+        for _ in range(min(count, COUNTED_USES_MAX)):
+            counter, seed = count_use(counter, self._node.config.lfu_log_factor, seed)
+        return counter
+
+    def _recorded(self, key: bytes) -> tuple[int | None, int | None]:
+        node, group = self._node, self._reads.slot_map[key_slot(key)]
+        if group in node.replicas or node.semantics < RELEASE_0_4:
+            return KeyUse(key).look_up(node.key_usage)
+        node.key_usage.flush()
+        seconds, frequency = self._reads.fetch({group: KeyUse(key)})[0]
+        return seconds, frequency
+
+    def record(self) -> None:
+        """Tell the node of the uses, after the commit."""
+        keys = list(self.uses)
+        if self._node.config.maxmemory_policy.endswith("lfu"):
+            keys = [key for key in keys for _ in range(min(self.uses[key], COUNTED_USES_MAX))]
+        self._node.keys_used(uses_of(keys))
 
 
 def _in_database(database: int, *words: bytes) -> list[bytes]:

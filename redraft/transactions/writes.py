@@ -26,10 +26,10 @@ from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.node.requests.latches import Latch
+from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
-from redraft.transactions.commit import Commit, Replies
-from redraft.transactions.division import is_short_write, make_plan
+from redraft.transactions.commit import Commit, Replies, Steps
 from redraft.transactions.lock_waits import PATIENT_MS
 from redraft.transactions.outcomes import (
     Executed,
@@ -39,13 +39,13 @@ from redraft.transactions.outcomes import (
     lacks_room,
     outcome_of_error,
 )
-from redraft.transactions.retries import LockedError
+from redraft.transactions.plan import is_short_write, make_plan
 from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.transaction import LockedError
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
     from redraft.transactions.batches import Done, RunningBatch
-    from redraft.transactions.coordinator import Coordinator
     from redraft.transactions.transaction import Transaction, WatchedKey
 
 _ON_QUEUES: Final = frozenset(("list", "sorted-set", "stream", "generic"))
@@ -96,12 +96,12 @@ def objection(write: Transaction) -> Outcome | None:
     return None
 
 
-def queue_of(coordinator: Coordinator, write: Transaction) -> Hashable | None:
+def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | None:
     """Return the name of the queue whose next batch a divided write joins; None if it goes alone."""
     if write.absent:
         return write.absent, frozenset(write.branches), write.has_priority
-    node = coordinator.node
-    if coordinator.lock_waits.are_busy(chain.from_iterable(map(_KEYS, write.commands))):
+    node = steps.node
+    if steps.lock_waits.are_busy(chain.from_iterable(map(_KEYS, write.commands))):
         write.skip_optimistic_tries()
     uses: frozenset[str] = frozenset()
     if write.plan is not None:
@@ -110,8 +110,8 @@ def queue_of(coordinator: Coordinator, write: Transaction) -> Hashable | None:
         if node.reservations.waited_slots and "other" in (uses := _uses_of_waited_keys(node, write)):
             return None
     if write.waits_for_locks:
-        return True, coordinator.quorums_of(write.branches), uses, write.has_priority, write.is_stuck
-    return False, coordinator.quorums_of(write.branches), uses
+        return True, quorums, uses, write.has_priority, write.is_stuck
+    return False, quorums, uses
 
 
 def _uses_of_waited_keys(node: NodeApi, write: Transaction) -> frozenset[str]:
@@ -123,68 +123,60 @@ def _uses_of_waited_keys(node: NodeApi, write: Transaction) -> frozenset[str]:
     )
 
 
-def write_alone(coordinator: Coordinator, write: Transaction) -> None:
-    """Execute a write that shares no batch."""
-    latch, latches = Latch(), coordinator.node.latches
-    latches.acquire(latch, _keys_of([write]))
-    if _has_changed(coordinator.node, write.watched):
-        write.then(WatchedKeyChanged())
+def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transaction] | None = None) -> None:
+    """Execute a single write in its turn, or a `running` batch with the writes that have come until then."""
+    node, first = steps.node, batch[0]
+    latch = Latch(node.latches, node.scheduler)
+    latch.acquire(_keys_of(batch))
+    if running is not None:
+        latch.settle(set[int]().union(*map(_BRANCHES, batch)), node.has_leader)
+        if late := running.take_waiting():
+            latch.take(_keys_of(late))
+        _write(latch, steps, batch + late, running)
+    elif _has_changed(node, first.watched):
+        first.then(WatchedKeyChanged())
     else:
-        _write(latch, coordinator, [write], lambda _answered: None)
-    latches.release(latch)
-
-
-def write_batch(
-    coordinator: Coordinator, batch: list[Transaction], running: RunningBatch[Transaction]
-) -> None:
-    """Execute a batch in its turn, together with the writes that have come until then."""
-    latch, latches = Latch(), coordinator.node.latches
-    latches.acquire(latch, _keys_of(batch))
-    latches.settle(latch, set[int]().union(*map(_BRANCHES, batch)), coordinator.node.has_leader)
-    if late := running.take_waiting():
-        latches.take(latch, _keys_of(late))
-    _write(latch, coordinator, batch + late, running)
-    latches.release(latch)
+        _write(latch, steps, batch, lambda _answered: None)
+    latch.release()
 
 
 def _keys_of(batch: list[Transaction]) -> list[bytes]:
     return [key for each in batch for branch in each.branches.values() for key in branch.keys]
 
 
-def _write(latch: Latch, coordinator: Coordinator, batch: list[Transaction], done: Done) -> None:
+def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> None:
     """Execute writes as one transaction, in this order."""
-    if batch[0].absent and not (batch := _still_wanted(coordinator.node, batch)):
+    if batch[0].absent and not (batch := _still_wanted(steps.node, batch)):
         done(0)
         return
-    first, slot_map = batch[0], coordinator.node.group_of_slot
-    commit, groups = Commit(coordinator, first, latch), set[int]().union(*map(_BRANCHES, batch))
+    first, slot_map = batch[0], steps.node.group_of_slot
+    commit, groups = Commit(steps, first, latch), set[int]().union(*map(_BRANCHES, batch))
     in_order = first.waits_for_locks and not first.absent
     if in_order and len(batch) > 1 and first.is_stuck is None:
-        commit.until_ms = coordinator.node.request_clock_ms() + PATIENT_MS
+        commit.until_ms = steps.node.request_clock_ms() + PATIENT_MS
     try:
         if any([each.slot_map is not slot_map for each in batch]):  # noqa: C419 - faster
             done(0)
             for each in batch:
-                coordinator.start(each)
+                each.start(each)
             return
         branches = {group: [each.branches.get(group, _NOTHING) for each in batch] for group in groups}
         left_out = commit.vote(branches, in_order=in_order)
     except (AbortError, ConflictError) as failure:
         done(0)
-        is_overdue = coordinator.node.request_clock_ms() >= commit.until_ms
+        is_overdue = steps.node.request_clock_ms() >= commit.until_ms
         for each in batch:
             if is_overdue:
                 each.is_stuck = any(
-                    group not in commit.locked
-                    and coordinator.lock_waits.is_locked(group, *locks_of([branch]))
+                    group not in commit.locked and steps.lock_waits.is_locked(group, *locks_of([branch]))
                     for group, branch in each.branches.items()
                 )
-            _not_committed(coordinator, each, failure, is_alone=len(batch) == 1)
+            _not_committed(each, failure, is_alone=len(batch) == 1)
         return
     committed = []
     for at, each in enumerate(batch):  # COMMIT is sent, so the clients' next writes are behind it in the logs
         if at in left_out:
-            coordinator.retry(each, LockedError())
+            each.retry(LockedError())
             continue
         committed.append(each)
         if each.plan is None:
@@ -205,7 +197,7 @@ def _write(latch: Latch, coordinator: Coordinator, batch: list[Transaction], don
 def _has_changed(node: NodeApi, watched: Sequence[WatchedKey]) -> bool:
     """Whether this node's replicas show already that a vote would be CHANGED."""
     return any(
-        (keyspace := node.keyspace_of(group)) is not None and keyspace.has_changed(key_slot(key), key, since)
+        group in node.replicas and local_reads.has_changed(node.replicas[group], key, since)
         for key, group, since in watched
     )
 
@@ -224,16 +216,14 @@ def _still_wanted(node: NodeApi, batch: list[Transaction]) -> list[Transaction]:
     return wanted
 
 
-def _not_committed(
-    coordinator: Coordinator, write: Transaction, failure: AbortError | ConflictError, *, is_alone: bool
-) -> None:
+def _not_committed(write: Transaction, failure: AbortError | ConflictError, *, is_alone: bool) -> None:
     if isinstance(failure, LockedError):
         write.conflicts = max(write.conflicts, write.optimistic_tries - 1)  # a group could lock nothing
-        coordinator.retry(write, failure)
+        write.retry(failure)
     elif isinstance(failure, ConflictError):
         write.then(WatchedKeyChanged())
     elif lacks_room(failure.reply) and not is_alone:  # this write may need none
-        coordinator.start_alone(write)
+        write.start_alone()
     else:
         write.then(outcome_of_error(failure.reply))
 

@@ -301,6 +301,9 @@ class FakeNode:
             return self.stored_scripts.keyspace
         return self.contexts[group].keyspace if group in self.replicas else None
 
+    def script_record(self, key: bytes) -> bytes | None:
+        return stored_scripts.record_of(self.stored_scripts.keyspace, key)
+
     def leader_time(self, group: int) -> tuple[int, int] | None:
         if self.led_by.get(group) != self.node_id or group not in self.replicas:
             return None
@@ -360,8 +363,7 @@ class FakeNode:
     def tick(self, now_ms: float) -> None:
         """Tell the coordinator the time."""
         self.scheduler.tick()
-        self.latches.tick()
-        self.transactions.tick(now_ms)
+        self.transactions.review()
 
     def release(self, count: int | None = None, *, last_first: bool = False) -> None:
         """Carry out waiting requests; with `last_first` in the wrong order, as groups may."""

@@ -310,7 +310,7 @@ def test_locked_keys_are_released(site: Site) -> None:
     assert all(
         key_slot(b"a") not in context.keyspace.transactions.locked for context in site.node.contexts.values()
     )
-    site.node.transactions.tick(1e9)
+    site.tick(100)
     assert not any(votes)
 
 

@@ -17,8 +17,8 @@ from redraft.node.transport.keyspace_messages import Hold, Reserved, WaitedSlots
 from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.replica.wait_queue import WOKEN_MS_MAX
 from redraft.server.clients.blocked_clients import FIRST_TRY_MS, BlockedClient
-from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import WatchedKeyChanged
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.workspace import Workspace
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Link

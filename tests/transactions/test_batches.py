@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.node.requests.batch_delay import RETURN_MS_MAX, WRITE_CLIENTS_MAX
+from redraft.node.requests.batch_delay import RETURN_MS_MAX
 from redraft.transactions.batches import BATCH_BYTES_MAX, BUSY_MS_MAX, Batches, Done
 from tests.server.fake_node import FakeNode
 from tests.server.served_cluster import ServedCluster
@@ -14,15 +14,13 @@ class Queues:
     def __init__(self) -> None:
         self.node = FakeNode()
         self.done: dict[str, Done] = {}
-        self.batches = Batches(
-            self.node, WRITE_CLIENTS_MAX, lambda batch, done: self.done.update({"".join(batch): done})
-        )
+        self.batches = Batches(self.node, lambda batch, done: self.done.update({"".join(batch): done}))
 
     def turn(self, commands: str = "", *, queue: int = 1, size: int = 1, after_ms: float = 0.0) -> list[str]:
         """Add a command for each letter; return the batches that leave."""
         before = len(self.done)
         self.node.clock_ms += after_ms
-        self.batches.tick(self.node.clock_ms)
+        self.node.scheduler.tick()
         for command in commands:
             self.batches.add(queue, [command], 1, size)
         self.node.timers.run(self.node.clock_ms)

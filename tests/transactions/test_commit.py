@@ -13,17 +13,17 @@ from redraft.accel.words import split_request
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LARGE
 from redraft.commands.reply import OK, REFUSED, bulk
+from redraft.node.chores import RECOVERY_MS
 from redraft.replica.request import Request
 from redraft.replica.state.group_transactions import CHANGED, NO, YES
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, Phase
-from redraft.transactions.commit import Branches, Commit, Replies
+from redraft.transactions.commit import FORGET_MS, Branches, Commit, Replies
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.lock_waits import PATIENT_MS, RENEW_MS
-from redraft.transactions.recovery import ABANDONED_MS, SEARCH_MS, SLOW_MS
-from redraft.transactions.retries import LockedError, Retries
+from redraft.transactions.recovery import ABANDONED_MS, SLOW_MS
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.steps import FORGET_MS
+from redraft.transactions.transaction import LockedError, Retries
 from tests.node.cluster_in_memory import RecordedRequest
 from tests.node.test_large_writes import started
 from tests.server.fake_node import FakeNode
@@ -39,7 +39,7 @@ def carry_out(run: Run, branches: Branches, locked: Branches | None) -> None:
     try:
         while run.result is None:
             run.tries += 1
-            commit = Commit(run.coordinator, retries)
+            commit = Commit(run.coordinator.steps, retries)
             try:
                 if locked is not None:
                     commit.lock(locked)
@@ -70,7 +70,7 @@ class Run:
         if node is None:
             self.coordinator.steps._submit = self._take
         self.tries = 0
-        self.coordinator.spawn(carry_out, self, branches, locked)
+        self.coordinator.node.scheduler.spawn(carry_out, self, branches, locked)
 
     def _take(self, request: Request) -> None:
         step = split_request(request.data)[2].decode(), request.group
@@ -224,7 +224,8 @@ def test_committed_transaction_of_a_dead_node_is_soon_forgotten(answers: bool) -
     Coordinator(leader)
     if not answers:
         leader.silent_ms[2] = 5000.0
-    for now_ms in range(0, int(ABANDONED_MS + 2 * SEARCH_MS + 2 * FORGET_MS), 50):
+    for now_ms in range(0, int(ABANDONED_MS + 2 * RECOVERY_MS + 2 * FORGET_MS), 50):
+        leader.clock_ms = now_ms
         leader.tick(now_ms)
     assert [bool(each) for each in votes] == [answers, answers]
 
@@ -293,7 +294,7 @@ def test_vote_that_stays_unknown_is_left_to_the_leaders(run: Run) -> None:
     run.answer("PREPARE", 1, YES)
     run.node.clock_ms += run.node.config.request_timeout_ms + 1
     run.answer("PREPARE", 2, LOST)
-    assert (run.result, run.steps(), run.coordinator.active) == (LOST, [], {})
+    assert (run.result, run.steps(), run.coordinator.steps.active) == (LOST, [], set())
 
 
 @pytest.mark.parametrize("answers", [True, False])
@@ -308,6 +309,7 @@ def test_coordinator_that_answers_has_time_for_a_large_step(answers: bool) -> No
     if not answers:
         leader.silent_ms[2] = 5000.0
     for now_ms in range(0, int(3 * ABANDONED_MS), 50):
+        leader.clock_ms = now_ms
         leader.tick(now_ms)
     slow.held = False
     slow.release()
@@ -323,6 +325,7 @@ def test_replies_are_kept_for_a_node_whose_transaction_others_have_ended() -> No
     leader = FakeNode(node_id=1, contexts=slow.contexts)
     Coordinator(leader)
     for now_ms in range(0, int(SLOW_MS + 3 * ABANDONED_MS), 50):
+        leader.clock_ms = now_ms
         leader.tick(now_ms)
     assert [vote.phase for vote in slow.contexts[1].keyspace.transactions.votes.values()] == [Phase.COMMITTED]
     slow.release()
@@ -343,6 +346,7 @@ def test_unknown_group_means_no_only_if_it_is_gone(other: int, is_gone: bool) ->
         step.fail(REFUSED) if step.group == other else leader.submit(step)
     )
     for now_ms in range(0, int(2 * ABANDONED_MS), 250):
+        leader.clock_ms = now_ms
         leader.tick(now_ms)
     assert bool(origin.contexts[1].keyspace.transactions.locked) != is_gone
 

@@ -12,7 +12,7 @@ from redraft.node.runtime.scheduler import sleep
 from redraft.replica import request as requests
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit import Commit
-from redraft.transactions.retries import Retries
+from redraft.transactions.transaction import Retries
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
 
@@ -82,7 +82,7 @@ def test_read_waits_for_commit_and_write_goes_with_it(site, refusals):
         site.reactors[1].wake()
         site.reactors[1].cycle()
         site.cluster.nodes[1].flush()
-    assert site.fronts[1].coordinator.active
+    assert site.fronts[1].coordinator.steps.active
     reader.post("GET", "a")
     writer.post("INCR", "b")
     site.reactors[1].cycle()
@@ -116,7 +116,7 @@ def test_latch_of_a_transaction_in_trouble_ends(site):
     site.cycle()
     assert len(latches.by_key[b"b"].requests) == 1
     site.run(int(LATCHED_MS_MAX) + TICK_MS)
-    assert latches.is_idle
+    assert not latches.by_key
     for disk in site.cluster.disks.values():
         disk.stuck = False
     assert (last_reply(mover, "MULTI|INCR a|INCR b|EXEC"), writer.next()) == ([2, 2], 3)
@@ -129,7 +129,7 @@ def test_move_is_answered_after_the_votes_and_seen_by_all(site, node):
     mover.call("MSET", "a", node, "b", 0)
     site.run(200)
     coordinator, locked = site.fronts[1].coordinator, []
-    coordinator.count_workspace = lambda _workspace: locked.append(bool(coordinator.active))
+    coordinator.count_workspace = lambda _workspace: locked.append(bool(coordinator.steps.active))
     assert mover.call("RENAME", "a", "b") == "OK"
     assert locked == [True]
     assert reader.call("MGET", "a", "b") == [None, str(node)]
@@ -179,13 +179,13 @@ def test_only_a_follower_that_has_met_a_lock_hears_of_its_end_at_once(site, monk
     assert not told
 
     def lock_for_a_while():
-        commit = Commit(coordinator, Retries(coordinator.node))
+        commit = Commit(coordinator.steps, Retries(coordinator.node))
         commit.lock({1: [Branch([key_slot(b"b")], [b"b"], [])]})
         for _ in range(5):
             sleep()
         commit.unlock()
 
-    coordinator.spawn(lock_for_a_while)
+    coordinator.node.scheduler.spawn(lock_for_a_while)
     site.run(2 * TICK_MS)
     assert writer.call("INCR", "b") == 3
     assert told == [other]
@@ -198,13 +198,13 @@ def test_write_does_not_share_the_long_wait_of_its_batch(site, locked):
     holder, is_held = site.fronts[2].coordinator, [True]
 
     def lock():
-        commit, slot = Commit(holder, Retries(holder.node)), key_slot(locked.encode())
+        commit, slot = Commit(holder.steps, Retries(holder.node)), key_slot(locked.encode())
         commit.lock({holder.node.group_of_slot[slot]: [Branch([slot], [locked.encode()], [])]})
         while is_held:
             sleep()
         commit.unlock()
 
-    holder.spawn(lock)
+    holder.node.scheduler.spawn(lock)
     site.run(100)
     coordinator.lock_waits.note_busy([b"a", b"{a}free"])
     for client in stuck:  # the first has a batch of its own

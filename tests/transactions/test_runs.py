@@ -22,8 +22,8 @@ from redraft.replica.request import Request
 from redraft.server.execution.redirects import Redirects
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Executed, Outcome
+from redraft.transactions.plan import ClientCommand
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster
 

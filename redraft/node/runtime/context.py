@@ -73,17 +73,12 @@ class Transactions(Protocol):
     """Who carries out transactions over several groups (`redraft.transactions`)."""
 
     @property
-    def drained(self) -> bool:
+    def idle(self) -> bool:
         """Whether no client's commands wait there, and none has locks."""
         ...
 
-    @property
-    def idle(self) -> bool:
-        """Whether it needs no frequent ticks."""
-        ...
-
-    def tick(self, now_ms: float) -> None:
-        """Time has passed."""
+    def review(self) -> None:
+        """Finish the transactions that other nodes have abandoned."""
         ...
 
     def applied(self, replica: Replica, /) -> Sequence[int]:
@@ -94,9 +89,9 @@ class Transactions(Protocol):
 class NoTransactions:
     """Stands in until somebody carries them out."""
 
-    drained = idle = True
+    idle = True
 
-    def tick(self, now_ms: float) -> None:
+    def review(self) -> None:
         """Do nothing."""
 
     def applied(self, _replica: Replica, /) -> Sequence[int]:

@@ -76,8 +76,6 @@ class Task:
     __slots__ = (
         "deferred", "event", "is_cancelled", "is_waiting", "only_while", "scheduler", "slice_end_ms", "stack",
     )  # fmt: skip
-    event: Event[Any] | None
-    """What it waits for, while it is waiting."""
     slice_end_ms: float
     """The time at which a running task should let the node do other work."""
 
@@ -86,6 +84,8 @@ class Task:
         self.stack = stack
         self.only_while = only_while
         self.is_cancelled = self.is_waiting = False
+        self.event: Event[Any] | None = None
+        """What it is waiting for."""
         self.deferred: list[Action] = []
 
     @property

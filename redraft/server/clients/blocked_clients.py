@@ -45,8 +45,8 @@ from redraft.replica.state.stored_reads import NOW, Records, decode_answer, enco
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Outcome, Refused, WatchedKeyChanged
+from redraft.transactions.plan import ClientCommand
 
 if TYPE_CHECKING:
     from redraft.node.blocking.blocked_keys import BlockedRequest

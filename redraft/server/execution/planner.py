@@ -54,7 +54,7 @@ from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
 from redraft.server.sessions.multi import COMMAND_COST, EXEC, ScannedCommand, with_executed
 from redraft.server.sessions.session import Session
-from redraft.transactions.division import ClientCommand
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
 HTTP_WORDS: Final = frozenset((b"post", b"host:"))

@@ -53,8 +53,8 @@ from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.topology.users import DEFAULT_USER
-from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Executed, Outcome, WatchedKeyChanged, lacks_room
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.transaction import WatchedKey
 
 Way = int | bytes | Callable[[], None]

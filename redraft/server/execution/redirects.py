@@ -39,8 +39,8 @@ from redraft.server.clients.pipeline import Part, fan_out, single_commands
 from redraft.server.protocol.folded_transactions import split_requests
 from redraft.topology.slots import SLOTS
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Executed, Outcome, WatchedKeyChanged
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.split_commands import (
     SPLIT_BY_KEY,
     GroupRequest,

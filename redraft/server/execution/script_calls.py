@@ -15,12 +15,12 @@ from redraft.node.transport.node_messages import Published
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands import HANDLERS, pubsub
 from redraft.server.protocol.selected_database import Databases
-from redraft.server.scripts.calls import Call, Job, Transaction
+from redraft.server.scripts.calls import Call, Job, ScriptedExec
 from redraft.server.sessions import authentication
 from redraft.server.sessions.handler import run_at_once
 from redraft.server.sessions.session import Session
-from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Outcome, Then
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.transaction import WatchedKey
 
 CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
@@ -159,5 +159,5 @@ def execute_transaction(
         for command, database in zip(commands, databases, strict=True)
     ]
     connection.front.scripts.submit(
-        [Transaction(caller, steps, watched)], lambda _jobs, outcomes: then(outcomes[0])
+        [ScriptedExec(caller, steps, watched)], lambda _jobs, outcomes: then(outcomes[0])
     )

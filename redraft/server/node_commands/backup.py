@@ -26,8 +26,8 @@ from redraft.topology.records import encode_topology
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.commit import Commit
-from redraft.transactions.retries import Retries
 from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.transaction import Retries
 
 NAME_BYTES_MAX: Final = 64
 
@@ -115,7 +115,7 @@ def _instant(connection: Session, _args: list[bytes]) -> Value:
         while not indexes:
             slot_map = node.group_of_slot
             try:
-                indexes = _lock_all(Commit(coordinator, retries), node.groups)
+                indexes = _lock_all(Commit(coordinator.steps, retries), node.groups)
             except ConflictError as conflict:
                 retries.wait_for_next(conflict)
     except AbortError as failure:

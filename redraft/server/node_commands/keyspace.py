@@ -35,7 +35,7 @@ from redraft.server.sessions.handler import (
 )
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
-from redraft.transactions.division import ClientCommand
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.split_commands import GroupRequest, for_slots, merge_replies
 
 SCAN_COUNT_DEFAULT: Final = 10

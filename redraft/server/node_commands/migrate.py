@@ -40,8 +40,8 @@ from redraft.storage.engine.value_record import payload
 from redraft.transactions.attempt import Attempt
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.read_set import ReadSet
-from redraft.transactions.retries import Retries
 from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.transaction import Retries
 from redraft.transactions.workspace import Workspace
 
 TTL_MS_MAX: Final = INT64_MAX - (1 << 43)
@@ -180,7 +180,7 @@ def _with_locks(
 
 def _lock(coordinator: Coordinator, retries: Retries, keys: Collection[bytes]) -> Attempt:
     while True:
-        attempt = Attempt(coordinator, retries)
+        attempt = Attempt(coordinator.steps, retries)
         try:
             attempt.lock(keys)
         except ConflictError as conflict:

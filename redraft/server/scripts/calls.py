@@ -11,8 +11,8 @@ from redraft.base.resp import error
 from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import NOT_INTEGER, wrong_arity
 from redraft.commands.table.scripting import SCRIPT_CALLS
-from redraft.transactions.division import ClientCommand
 from redraft.transactions.outcomes import Outcome
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.scripting.programs import NO_WRITES
 
 if TYPE_CHECKING:
@@ -76,6 +76,8 @@ class Caller(Protocol):
 
 class _Job:
     __slots__ = ("caller", "keys", "then")
+    is_wanted = None
+    """A script runs even if its client has left."""
     caller: Caller
     keys: list[bytes]
     """Those that are known beforehand."""
@@ -136,7 +138,7 @@ class Call(_Job):
         return not (self.program is None or self.is_read_only or NO_WRITES in (self.program.flags or ()))
 
 
-class Transaction(_Job):
+class ScriptedExec(_Job):
     """The commands between MULTI and EXEC, of which at least one is a call or reads usage statistics."""
 
     __slots__ = ("calls", "commands", "watched")
@@ -153,5 +155,5 @@ class Transaction(_Job):
             self.keys += command.keys
 
 
-Job = Call | Transaction
+Job = Call | ScriptedExec
 """What is atomic for a client."""

@@ -20,7 +20,7 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands.reply import NIL, OK, ONE
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.node.runtime.questions import Answer, ask, send
-from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LIBRARIES_VERSION, LOADED, record_of
+from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LIBRARIES_VERSION, LOADED
 from redraft.replica.topology_applier import topology_request
 from redraft.storage.engine.value_record import collection_size, memory_bytes, payload
 from redraft.topology.scripts import ChangeLibraries, FlushScripts, LibraryRecord, ScriptCommand, StoreScript
@@ -68,29 +68,26 @@ class Catalog:
 
         A call `is_unavailable` if the group did not answer.
         """
-        if (flushes := self._local_record(FLUSHES)) != self._flushes:
+        if (flushes := self._node.script_record(FLUSHES)) != self._flushes:
             self._scripts, self._flushes = {}, flushes
-        found: dict[tuple[bytes, bytes], Program] = {}
-        failures: dict[tuple[bytes, bytes], CommandError] = {}
+        found: dict[tuple[bytes, bytes], Program | CommandError] = {}
         for call in calls:
             if call.failure:
                 continue
             name = call.name, call.words[1]
-            call.program = found.get(name)
-            if call.program is not None:
-                continue
-            if name not in failures:
+            if name not in found:
                 try:
-                    found[name] = self._find(call)
-                    for other in _BY_DIGEST:  # an EVAL may have brought what was missing
-                        failures.pop((other, found[name].sha), None)
+                    program = self._find(call)
+                    for other in _BY_DIGEST:  # An EVAL may have brought what was missing.
+                        found.pop((other, program.sha), None)
+                    found[name] = program
                 except CommandError as failure:
-                    failures[name] = failure
-            if name in found:
-                call.program = found[name]
+                    found[name] = failure
+            if isinstance(result := found[name], Program):
+                call.program = result
             else:
-                call.failure = failures[name].reply
-                call.is_unavailable = isinstance(failures[name], _GroupError)
+                call.failure = result.reply
+                call.is_unavailable = isinstance(result, _GroupError)
 
     def _find(self, call: Call) -> Program:
         name = call.words[1]
@@ -113,17 +110,13 @@ class Catalog:
 
     def stored(self, *keys: bytes) -> tuple[int, int]:
         """Return how many scripts or libraries this node's replica has under some keys, and their bytes."""
-        records = list(filter(None, map(self._local_record, keys)))
+        records = list(filter(None, map(self._node.script_record, keys)))
         return sum(collection_size(record)[0] for record in records), sum(map(memory_bytes, records))
 
     @property
     def function_count(self) -> int:
         """As of this node's last use of a library."""
         return len(self._libraries.functions)
-
-    def _local_record(self, key: bytes) -> bytes | None:
-        keyspace = self._node.keyspace_of(TOPOLOGY_GROUP)
-        return record_of(keyspace, key) if keyspace is not None else None
 
     # ---- scripts ----
 

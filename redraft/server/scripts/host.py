@@ -1,12 +1,16 @@
-"""Runs calls on a workspace, one after the other, and has the rules for the commands that they execute."""
+"""Runs calls on a workspace, one after the other, and has the rules for the commands that they execute.
+
+A script that takes long lets the node work in between, can be killed, and makes the node answer -BUSY.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.databases import MARK
-from redraft.base.limits import SCRIPT_BATCH_BYTES
+from redraft.base.limits import SCRIPT_BATCH_BYTES, SCRIPT_SLICE_MS
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.command import Command, CommandKind
@@ -15,11 +19,15 @@ from redraft.commands.reply import OK, ONE, ZERO, bulk_array
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS, find_row
 from redraft.commands.table.unsupported import with_reason
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.scheduler import current_task, pause_if_due
 from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
 from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call
-from redraft.server.scripts.running import RunningScript
+from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.transactions.optimistic import Host
 from redraft.transactions.outcomes import Executed, Failed, Outcome
+from redraft.transactions.read_set import ReadSet
+from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
 from redraft.transactions.workspace import Unchecked, unchecked
 
@@ -27,8 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from redraft.server.scripts.calls import Caller, Job
-    from redraft.server.scripts.runner import ScriptRunner
-    from redraft.transactions.division import ClientCommand
+    from redraft.transactions.plan import ClientCommand
     from redraft.transactions.scripting.interpreter import Interpreter
     from redraft.transactions.workspace import Workspace
 
@@ -78,20 +85,26 @@ class ScriptHost(Host):
     _in_c: Unchecked
     """Those for which its user's permits are the only rule."""
 
-    def __init__(self, runner: ScriptRunner, workspace: Workspace, is_over_memory: bool) -> None:
+    def __init__(
+        self,
+        interpreters: Interpreters,
+        long_scripts: LongScripts,
+        workspace: Workspace,
+        is_over_memory: bool,
+    ) -> None:
         super().__init__(workspace, is_over_memory)
-        self._node = runner.node
-        self._interpreters = runner.interpreters
+        self._node = long_scripts.node
+        self._interpreters = interpreters
         self._interpreter: Interpreter | None = None
-        self._script = RunningScript(runner.long_scripts, workspace.reads)
+        self._script = RunningScript(long_scripts, workspace.reads)
 
     @property
     def call(self) -> Callable[[int, list[bytes]], bytes]:
-        """See `redraft.transactions.scripting.interpreter.Host`."""
+        """The function behind `redis.call`."""
         return self._workspace.shortcut(self._call)
 
     def run(self, job: Job, now_ms: float) -> Outcome:
-        """See `Host.run`."""
+        """Return the outcome that a call or an EXEC has if the workspace is committed."""
         if isinstance(job, Call):
             return Executed([self._counted(job.failure or self.run_call(job, now_ms))])
         for call in job.calls:
@@ -229,14 +242,115 @@ class ScriptHost(Host):
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
 
     def seed(self) -> int:
-        """See `redraft.transactions.scripting.interpreter.Host`."""
+        """Return 32 random bits."""
         return self._workspace.random.below(1 << 32)
 
     def is_allowed(self, words: list[bytes]) -> bytes:
-        """See `redraft.transactions.scripting.interpreter.Host`."""
+        """Return the reply to `redis.acl_check_cmd`."""
         command = find_row(words)
         if command is None:
             return error("ERR Invalid command passed to redis.acl_check_cmd()")
         if not command.accepts(len(words)):
             return error("ERR Wrong number of args for redis.acl_check_cmd()")
         return ZERO if self._caller.denial(words, record=False) else ONE
+
+
+class LongScripts:
+    """The scripts of a node that have run for more than a slice, the oldest first."""
+
+    def __init__(self, node: NodeApi, busy_changed: Callable[[], None]) -> None:
+        self.node = node
+        self.running: list[RunningScript] = []
+        self.is_busy = False
+        """Whether one has run for more than `busy_reply_threshold`."""
+        self._busy_changed = busy_changed
+
+    def refresh(self) -> None:
+        """Update `is_busy`."""
+        is_busy = (
+            bool(self.running) and 0 < self.node.config.busy_reply_threshold < self.running[0].duration_ms
+        )
+        if is_busy != self.is_busy:
+            self.is_busy = is_busy
+            self._busy_changed()
+
+    def busy_error(self) -> CommandError:
+        """Return the error for other clients."""
+        kind = self.running[0].kind
+        return CommandError(f"BUSY Redis is busy running a script. You can only call {kind} KILL.")
+
+    def kill(self, kind: str) -> None:
+        """End the oldest SCRIPT or FUNCTION; raises CommandError if there is none."""
+        script = next((each for each in self.running if each.kind == kind), None)
+        if script is None:
+            raise (
+                self.busy_error()
+                if self.is_busy
+                else CommandError("NOTBUSY No scripts in execution right now.")
+            )
+        script.is_killed = True
+        script.end()
+
+
+class RunningScript:
+    """The call that a batch is running."""
+
+    def __init__(self, long_scripts: LongScripts, reads: ReadSet) -> None:
+        self._long = long_scripts
+        self._now_ms = long_scripts.node.now_ms
+        self._task = current_task()
+        self._reads = reads
+        self.is_killed = False
+        """Then no other call follows on this workspace."""
+
+    def begin(self, call: Call, now_ms: float) -> None:
+        """The next call begins."""
+        self.call = call
+        self._since_ms = now_ms
+        self._validate_ms: float = SCRIPT_SLICE_MS
+        self.is_long = False
+        """Whether it was ever among the `LongScripts`; only then it needs an `end`."""
+
+    @property
+    def kind(self) -> str:
+        """The command whose KILL ends it."""
+        return "FUNCTION" if self.call.is_function else "SCRIPT"
+
+    @property
+    def duration_ms(self) -> float:
+        """How long it has run."""
+        return self._now_ms() - self._since_ms
+
+    def computes(self) -> None:
+        """Called by the machine's CPU time; so that a simulation repeats, only the node's clock decides."""
+        if self._now_ms() > self._task.slice_end_ms:
+            self.checkpoint()
+
+    def checkpoint(self) -> None:
+        """Give way if it is time; raises AbortError if the script was killed, or what the `ReadSet` does."""
+        now_ms = self._now_ms()
+        duration_ms = now_ms - self._since_ms
+        if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._task.slice_end_ms:
+            return  # only a long script can have been killed
+        if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:
+            if not self.is_long:
+                self.is_long = True
+                self._long.running.append(self)
+            self._long.refresh()
+        pause_if_due()
+        if duration_ms > self._validate_ms and not self.is_killed:
+            # It may loop only because it has read two groups at different times.
+            self._validate_ms = 2 * duration_ms
+            self._reads.validate()
+        self.check_killed()
+
+    def check_killed(self) -> None:
+        """Raise AbortError if the script was killed."""
+        if self.is_killed:
+            raise AbortError(error(f"ERR Script killed by user with {self.kind} KILL. Not executed"))
+
+    def end(self) -> None:
+        """It does not count as running any more."""
+        if self in self._long.running:
+            self._long.running.remove(self)
+            self._long.refresh()

@@ -14,19 +14,21 @@ from typing import TYPE_CHECKING, Final
 from redraft.accel.scan import key_slot
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.scripts.calls import Answer, Call, Job
 from redraft.server.scripts.catalog import Catalog
-from redraft.server.scripts.host import ScriptHost
+from redraft.server.scripts.host import LongScripts, ScriptHost
 from redraft.server.scripts.interpreter_pool import Interpreters
-from redraft.server.scripts.running import LongScripts
 from redraft.storage.engine.overlay import WRITE_BYTES
 from redraft.transactions.optimistic import Batch
+from redraft.transactions.workspace import Workspace
 
 if TYPE_CHECKING:
     from redraft.transactions.batches import RunningBatch
     from redraft.transactions.coordinator import Coordinator
     from redraft.transactions.outcomes import Outcome
 
+_MAY_WRITE: Final = attrgetter("may_write")
 _THEN: Final = attrgetter("then")
 
 
@@ -42,7 +44,9 @@ class ScriptRunner:
         """Whether scripts may call DEBUG."""
         self.conflicts = 0
         """How often a batch had to be run again."""
-        self._batches = coordinator.new_batches(self._run)
+        self._batches = coordinator.new_batches(
+            lambda jobs, running: _ScriptBatch(self, coordinator, jobs, running).run()
+        )
 
     def submit(self, jobs: Sequence[Job], then: Answer) -> None:
         """Run the jobs of one client in this order."""
@@ -61,28 +65,33 @@ class ScriptRunner:
         for groups, own in by_groups.items():
             self._batches.add(groups, own, len(own))
 
-    def _run(self, coordinator: Coordinator, jobs: list[Job], done: RunningBatch[Job]) -> None:
-        batch = _ScriptBatch(coordinator, jobs, done)
-        batch.runner = self
-        batch.run()
 
-
-class _ScriptBatch(Batch[Job]):
+class _ScriptBatch(Batch):
     too_large = error(f"ERR A script may read and write {TRANSACTION_BYTES_MAX} bytes. Not executed")
     member_bytes = WRITE_BYTES
-    runner: ScriptRunner
+
+    def __init__(
+        self, runner: ScriptRunner, coordinator: Coordinator, jobs: list[Job], running: RunningBatch[Job]
+    ) -> None:
+        super().__init__(coordinator.steps, coordinator.count_workspace, jobs, running)
+        self._runner = runner
 
     def _prepare(self) -> None:
         calls = [call for job in self._jobs for call in ((job,) if isinstance(job, Call) else job.calls)]
-        self.runner.catalog.resolve(calls)
-        self.expects_writes = any(call.may_write for call in calls)
+        self._runner.catalog.resolve(calls)
+        self.expects_writes = any(map(_MAY_WRITE, calls))
 
-    def _new_host(self) -> ScriptHost:
-        return ScriptHost(self.runner, self._workspace, self._is_over_memory)
+    def _new_host(self, workspace: Workspace) -> ScriptHost:
+        return ScriptHost(
+            self._runner.interpreters, self._runner.long_scripts, workspace, self._is_over_memory
+        )
+
+    def _conflict(self, conflict: ConflictError) -> None:
+        self._runner.conflicts += 1
+        super()._conflict(conflict)
 
     def _deliver(self, jobs: list[Job], outcomes: Sequence[Outcome]) -> None:
-        self.runner.conflicts += self.conflicts
-        self.conflicts = end = 0
+        end = 0
         for then, together in groupby(jobs, _THEN):
             own = list(together)
             end += len(own)

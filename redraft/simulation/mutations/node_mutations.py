@@ -27,7 +27,7 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.records import Topology
-from redraft.transactions.division import Plan
+from redraft.transactions.plan import Plan
 
 # ---- reads ----
 

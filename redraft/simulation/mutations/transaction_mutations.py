@@ -29,7 +29,7 @@ from redraft.storage.snapshot.format import Item, ModifiedIndexes, TransactionsS
 from redraft.topology.cluster_map import Group
 from redraft.transactions import attempt, reads
 from redraft.transactions.commit import Branches, Commit
-from redraft.transactions.division import Plan
+from redraft.transactions.plan import Plan
 from redraft.transactions.recovery import Recovery
 
 
@@ -221,7 +221,7 @@ def timer_unlocks() -> Iterator[None]:
 
 @mutation("leaders end the transactions that their nodes have left")
 def left_transactions_stay() -> Iterator[None]:
-    with replaced(Recovery, tick=lambda *_: None):
+    with replaced(Recovery, search=lambda *_: None):
         yield
 
 

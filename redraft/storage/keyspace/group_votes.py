@@ -256,23 +256,6 @@ class GroupVotes:
                 return True
         return False
 
-    def next_to_lock(self, now_ms: int) -> Collection[TransactionId]:
-        """Return the waiting transactions that need not wait for another one before them in the queue."""
-        found, slots, whole_slots, keys = set[TransactionId](), set[int](), set[int](), set[bytes]()
-        for transaction_id, claim in self.claims.items():
-            if claim.until_ms <= now_ms:
-                continue
-            if claim.keys is None:
-                is_next = slots.isdisjoint(claim.slots)
-                whole_slots.update(claim.slots)
-            else:
-                is_next = keys.isdisjoint(claim.keys) and whole_slots.isdisjoint(claim.slots)
-                keys.update(claim.keys)
-            slots.update(claim.slots)
-            if is_next:
-                found.add(transaction_id)
-        return found
-
     # ---- all of them ----
 
     def concern(self, slots: Iterable[int]) -> bool:

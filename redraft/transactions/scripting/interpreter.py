@@ -36,7 +36,7 @@ from redraft.transactions.scripting.programs import FLAGS, Program, sha1hex, wit
 OUT_OF_MEMORY: Final = "ERR The script needs more memory than script-memory-limit. Not executed"
 _LOG_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 WORDS_MAX: Final = 1000
-"""So many words are passed to and from Lua one by one, more as a request: its stack is small."""
+"""More words than this are passed as one request, because Lua's stack is small."""
 LOG_LINE_BYTES_MAX: Final = 1024
 
 _IN_SCRIPT: Final = KeepaliveThread.in_script
@@ -93,6 +93,9 @@ class Interpreter:
         self._scripts: set[bytes] = set()
         self._libraries: set[bytes] = set()
         callbacks: dict[bytes, Callable[..., Any]] = {
+            b"call": lambda proto, request, *words: self._execute(
+                proto, split_request(request) if request else list(words)
+            ),
             b"is_allowed": lambda _proto, request, *words: self._host.is_allowed(
                 split_request(request) if request else list(words)
             ),
@@ -107,7 +110,7 @@ class Interpreter:
             b"unpack_float": lambda layout, data: struct.unpack(layout, data)[0],
         }
         guarded = {name: self._guarded(callback) for name, callback in callbacks.items()}
-        host = lua.table_from({**guarded, b"call": self._call})
+        host = lua.table_from(guarded)
         main = lua.globals()[b"loadstring"](_source(b"main"), b"=sandbox")
         library = native.library_for(lua51.__file__) if in_c else None
         limits = TRANSACTION_BYTES_MAX, WORDS_MAX, memory_bytes_max + self.memory_bytes - self._memory_used()
@@ -194,22 +197,6 @@ class Interpreter:
         if failure is not None:
             raise failure
         return result
-
-    def _call(self, proto: int, request: bytes, *words: bytes) -> bytes | None:
-        """The callback for redis.call, guarded like the others; it is too frequent for their detours."""
-        if self._failure is not None:
-            return None
-        _IN_SCRIPT[0] = 0
-        try:
-            reply = self._execute(proto, split_request(request) if request else list(words))
-            if self._memory_used() + len(reply) > self.memory_bytes_max:
-                self._abort(None)
-        except BaseException as failure:  # noqa: BLE001 - raised again by `_enter`
-            self._failure = failure
-            return None
-        finally:
-            _IN_SCRIPT[0] = 1
-        return reply
 
     def _guarded(self, callback: Callable[..., Any]) -> Callable[..., Any]:
         def guarded(*arguments: object) -> Any:

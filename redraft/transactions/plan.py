@@ -77,9 +77,9 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
         elif row.all_groups:
             parts, merger = _divide_by_slot(row, command.words, slot_map, whole)
             mergers.append(merger)
-        elif (division := _divide(command, slot_map)) is not None:
-            parts = division[0]
-            mergers.append(division[1])
+        elif (divided := _divide(command, slot_map)) is not None:
+            parts = divided[0]
+            mergers.append(divided[1])
         else:
             return None
         for group, part in parts.items():
