@@ -73,10 +73,9 @@ def _receive_file(incoming: IncomingSnapshot, writer: FileWriter, path: Path, si
         while incoming.offset < job_end:
             pieces.append(incoming.read()[: end - incoming.offset])
             incoming.offset += len(pieces[-1])
-        writer.write(*pieces, then=incoming.written)
+        writer.write(*pieces, is_last=incoming.offset == end, then=incoming.written)
         if incoming.offset == end:
-            break
-    writer.submit(partial(writer.publish, path), incoming.written)
+            return
 
 
 def _prepare(files: FileTree, path: Path, group: int, sizes: dict[str, int]) -> set[str]:

@@ -43,15 +43,15 @@ class FileWriter:
         """Begin the next file.  The first `write` creates it."""
         self.path, self.size = path, 0
 
-    def write(self, *pieces: bytes | memoryview, then: Done = ignore) -> None:
-        """Append bytes to the current file, in one job."""
+    def write(self, *pieces: bytes | memoryview, is_last: bool = False, then: Done = ignore) -> None:
+        """Append bytes to the current file, in one job.  The last ones give the file its final name."""
         count = sum(map(len, pieces))
 
         def written(error: OSError | None) -> None:
             self.unwritten_bytes -= count
             then(error)
 
-        self.submit(partial(self._write, self.path, pieces, self.size), written)
+        self.submit(partial(self._write, self.path, pieces, self.size, is_last=is_last), written)
         self.size += count
         self.unwritten_bytes += count
 
@@ -75,7 +75,7 @@ class FileWriter:
 
     # ---- jobs for the worker ----
 
-    def publish(self, path: Path) -> None:
+    def _publish(self, path: Path) -> None:
         """Sync the file that was written last, and give it its final name."""
         assert self._unfinished is not None
         self._sync()
@@ -85,10 +85,12 @@ class FileWriter:
 
     def finish(self) -> None:
         """Publish the current file, and make its name durable."""
-        self.publish(self.path)
+        self._publish(self.path)
         self._files.sync_directory(self.path.parent)
 
-    def _write(self, path: Path, pieces: tuple[bytes | memoryview, ...], offset: int) -> None:
+    def _write(
+        self, path: Path, pieces: tuple[bytes | memoryview, ...], offset: int, *, is_last: bool
+    ) -> None:
         if self._fd < 0:
             unfinished = _unfinished_name(path)
             self._fd = self._files.create(unfinished)
@@ -96,7 +98,9 @@ class FileWriter:
         if data := b"".join(pieces):
             self._files.write(self._fd, data, offset)
         self._unsynced += len(data)
-        if self._unsynced >= self._sync_bytes:
+        if is_last:
+            self._publish(path)
+        elif self._unsynced >= self._sync_bytes:
             self._sync()
 
     def _sync(self) -> None:
