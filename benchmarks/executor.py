@@ -28,7 +28,6 @@ from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
@@ -144,7 +143,7 @@ def opened(kind: str, directory: Path, memory: int) -> Engine:
     """Return a new engine."""
     if kind == "hash":
         return HashEngine()
-    return open_disk_engine(registry.opener(kind)(directory), memory)
+    return DiskEngine(registry.opener(kind)(directory), memory)
 
 
 def rounds_of(

@@ -24,10 +24,6 @@ static void count_keys(const cache *c, int slot, int change) {
     if (c->sizes) *open_number(numbers_of(c->sizes), slot) += change;
 }
 
-static int64_t weight(const cache *c, const item *it) {
-    return it ? c->item_bytes + (int64_t)(it->name_size + value_of(it).size) : 0;
-}
-
 static void count(usage *u, int slot, int64_t bytes) {
     u->bytes += bytes;
     *open_number(&u->slot_bytes, slot) += bytes;
@@ -40,7 +36,7 @@ static void uncount_slot(usage *u, int slot) {
 
 void cache_count_members(cache *c, int slot, const node *members, int sign) {
     cursor at = {.tree = members, .step = 1};
-    while (at.rank < tree_size(members)) count(&c->members, slot, sign * weight(c, cursor_next(&at)));
+    while (at.rank < tree_size(members)) count(&c->members, slot, sign * item_weight(c, cursor_next(&at)));
 }
 
 void cache_slot_deleted(cache *c, int slot) {
@@ -64,7 +60,7 @@ static item *read_stored(const cache *c, hashed_key key) {
 }
 
 int64_t cache_add_key(table *t, hashed_key key, item *it) {
-    int64_t bytes = weight(t->cache, it);
+    int64_t bytes = item_weight(t->cache, it);
     count(&t->cache->keys, key.slot, bytes);
     item_release(tree_put(open_keys(t, key.slot), key.hash, it));
     return bytes;
@@ -72,7 +68,7 @@ int64_t cache_add_key(table *t, hashed_key key, item *it) {
 
 void cache_remove_key(table *t, hashed_key key) {
     item *it = tree_delete(open_keys(t, key.slot), key.hash, key.name);
-    count(&t->cache->keys, key.slot, -weight(t->cache, it));
+    count(&t->cache->keys, key.slot, -item_weight(t->cache, it));
     item_release(it);
 }
 
@@ -100,7 +96,7 @@ void cache_members_missed(cache *c, int slot, uint64_t id, uint64_t size, uint64
 static item *write_through(cache *c, node **tree, uint64_t order, slice name, item *it) {
     it = it ? item_retain(it) : item_of_deletion(name);
     item *old = tree_put(tree, order, it);
-    c->dirty_bytes += weight(c, it) - weight(c, old);
+    c->dirty_bytes += item_weight(c, it) - item_weight(c, old);
     if (old && old->replaces_head) it->replaces_head = true;
     item_release(old);
     return it;
@@ -116,19 +112,19 @@ static void write_key_through(cache *c, hashed_key key, const item *old, item *i
 void cache_key_written(cache *c, hashed_key key, const item *old, item *it) {
     if (!old && !it) return;
     if (!old || !it) count_keys(c, key.slot, it ? 1 : -1);
-    int64_t grown = weight(c, it) - weight(c, old);
+    int64_t grown = item_weight(c, it) - item_weight(c, old);
     if (grown) count(&c->keys, key.slot, grown);
     write_key_through(c, key, old, it);
 }
 
-void cache_insert_uncached(cache *c, hashed_key key, item *it) {
-    count_keys(c, key.slot, 1);
-    write_key_through(c, key, NULL, it);
+void cache_write_uncached(cache *c, int slot, uint64_t id, slice name, item *it) {
+    if (id) write_through(c, table_open_members(c->memtable, slot, id), member_order(name), name, it);
+    else write_key_through(c, (hashed_key){name, slot, crc32_of(name)}, NULL, it);
 }
 
 void cache_member_written(cache *c, int slot, uint64_t id, slice name, const item *old, item *it) {
-    count(&c->members, slot, weight(c, it) - weight(c, old));
-    write_through(c, table_open_members(c->memtable, slot, id), member_order(name), name, it);
+    count(&c->members, slot, item_weight(c, it) - item_weight(c, old));
+    cache_write_uncached(c, slot, id, name, it);
 }
 
 void cache_collection_made(cache *c, uint64_t id) {

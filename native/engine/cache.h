@@ -1,11 +1,11 @@
 /*
- * A table as the cache of an engine on disk (redraft/storage/engine/cached_disk_engine.py), so that commands run in C there.
+ * A table as the cache of an engine on disk (redraft/storage/engine/disk_engine.py), so that commands run in C there.
  *
  * The table has some of the keys, and of some collections all members.  Every write also goes to a second table, the
  * memtable, which shares the items and keeps deletions.  A key that is not cached is looked up in the memtable, then
  * in the immutable one of a checkpoint, then by the engine.
  *
- * Invariants: what is cached is current; a collection with writes in the memtable is cached.
+ * Invariants: what is cached is current; a collection with writes in the memtable is not evicted.
  */
 #ifndef REDRAFT_CACHE_H
 #define REDRAFT_CACHE_H
@@ -29,12 +29,18 @@ typedef struct cache {
     PyObject *kinds;       /* SlotNumbers: of each slot's records (record_heads.h); NULL for a cache without a store */
     size_t head_bytes_min; /* records from this length on have heads; 0 if none has */
     node *heads;
+    int64_t heads_bytes;
     usage keys, members;
 } cache;
 
 void init_caches(void);
 /* Accepts NULL. */
 void cache_free(cache *c);
+
+/* The memory of an item, which may be NULL. */
+static inline int64_t item_weight(const cache *c, const item *it) {
+    return it ? c->item_bytes + (int64_t)(it->name_size + value_of(it).size) : 0;
+}
 
 /* While all keys of a slot are cached, a new or missing one costs no read. */
 static inline bool cache_has_slot(const table *t, int slot) {
@@ -54,8 +60,8 @@ static inline bool load_key(table *t, hashed_key key) { return !t->cache || cach
 /* The table has changed; `old` and `it` may be NULL. */
 void cache_key_written(cache *c, hashed_key key, const item *old, item *it);
 void cache_member_written(cache *c, int slot, uint64_t id, slice name, const item *old, item *it);
-/* A key that does not exist goes to the memtable alone. */
-void cache_insert_uncached(cache *c, hashed_key key, item *it);
+/* Write to the memtable alone: a new key if the id is 0, otherwise a name of a map that is not cached. */
+void cache_write_uncached(cache *c, int slot, uint64_t id, slice name, item *it);
 void cache_slot_deleted(cache *c, int slot);
 /* A whole collection enters the table (sign 1) or leaves it (-1). */
 void cache_count_members(cache *c, int slot, const node *members, int sign);

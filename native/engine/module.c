@@ -63,10 +63,11 @@ static bool prepare(map m, slice name) {
     return load_key(m.table, (hashed_key){name, m.slot, crc32_of(name)});
 }
 
-static PyObject *get_value(map m, PyObject *name_object) {
+static PyObject *get_value(map m, PyObject *name_object, PyObject *missing) {
     slice name;
     if (!as_slice(name_object, &name) || !prepare(m, name)) return NULL;
-    return value_object(tree_find(tree_of(m), order_in(m, name), name));
+    const item *it = tree_find(tree_of(m), order_in(m, name), name);
+    return it ? value_object(it) : Py_NewRef(missing);
 }
 
 /* None as the value deletes the name. */
@@ -107,7 +108,7 @@ static PyObject *swap_value(map m, PyObject *name, PyObject *value) {
 
 METHOD(get, 2) {
     map m = {.table = t};
-    return as_slot(args[0], &m.slot) ? get_value(m, args[1]) : NULL;
+    return as_slot(args[0], &m.slot) ? get_value(m, args[1], Py_None) : NULL;
 }
 
 METHOD(put, 3) {
@@ -152,16 +153,16 @@ METHOD(share_slot, 2) {
 
 /* ---- keys or members ---- */
 
-METHOD(lookup, 3) {
+METHOD(lookup, 4) {
     map m;
-    return as_map(t, args, &m) ? get_value(m, args[2]) : NULL;
+    return as_map(t, args, &m) ? get_value(m, args[2], args[3]) : NULL;
 }
 
 METHOD(lookup_many, 3) {
     map m;
     PyObject *list = as_map(t, args, &m) ? PySequence_List(args[2]) : NULL;
     for (Py_ssize_t i = 0; list && i < Py_SIZE(list); i++) {
-        PyObject *value = get_value(m, PyList_GetItem(list, i));
+        PyObject *value = get_value(m, PyList_GetItem(list, i), Py_None);
         if (value) PyList_SetItem(list, i, value);
         else Py_CLEAR(list);
     }
@@ -173,14 +174,24 @@ METHOD(write, 4) {
     return as_map(t, args, &m) ? swap_value(m, args[2], args[3]) : NULL;
 }
 
-METHOD(write_many, 4) {
+/* Like `write_value`, but to the memtable of a cache alone. */
+static bool write_uncached(map m, PyObject *name_object, PyObject *value, item **Py_UNUSED(old)) {
+    slice name, bytes = {0};
+    if (!as_slice(name_object, &name) || (value != Py_None && !as_slice(value, &bytes))) return false;
+    item *it = value == Py_None ? NULL : item_new(name, bytes, value);
+    cache_write_uncached(m.table->cache, m.slot, m.id, name, it);
+    item_release(it);
+    return true;
+}
+
+static PyObject *write_each(table *t, PyObject *const *args, bool (*write)(map, PyObject *, PyObject *, item **)) {
     map m;
     PyObject *names = as_map(t, args, &m) ? PySequence_Tuple(args[2]) : NULL;
     PyObject *values = names ? PySequence_Tuple(args[3]) : NULL;
     bool ok = values && (Py_SIZE(names) == Py_SIZE(values) || fail(PyExc_ValueError, "the lengths differ"));
     for (Py_ssize_t i = 0; ok && i < Py_SIZE(names); i++) {
         item *old = NULL;
-        ok = write_value(m, PyTuple_GetItem(names, i), PyTuple_GetItem(values, i), &old);
+        ok = write(m, PyTuple_GetItem(names, i), PyTuple_GetItem(values, i), &old);
         item_release(old);
     }
     if (ok) free_garbage(&t->garbage, (size_t)Py_SIZE(names)); /* as a batch does */
@@ -188,6 +199,8 @@ METHOD(write_many, 4) {
     Py_XDECREF(values);
     return ok ? Py_NewRef(Py_None) : NULL;
 }
+
+METHOD(write_many, 4) { return write_each(t, args, write_value); }
 
 METHOD(rank, 3) {
     map m;
@@ -295,7 +308,8 @@ METHOD(set_memtables, 2) {
 METHOD(cache_bytes, 0) {
     if (!is_cache(t)) return NULL;
     const cache *c = t->cache;
-    return Py_BuildValue("LLL", (long long)c->dirty_bytes, (long long)c->keys.bytes, (long long)c->members.bytes);
+    return Py_BuildValue("LLLL", (long long)c->dirty_bytes, (long long)c->keys.bytes, (long long)c->members.bytes,
+                         (long long)c->heads_bytes);
 }
 
 METHOD(cache_members, 3) {
@@ -309,24 +323,7 @@ METHOD(cache_members, 3) {
     Py_RETURN_NONE;
 }
 
-METHOD(insert_uncached, 3) {
-    int slot;
-    PyObject *keys = is_cache(t) && as_slot(args[0], &slot) ? PySequence_Tuple(args[1]) : NULL;
-    PyObject *records = keys ? PySequence_Tuple(args[2]) : NULL;
-    bool ok = records && (Py_SIZE(keys) == Py_SIZE(records) || fail(PyExc_ValueError, "the lengths differ"));
-    for (Py_ssize_t i = 0; ok && i < Py_SIZE(keys); i++) {
-        PyObject *record = PyTuple_GetItem(records, i);
-        slice name, bytes;
-        ok = as_slice(PyTuple_GetItem(keys, i), &name) && as_slice(record, &bytes);
-        if (!ok) break;
-        item *it = item_new(name, bytes, record);
-        cache_insert_uncached(t->cache, (hashed_key){name, slot, crc32_of(name)}, it);
-        item_release(it);
-    }
-    Py_XDECREF(keys);
-    Py_XDECREF(records);
-    return ok ? Py_NewRef(Py_None) : NULL;
-}
+METHOD(write_uncached, 4) { return is_cache(t) ? write_each(t, args, write_uncached) : NULL; }
 
 METHOD(limit_keys, 1) {
     int64_t bytes_max;
@@ -363,9 +360,9 @@ METHOD(use_heads, 2) {
 METHOD(fill_heads, 3) { return is_cache(t) ? fill_heads(t, args[0], args[1], args[2]) : NULL; }
 
 METHOD(forget_heads, 1) {
-    uint64_t count_max;
-    if (!is_cache(t) || !as_number(args[0], &count_max)) return NULL;
-    if (tree_size(t->cache->heads) > count_max) forget_heads(t->cache);
+    int64_t bytes_max;
+    if (!is_cache(t) || !as_bytes_count(args[0], &bytes_max)) return NULL;
+    if (t->cache->heads_bytes > bytes_max) forget_heads(t->cache);
     Py_RETURN_NONE;
 }
 
@@ -478,7 +475,7 @@ static PyMethodDef methods[] = {
     ROW(lookup), ROW(lookup_many), ROW(write), ROW(write_many), ROW(rank), ROW(read),
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),
-    ROW(insert_uncached),
+    ROW(write_uncached),
     ROW(limit_keys), ROW(survey), ROW(uncached), ROW(keys_in_store), ROW(fill), ROW(trim),
     ROW(use_heads), ROW(fill_heads), ROW(forget_heads), ROW(stored_keys),
     ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),

@@ -45,17 +45,23 @@ static bool is_head(slice head) {
     return start.size == (start.data[0] == EXPIRING ? BODY_AT + 1 : 1) && !has_members(start.data[start.size - 1]);
 }
 
+static void release_head(cache *c, item *it) {
+    c->heads_bytes -= item_weight(c, it);
+    item_release(it);
+}
+
 bool keep_head(cache *c, hashed_key key, PyObject *head) {
     slice bytes = {0};
     if (head != Py_None && !as_slice(head, &bytes)) return false;
     if (head != Py_None && !is_head(bytes)) return PyErr_Format(PyExc_ValueError, "not the head of a record");
     item *it = head == Py_None ? item_of_deletion(key.name) : item_new(key.name, bytes, NULL);
-    item_release(tree_put(&c->heads, order_of(key), it));
+    c->heads_bytes += item_weight(c, it);
+    release_head(c, tree_put(&c->heads, order_of(key), it));
     return true;
 }
 
 void forget_head(cache *c, hashed_key key) {
-    if (c->heads) item_release(tree_delete(&c->heads, order_of(key), key.name));
+    if (c->heads) release_head(c, tree_delete(&c->heads, order_of(key), key.name));
 }
 
 void forget_heads(cache *c) {
@@ -63,6 +69,7 @@ void forget_heads(cache *c) {
     garbage pile = {0};
     discard_tree(&pile, c->heads);
     c->heads = NULL;
+    c->heads_bytes = 0;
     free_garbage(&pile, SIZE_MAX);
 }
 

@@ -1,6 +1,6 @@
 /*
  * The heads of long records, with which a command replaces a key without reading its value, and the writes that bring
- * a memtable's keys and heads to the store.  redraft/storage/engine/record_heads.py has the format and the rules.
+ * a memtable's keys and heads to the store.  redraft/storage/engine/store_format.py has the format and the rules.
  *
  * A cache keeps the heads that were read for commands to come, and notes there too that the store lacks a key.  Like
  * the store, that is below the memtables.  For the time of one command a head is cached as a *stand-in*: a record of

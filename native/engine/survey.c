@@ -136,7 +136,11 @@ PyObject *fill_cache(table *t, PyObject *slots, PyObject *keys, PyObject *record
         PyObject *record = PyList_GetItem(records, at);
         const item *known;
         slice bytes;
-        if (record == Py_None || (record && is_known(t, key, &known))) continue;
+        if (record && is_known(t, key, &known)) continue;
+        if (record == Py_None) {
+            keep_head(t->cache, key, Py_None);
+            continue;
+        }
         if (!as_slice(record, &bytes)) return NULL;
         item *it = item_new(key.name, bytes, record);
         t->cache->slack_bytes += cache_add_key(t, key, it);
@@ -149,7 +153,8 @@ PyObject *fill_heads(table *t, PyObject *slots, PyObject *keys, PyObject *heads)
     hashed_key key;
     for (Py_ssize_t at = 0; at < PyList_Size(keys) && key_at(slots, keys, at, &key); at++) {
         PyObject *head = PyList_GetItem(heads, at);
-        if (!head || !keep_head(t->cache, key, head)) return NULL;
+        const item *known;
+        if (!head || (!is_known(t, key, &known) && !keep_head(t->cache, key, head))) return NULL;
     }
     return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
 }

@@ -44,7 +44,7 @@ class Table:
         """Return the number of keys with a lower scan position."""
 
     def delete_slot(self, slot: int, /) -> None: ...
-    def lookup(self, slot: int, number: int, name: bytes, /) -> bytes | None: ...
+    def lookup(self, slot: int, number: int, name: bytes, default: bytes | None, /) -> bytes | None: ...
     def lookup_many(self, slot: int, number: int, names: Iterable[bytes], /) -> list[bytes | None]: ...
     def write(self, slot: int, number: int, name: bytes, value: bytes | None, /) -> bytes | None:
         """Store a value, or delete the name (None); return the old value."""
@@ -85,13 +85,13 @@ class Table:
         key_bytes_max: int,
         /,
     ) -> None:
-        """Make an empty table the cache of a `CachedDiskEngine` (`native/engine/cache.h`)."""
+        """Make an empty table the cache of a `DiskEngine` (`native/engine/cache.h`)."""
 
     def set_memtables(self, memtable: Table, immutable: Table | None, /) -> None:
         """Set the memtables of a cache.  Their `read` returns None as the value of a deleted name."""
 
-    def cache_bytes(self) -> tuple[int, int, int]:
-        """Return the memory of the memtable, of the cached keys, and of the cached members."""
+    def cache_bytes(self) -> tuple[int, int, int, int]:
+        """Return the memory of the memtable, the cached keys, the cached members, and the heads."""
 
     def survey(
         self, requests: bytes, keys_max: int, uses_heads: bool, /
@@ -108,10 +108,10 @@ class Table:
     def keys_in_store(
         self, slots: list[int], keys: list[bytes], versions: dict[int, int], first_version: int, /
     ) -> list[bytes]:
-        """Return the keys under which a store has them (`redraft.storage.engine.disk_engine`)."""
+        """Return the keys under which a store has them (`redraft.storage.engine.store_format`)."""
 
     def fill(self, slots: list[int], keys: list[bytes], records: list[bytes | None], /) -> bool:
-        """Cache what the store has of such keys; return whether one has an uncached collection."""
+        """Cache such keys, or that the store lacks them; return whether one has an uncached collection."""
 
     def use_heads(self, kinds: SlotNumbers, bytes_min: int, /) -> None:
         """Give heads to records of so many bytes, to none if 0; writes set the bits of their slots' kinds."""
@@ -119,8 +119,8 @@ class Table:
     def fill_heads(self, slots: list[int], keys: list[bytes], heads: list[bytes | None], /) -> None:
         """Keep the heads that the store has, until their keys are written; None if it lacks the key."""
 
-    def forget_heads(self, count_max: int, /) -> None:
-        """Drop what `fill_heads` has kept, if that is more than so many."""
+    def forget_heads(self, bytes_max: int, /) -> None:
+        """Drop the heads and the names of absent keys, if they exceed a size."""
 
     def stored_keys(
         self, memtable: Table, version: int, slots: list[int], at: int, rank: int, /
@@ -136,8 +136,10 @@ class Table:
     def cache_members(self, slot: int, number: int, source: Table, /) -> None:
         """Take all members of a collection from another table, without a write to the memtable."""
 
-    def insert_uncached(self, slot: int, keys: Iterable[bytes], records: Iterable[bytes], /) -> None:
-        """Write keys that do not exist to the memtable of a cache, and not to the cache itself."""
+    def write_uncached(
+        self, slot: int, number: int, names: Iterable[bytes], values: Iterable[bytes | None], /
+    ) -> None:
+        """Write to the memtable of a cache alone: keys that do not exist, or to a map that is not cached."""
 
     def limit_keys(self, bytes_max: int, /) -> None:
         """Set `key_bytes_max` of a cache, and evict keys down to it."""
@@ -184,7 +186,7 @@ class Table:
         """
 
     def expire_due(self, keyspace: object, cutoff_ms: int, limit: int, member_bytes: int, /) -> int:
-        """Delete keys as `Keyspace.expire_due` does, without telling its observers; not for a cache."""
+        """Delete keys as `expiry.expire_due` does, without telling its observers; not for a cache."""
 
 class Overlay:
     """Executes commands on a cache, for one workspace.  It must be closed: its references may be a cycle."""

@@ -1,4 +1,4 @@
-"""The table of the engine in memory, in C; `storage.engine.python_hash_engine` is its twin in Python."""
+"""The table of the engine in memory, in C; `storage.engine.python_table` is its twin in Python."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from redraft.accel.native import NATIVE
 if TYPE_CHECKING or NATIVE is not None:
     from redraft.accel._engine import Overlay, Table, use_malloc
 else:
-    Overlay = Table = object  # subclasses can be defined; nobody makes an instance
+    Overlay = Table = object  # for annotations; nobody makes an instance
 
     def use_malloc(_value: bool, /) -> None:
         """Do nothing: there are no tables."""

@@ -60,10 +60,7 @@ def divide_copy(engine: DiskEngine, migration: int, group: int, configuration: b
     assert point is not None
     # The child gives out the later ids again, and the engine takes only higher ones for new collections.
     engine.state.last_collection = min(engine.state.last_collection, point.collections_made)
-    engine.begin_checkpoint(encode_checkpoint(child, group, point.term, configuration))
-    engine.recover()
-    engine.write_checkpoint()
-    engine.finish_checkpoint()
+    engine.checkpoint_now(encode_checkpoint(child, group, point.term, configuration))
 
 
 def _inherit(parent: Applier, migration: int, child: Applier) -> list[int]:

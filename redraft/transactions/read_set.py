@@ -45,7 +45,6 @@ from redraft.replica.state.stored_reads import (
     decode_answer,
     encode_fetch,
 )
-from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
 from redraft.storage.engine.interface import is_durable
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import shifted
@@ -226,10 +225,7 @@ class ReadSet:
             return None
         if keyspace.index > view.index:  # the record may have come from another node, or before a wait
             self._read_members(MemberValues, key, ())
-        engine = keyspace.engine
-        if isinstance(engine, CachedDiskEngine):
-            return engine.table
-        return engine if isinstance(engine, Table) else None
+        return keyspace.engine.native_table
 
     def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
         group = self.slot_map[key_slot(key)]

@@ -27,12 +27,12 @@ from redraft.commands.context import Context
 from redraft.replica.state import execute_native
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace.keyspace import Counts, Keyspace
 from redraft.topology.slots import SLOTS
+from tests.engine.python_engines import PythonHashEngine
 
 Requests = Sequence[Sequence[bytes]]
 Keys = list[tuple[int, bytes, bytes, list[tuple[bytes, bytes]]]]
@@ -197,9 +197,7 @@ class OnDisk:
         path = self._directory / str(self._engines)
         path.parent.mkdir(parents=True, exist_ok=True)
         self._engines += 1
-        self._engine = open_disk_engine(
-            registry.opener(self.name)(path), MEMORY_BYTES.get(self.name, 1 << 20)
-        )
+        self._engine = DiskEngine(registry.opener(self.name)(path), MEMORY_BYTES.get(self.name, 1 << 20))
         self._made = 0
         """Collections created by earlier sequences: an engine never reuses an id."""
 

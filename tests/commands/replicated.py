@@ -20,7 +20,6 @@ from redraft.replica.snapshot_conversion import (
     open_checkpoint,
 )
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
@@ -156,7 +155,7 @@ class ReplicatedGroup:
 
     def _engine(self, kind: str) -> tuple[Engine, Path]:
         path = self._path / str(next(self._numbers))
-        return (HashEngine() if kind == "hash" else open_disk_engine(registry.opener(kind)(path))), path
+        return (HashEngine() if kind == "hash" else DiskEngine(registry.opener(kind)(path))), path
 
     def _new(self, kind: str) -> Replica:
         engine, path = self._engine(kind)
@@ -172,7 +171,7 @@ class ReplicatedGroup:
             if engine.checkpoint is None:
                 return
             engine.close()
-            opened = open_disk_engine(registry.opener(replica.kind)(replica.path))
+            opened = DiskEngine(registry.opener(replica.kind)(replica.path))
             replica.applier, _ = open_checkpoint(opened, self._slots, self._log)
         else:
             self.replicas[at] = replica = self._new(replica.kind)

@@ -15,11 +15,11 @@ from redraft.replica.apply import Applier
 from redraft.replica.request_batch import decode_header, encode_batch, encode_payload, mark
 from redraft.replica.state import rehearsal
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.keyspace import budget
 from redraft.storage.keyspace.budget import EXCEEDED
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
+from tests.engine.python_engines import PythonHashEngine
 
 FILTER = "BF.RESERVE f 0.001 1000000000"
 

@@ -14,7 +14,7 @@ from redraft.commands.context import Context
 from redraft.commands.generic.key_listing import list_keys
 from redraft.replica.state.execute import execute_batch
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -28,7 +28,7 @@ KEYS = [b"{%d}%d" % (number % 7, number) for number in range(400)]
 def ctx(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Context:
     """An empty group whose slices are shorter than its slots will be."""
     monkeypatch.setattr("redraft.commands.generic.key_listing.SLICE_MEMBERS", 16)
-    engine = HashEngine() if request.param == "hash" else open_disk_engine(MemoryStore())
+    engine = HashEngine() if request.param == "hash" else DiskEngine(MemoryStore())
     return Context(Keyspace(engine, range(SLOTS), (0, 0, 0)))
 
 

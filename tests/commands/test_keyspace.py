@@ -5,14 +5,13 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.storage.engine.expiry_queue import STALE_MAX
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.engine.value_record import string_body, with_deadline
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts
+from tests.engine.python_engines import PythonHashEngine
 
 BODY = string_body(b"v")
 RECORDS = st.one_of(st.just(BODY), st.integers(1, 50).map(lambda deadline: with_deadline(BODY, deadline)))
@@ -80,14 +79,14 @@ def test_keyspace_expires_keys_in_order(
     check_counts(space)
 
 
-def test_keyspace_keeps_few_stale_deadlines() -> None:
+def test_keyspace_keeps_no_stale_deadlines() -> None:
     """Changing a key's deadline repeatedly does not use up memory."""
     space = Keyspace(PythonHashEngine(), [0])
-    for number in range(10 * STALE_MAX):
+    for number in range(320):
         space.put(0, b"a", with_deadline(BODY, 1000 + number))
         space.journal.clear()
-    assert len(space.expiry_queue) <= STALE_MAX + 4
-    assert space.next_deadline_ms() == 1000 + 10 * STALE_MAX - 1
+    assert len(space.engine.table._deadlines) == 1
+    assert space.next_deadline_ms() == 1000 + 320 - 1
 
 
 def test_keyspace_counts_the_contents_of_its_engine() -> None:

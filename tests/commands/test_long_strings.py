@@ -16,7 +16,7 @@ from redraft.commands.reply import ONE
 from redraft.commands.strings import long_string, string_value
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import BODY_AT, LONG_STRING
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
@@ -135,7 +135,7 @@ def test_expire_puts_a_very_long_string_into_pieces() -> None:
 @pytest.mark.parametrize("kind", ["btree", "rocksdb"])
 def test_long_strings_on_disk_leave_the_memory(tmp_path: Path, kind: str) -> None:
     """Whether they were written or read, and also if they were not used since."""
-    engine = open_disk_engine(registry.opener(kind)(tmp_path / "store"), MIB)
+    engine = DiskEngine(registry.opener(kind)(tmp_path / "store"), MIB)
     ctx = Context(Keyspace(engine, range(SLOTS)))
     ctx.begin(now_ms=1, write=True)
     keys = [b"%d" % number for number in range(20)]

@@ -14,7 +14,6 @@ from redraft.replica.state.group_transactions import ALL, YES, encode_branches, 
 from redraft.replica.state.migration.imported_keys import Operation, encode_operations
 from redraft.replica.state.migration.migration_commands import LOCKED, MigrationStatus
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
@@ -58,7 +57,7 @@ def stored_target(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Gr
     """A group that owns slot B only, on an engine of each kind."""
     engine: Engine = HashEngine()
     if request.param != "hash":
-        engine = open_disk_engine(registry.opener(request.param)(tmp_path))
+        engine = DiskEngine(registry.opener(request.param)(tmp_path))
     yield Group([B], engine)
     engine.close()
 

@@ -18,12 +18,12 @@ from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.replica.state import execute
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.keyspace import keyspace
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import CheckedKeyspace, check_counts, set_native_limits
+from tests.engine.python_engines import PythonHashEngine
 
 NOW_MS = 1_700_000_000_000
 

@@ -13,14 +13,11 @@ from redraft.replica.state.migration.slot_copier import READ_KEYS_MAX, STEP_SLOT
 from redraft.replica.state.migration.slot_copy import Progress, SlotCopy
 from redraft.replica.state.migration.write_history import WriteHistory, observe
 from redraft.replica.state.migration.write_tracker import MEMBER_BATCH_MAX, WriteTracker
-from redraft.storage.engine import disk_engine, registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
-from redraft.storage.engine.layered_store import SCAN_NAMES_MAX, SORT_NAMES_MAX
-from redraft.storage.engine.ordered_map import UNORDERED_MAX
-from redraft.storage.engine.python_hash_engine import PythonHashEngine
+from redraft.storage.engine.layered_store import SCAN_NAMES_MAX
 from redraft.storage.engine.value_record import STRING
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -29,6 +26,7 @@ from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwner
 from redraft.topology.slots import SLOTS, ranges_of
 from tests.commands.executors import without_packing
 from tests.commands.migrations import Group
+from tests.engine.python_engines import PythonDiskEngine
 
 A, B = key_slot(b"{a}"), key_slot(b"{b}")
 
@@ -38,9 +36,9 @@ def group(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Group]:
     """A group that owns all slots, on an engine of each kind."""
     engine: Engine = HashEngine()
     if request.param == "uncached":
-        engine = DiskEngine(registry.opener("btree")(tmp_path))
+        engine = PythonDiskEngine(registry.opener("btree")(tmp_path))
     elif request.param != "hash":
-        engine = open_disk_engine(registry.opener(request.param)(tmp_path))
+        engine = DiskEngine(registry.opener(request.param)(tmp_path))
     with without_packing():  # a packed collection is copied like a string
         yield Group(range(SLOTS), engine)
     engine.close()
@@ -151,19 +149,10 @@ def test_large_values_are_copied_one_per_step(group: Group) -> None:
     assert (given, tracker.remaining) == (51, 0)
 
 
-def test_copier_leaves_no_sorted_names_behind() -> None:
-    """Copying a million small collections must not increase the memory of the engine in Python for good."""
-    group = Group(range(SLOTS), PythonHashEngine())
-    group.entry([[b"SADD", b"{a}set", b"x", b"y" * 100]])
-    copy_all(group, A)
-    members = group.keyspace.engine.members(A, 1)
-    assert (len(members), members._sorted) == (2, None)
-
-
 @pytest.mark.parametrize("group", ["hash", "uncached"], indirect=True)
 def test_recently_deleted_keys_are_skipped_in_bounded_steps(group: Group) -> None:
     """For example the deleted head of a queue, on disk engines."""
-    count = 4 * max(SCAN_NAMES_MAX, SORT_NAMES_MAX, UNORDERED_MAX)
+    count = 4 * SCAN_NAMES_MAX
     group.entry([[b"RPUSH", b"{a}list", *(b"%d" % n for n in range(count))]])
     write_checkpoint(group)
     group.entry([[b"LPOP", b"{a}list", b"%d" % (count - 1)]])
@@ -175,18 +164,16 @@ def test_recently_deleted_keys_are_skipped_in_bounded_steps(group: Group) -> Non
 
 
 @pytest.mark.parametrize("group", ["hash", "uncached"], indirect=True)
-def test_recently_written_keys_are_sorted_in_bounded_steps(group: Group) -> None:
-    """A step may return nothing, but writes between the steps do not prevent the end."""
-    for number in range(0, 4 * SORT_NAMES_MAX, 500):
+def test_recently_written_keys_are_copied_in_bounded_steps(group: Group) -> None:
+    """Writes between the steps do not prevent the end."""
+    for number in range(0, 2 * SCAN_NAMES_MAX, 500):
         group.entry([[b"MSET", *(b"{a}%d" % (n // 2) for n in range(2 * number, 2 * number + 1000))]])
     _, copier = begin(group, A)
     results = []
     while not copier.finished:
         results.append(list(key_by_key(copier.step(10_000, 1 << 20))))
         group.entry([[b"SET", b"{a}new%d" % len(results), b"v"]])
-    assert copied(results)[2] >= 4 * SORT_NAMES_MAX
-    if group.keyspace.engine.on_disk:
-        assert len([step for step in results if not step]) >= 3
+    assert copied(results)[2] >= 2 * SCAN_NAMES_MAX
 
 
 def test_tracker_returns_written_keys_only(group: Group) -> None:
@@ -309,7 +296,6 @@ def test_replaced_collection_is_not_continued(group: Group) -> None:
 
 def test_member_written_after_the_copy_is_sent_again(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """Even if the engine has dropped the member map that a client used before."""
-    monkeypatch.setattr(disk_engine, "MEMBER_MAPS_MAX", 4)
     names = [b"{a}%d" % number for number in range(20)]
     group.entry([[b"HSET", name, b"f", b"old"] for name in names])
     write_checkpoint(group)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.disk_store import DiskStore, damage_note
 from redraft.storage.engine.rocksdb import RocksDBStore
 from redraft.storage.engine.value_record import string_body
@@ -64,13 +64,13 @@ def test_store_of_the_previous_release_needs_no_room_beyond_rocksdbs_own(
     with small_disk(tmp_path / "disk") as disk:
         path = disk.path / "store"
         if went_back:
-            with closing(open_disk_engine(RocksDBStore(path))) as engine:
+            with closing(DiskEngine(RocksDBStore(path))) as engine:
                 engine.put(1, b"k", string_body(b"today" * 1000))
                 write_checkpoint(engine)
         subprocess.run([sys.executable, "-P", "-c", WRITING, str(path)], env=environment, check=True)
         with closing(open_with_least_room(disk, unit, path)) as store:
-            assert open_disk_engine(store).get(1, b"k") == string_body(b"earlier" * 1000)
+            assert DiskEngine(store).get(1, b"k") == string_body(b"earlier" * 1000)
         disk.make_room()
-        with closing(open_disk_engine(RocksDBStore(path))) as engine:
+        with closing(DiskEngine(RocksDBStore(path))) as engine:
             assert engine.put(1, b"k", string_body(b"again")) == string_body(b"earlier" * 1000)
             write_checkpoint(engine)

@@ -15,19 +15,20 @@ from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
-from redraft.storage.engine import cached_member_map, registry
+from redraft.storage.engine import member_loader, registry
 from redraft.storage.engine.btree import BTreeStore
-from redraft.storage.engine.cached_disk_engine import ITEM_OVERHEAD_BYTES, CachedDiskEngine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.disk_store import StoreCorruptionError
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Cached
+from redraft.storage.engine.memtable import ITEM_OVERHEAD_BYTES
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.commands.executors import NOTHING, executed
 from tests.commands.oracle import requests_of
 from tests.engine import twins
+from tests.engine.python_engines import PythonDiskEngine
 from tests.engine.test_engines import write_checkpoint
 
 MEMORY_BYTES = 100_000
@@ -54,13 +55,13 @@ def test_cached_engine_equals_the_others(seed: int, tmp_path: Path, monkeypatch:
     """In replies, counts, deadlines and stored data, with evictions, loads, checkpoints and restarts."""
     print("seed", seed)
     rng = Random(seed)
-    monkeypatch.setattr(cached_member_map, "MISSES_MIN", 2)
-    monkeypatch.setattr(cached_member_map, "NAMES_PER_MISS", 1000)
-    monkeypatch.setattr(cached_member_map, "STEP_NAMES_MAX", rng.choice((3, 50)))
+    monkeypatch.setattr(member_loader, "MISSES_MIN", 2)
+    monkeypatch.setattr(member_loader, "NAMES_PER_MISS", 1000)
+    monkeypatch.setattr(member_loader, "STEP_NAMES_MAX", rng.choice((3, 50)))
     kind, memory_bytes = rng.choice(list(registry.STORES)), rng.choice((100, 4000, 30_000, 1 << 20))
     engines = [
         made(registry.opener(kind)(tmp_path / made.__name__), memory_bytes)
-        for made in (CachedDiskEngine, DiskEngine)
+        for made in (DiskEngine, PythonDiskEngine)
     ]
     cached, twin, in_memory = sides = [
         Context(Keyspace(engine, twins.SLOTS)) for engine in (*engines, HashEngine())
@@ -91,7 +92,7 @@ def test_cached_engine_equals_the_others(seed: int, tmp_path: Path, monkeypatch:
             continue_checkpoint(twin.keyspace.engine, step)
             step += 1
         elif not step % 3 and not rng.randrange(12):
-            reopen(cached, kind, tmp_path / "CachedDiskEngine")
+            reopen(cached, kind, tmp_path / "DiskEngine")
     use_malloc(False)
     expected = twins.contents(in_memory.keyspace.engine)
     for ctx in (cached, twin):
@@ -116,7 +117,7 @@ class CountingStore(BTreeStore):
 
 @pytest.fixture
 def ctx(tmp_path: Path) -> Iterator[Context]:
-    with closing(CachedDiskEngine(CountingStore(tmp_path), MEMORY_BYTES)) as engine:
+    with closing(DiskEngine(CountingStore(tmp_path), MEMORY_BYTES)) as engine:
         made = Context(Keyspace(engine, range(SLOTS), NOTHING))
         made.begin(now_ms=1, write=True)
         yield made
@@ -136,11 +137,11 @@ def test_memtable_counts_a_key_once(ctx: Context) -> None:
 def test_store_is_not_read_while_all_keys_are_cached(ctx: Context) -> None:
     """Not for new or missing keys either, and not after a checkpoint."""
     engine = ctx.keyspace.engine
-    before = engine._store.reads
+    before = engine.store.reads
     ask(ctx, "SET {a}# v", 100)
     write_checkpoint(engine)
     ask(ctx, "GET {a}#|SET {a}# w", 200)
-    assert engine._store.reads == before
+    assert engine.store.reads == before
 
 
 def test_cache_stays_within_its_limits(ctx: Context) -> None:
@@ -151,7 +152,7 @@ def test_cache_stays_within_its_limits(ctx: Context) -> None:
     assert set(ask(ctx, "GET k#|HGET h# f", 500)) == {b"$1000\r\n%b\r\n" % value.encode()}
     assert max(engine.table.cache_bytes()) < MEMORY_BYTES + 2 * len(value)
     ask(ctx, "DEL k# h#", 500)
-    assert engine.table.cache_bytes()[1:] == (0, 0)
+    assert engine.table.cache_bytes()[1:3] == (0, 0)
 
 
 @pytest.mark.parametrize(("size", "is_loaded"), [(700, True), (2000, False)])

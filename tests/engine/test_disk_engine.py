@@ -6,19 +6,22 @@ import random
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
-from redraft.storage.engine import disk_engine, registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
-from redraft.storage.engine.disk_engine import CHECKPOINT_KEY, RECLAIM_KEY, STATE_KEY, TOMBSTONE, DiskEngine
+from redraft.storage.engine import registry
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.disk_store import DiskStore
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.memtable import SLOT_BYTES
+from redraft.storage.engine.memtable import READ_NAMES_MAX
+from redraft.storage.engine.python_table import PythonTable
+from redraft.storage.engine.store_format import CHECKPOINT_KEY, RECLAIM_KEY, SLOT_BYTES, STATE_KEY, TOMBSTONE
 from redraft.storage.engine.value_record import CollectionHeader, collection_body, string_body, with_deadline
 from redraft.storage.keyspace.expiry import expire_all, expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from tests.campaign import seeds
+from tests.engine.python_engines import PythonDiskEngine
 
 STORES: dict[str, Callable[[Path], DiskStore]] = {kind: registry.opener(kind) for kind in registry.STORES}
 SLOTS = (1, 2, 3)
@@ -40,7 +43,7 @@ def write_checkpoint(engine: DiskEngine, checkpoint: bytes = b"a checkpoint") ->
 
 def stored_keys(engine: DiskEngine) -> list[bytes]:
     """Return all keys in an engine's store, except those of its own state."""
-    view = engine._store.view()
+    view = engine.store.view()
     found = [
         key for key, _ in view.range(b"", b"\xff\xff") if key not in {CHECKPOINT_KEY, RECLAIM_KEY, STATE_KEY}
     ]
@@ -100,7 +103,7 @@ class Model:
             of = rng.choice(list(self.members))
             to_slot = rng.choice([each for each in SLOTS if each != of[0]])
             self.made += 1
-            engine.move_members(*of, to_slot, self.made)
+            engine.move_members(*of, to_slot, self.made, 0)
             self.members[to_slot, self.made] = self.members.pop(of)
         elif what < 0.9:
             for of in [of for of in self.members if of[0] == slot]:
@@ -162,7 +165,7 @@ def test_disk_engine_has_its_newest_checkpoint_after_a_restart(open_store: OpenS
     print("seed", seed)
     rng = random.Random(seed)
     memory_bytes = (1000, 1 << 20)[seed % 2]  # with the first, most is evicted
-    engine, model = open_disk_engine(open_store(), memory_bytes), Model()
+    engine, model = DiskEngine(open_store(), memory_bytes), Model()
     durable, frozen = model.copy(), model.copy()
     written = False
     for step in range(4000):
@@ -185,7 +188,7 @@ def test_disk_engine_has_its_newest_checkpoint_after_a_restart(open_store: OpenS
             engine.collect_garbage()
         elif what < 0.105:
             engine.close()
-            engine, model = open_disk_engine(open_store(), memory_bytes), durable.copy()
+            engine, model = DiskEngine(open_store(), memory_bytes), durable.copy()
             model.check(engine, rng)
     if engine.checkpointing:
         engine.write_checkpoint()
@@ -197,14 +200,14 @@ def test_disk_engine_has_its_newest_checkpoint_after_a_restart(open_store: OpenS
     expected = len(model.keys) + sum(map(len, model.members.values()))
     assert len(stored_keys(engine)) == expected, "deleted data takes no space"
     engine.close()
-    engine = open_disk_engine(open_store())
+    engine = DiskEngine(open_store())
     model.check(engine, rng)
     engine.close()
 
 
 def test_disk_engine_returns_the_metadata_of_its_newest_checkpoint(open_store: OpenStore) -> None:
     """A new engine has none; later it is the newest one that was written."""
-    engine = open_disk_engine(open_store())
+    engine = DiskEngine(open_store())
     assert engine.checkpoint is None
     engine.put(1, b"k", b"1")
     write_checkpoint(engine, b"first")
@@ -212,14 +215,14 @@ def test_disk_engine_returns_the_metadata_of_its_newest_checkpoint(open_store: O
     engine.begin_checkpoint(b"second")
     assert engine.checkpoint == b"first"
     engine.close()
-    engine = open_disk_engine(open_store())
+    engine = DiskEngine(open_store())
     assert (engine.checkpoint, engine.get(1, b"k")) == (b"first", b"1")
     engine.close()
 
 
 def test_garbage_collection_removes_many_collections_in_one_step(open_store: OpenStore) -> None:
     """However many collections were dropped, they are removed in one or two steps."""
-    engine = open_disk_engine(open_store())
+    engine = DiskEngine(open_store())
     for number in range(1, 3001):
         engine.members(1, number).put(b"n", b"v")
     engine.put(1, b"k", b"v")
@@ -238,7 +241,7 @@ def test_garbage_collection_of_btree_removes_a_large_slot_in_steps(
     """Each step has a limit, and the next one continues after a restart."""
     monkeypatch.setattr("redraft.storage.engine.btree.DELETED_KEYS_MAX", 40)
     open_store = partial(STORES["btree"], tmp_path)
-    engine = open_disk_engine(open_store())
+    engine = DiskEngine(open_store())
     for number in range(500):
         engine.put(1, b"%d" % number, b"v")
     write_checkpoint(engine)
@@ -250,7 +253,7 @@ def test_garbage_collection_of_btree_removes_a_large_slot_in_steps(
         visits += 1
         if visits == 5:
             engine.close()
-            engine = open_disk_engine(open_store())
+            engine = DiskEngine(open_store())
             assert [name for name, _ in engine.items(1)] == [b"new"]
     assert 10 < visits < 20
     assert len(stored_keys(engine)) == 1
@@ -259,7 +262,7 @@ def test_garbage_collection_of_btree_removes_a_large_slot_in_steps(
 
 def test_disk_engine_writes_no_tombstones_for_collections_in_the_memtable(open_store: OpenStore) -> None:
     """A queue that is filled and emptied between two checkpoints costs the store nothing."""
-    engine = open_disk_engine(open_store())
+    engine = DiskEngine(open_store())
     engine.put(1, b"k", b"v")
     for number in range(1, 100):
         engine.members(1, number).put(b"n", b"v")
@@ -269,7 +272,7 @@ def test_disk_engine_writes_no_tombstones_for_collections_in_the_memtable(open_s
     engine.members(1, 100).put(b"n", b"v")
     write_checkpoint(engine)
     engine.close()
-    engine = open_disk_engine(open_store())
+    engine = DiskEngine(open_store())
     engine.drop_members(1, 100)
     write_checkpoint(engine)
     assert [key[: len(TOMBSTONE)] for key in stored_keys(engine)].count(TOMBSTONE) == 1
@@ -282,40 +285,26 @@ def test_disk_engine_deletes_slots_without_reading_the_memtable(
     open_store: OpenStore,
 ) -> None:
     """FLUSHALL of all slots does not iterate over the memtable, and deleted data is not written to disk."""
-    engine = open_disk_engine(open_store())
+    engine = PythonDiskEngine(open_store())
     for slot in range(4000):
         engine.put(slot, b"k", b"v")
         engine.members(slot, slot + 1).put(b"n", b"v")
-    looked = 0
-
-    class Watched(dict):  # type: ignore[type-arg]
-        def __iter__(self):  # type: ignore[no-untyped-def]
-            nonlocal looked
-            looked += 1
-            return super().__iter__()
-
-    engine.memtable.tables = Watched(engine.memtable.tables)
-    for slot in range(4000):
-        engine.delete_slots([slot])
-    assert not looked
+    with patch.multiple(PythonTable, read=None, used_slots=None):
+        for slot in range(4000):
+            engine.delete_slots([slot])
     write_checkpoint(engine)
     assert all(key.startswith(TOMBSTONE) for key in stored_keys(engine))
     engine.close()
 
 
 @pytest.mark.parametrize("first", ["get", "get_many", "put", "delete"])
-def test_member_maps_of_one_collection_see_each_others_writes(
-    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch, first: str
-) -> None:
+def test_member_maps_of_one_collection_see_each_others_writes(open_store: OpenStore, first: str) -> None:
     """An older object of a collection sees writes through a newer one, and the other way round."""
-    monkeypatch.setattr(disk_engine, "MEMBER_MAPS_MAX", 2)
-    engine = DiskEngine(open_store())
+    engine = PythonDiskEngine(open_store())
     engine.members(1, 7).put(b"n", b"old")
     write_checkpoint(engine)
     kept = engine.members(1, 7)
     assert kept.get(b"n") == b"old"
-    for number in range(8, 12):
-        engine.members(1, number)
     other = engine.members(1, 7)
     assert other is not kept
     assert other.get_many([b"n"]) == [b"old"]
@@ -335,22 +324,13 @@ def test_member_maps_of_one_collection_see_each_others_writes(
 
 def test_disk_engine_range_reads_only_the_requested_members(open_store: OpenStore) -> None:
     """LPOP of a long list must not take time for the whole list."""
-    engine = DiskEngine(open_store())
+    engine = PythonDiskEngine(open_store())
     members = engine.members(1, 1)
     for number in range(5000):
         members.put(b"%06d" % number, b"v")
-    values = engine.memtable.tables[members._prefix].values
-    looked = 0
-
-    class Watched(dict):  # type: ignore[type-arg]
-        def __getitem__(self, name: bytes) -> bytes:
-            nonlocal looked
-            looked += 1
-            return super().__getitem__(name)  # type: ignore[no-any-return]
-
-    engine.memtable.tables[members._prefix].values = Watched(values)
-    assert members.range(limit=2) == [(b"000000", b"v"), (b"000001", b"v")]
-    assert looked < 20
+    with patch.object(engine._memtable, "read", wraps=engine._memtable.read) as read:
+        assert members.range(limit=2) == [(b"000000", b"v"), (b"000001", b"v")]
+    assert [call.args[2:4] for call in read.call_args_list] == [(0, READ_NAMES_MAX)]
     engine.close()
 
 
@@ -358,8 +338,8 @@ def test_disk_read_view_limits_the_bytes_it_returns(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Chunks of large records have few of them: thousands would need too much memory."""
-    monkeypatch.setattr("redraft.storage.engine.disk_engine.VIEW_BYTES_MAX", 1000)
-    engine = open_disk_engine(open_store())
+    monkeypatch.setattr("redraft.storage.engine.store_format.VIEW_BYTES_MAX", 1000)
+    engine = DiskEngine(open_store())
     for number in range(20):
         engine.put(1, b"%d" % number, b"x" * 400)
     write_checkpoint(engine)
@@ -379,7 +359,7 @@ class Pair:
     def __init__(self, open_store: OpenStore) -> None:
         self.open_store = open_store
         self.memory = Keyspace(HashEngine(), SLOTS)
-        self.disk = Keyspace(open_disk_engine(open_store()), SLOTS, (0, 0, 0))
+        self.disk = Keyspace(DiskEngine(open_store()), SLOTS, (0, 0, 0))
 
     @property
     def both(self) -> tuple[Keyspace, Keyspace]:
@@ -395,7 +375,7 @@ class Pair:
             pass
         engine.close()
         now_ms = self.disk.now_ms
-        self.disk = Keyspace(open_disk_engine(self.open_store()), SLOTS, counts)
+        self.disk = Keyspace(DiskEngine(self.open_store()), SLOTS, counts)
         self.disk.now_ms, self.disk.writing = now_ms, True
 
 

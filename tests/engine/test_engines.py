@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
-from redraft.storage.engine.copy_on_write_view import WHOLE_KEYS_MAX
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import POSITION_END, Engine, scan_position
-from redraft.storage.engine.python_hash_engine import SORTED_KEYS_MIN, PythonHashEngine
 from redraft.storage.engine.value_record import string_body, with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
 from tests.campaign import seeds
+from tests.engine.python_engines import PythonDiskEngine, PythonHashEngine
+
+MANY = 512
 
 
 def engine_factory(kind: str) -> Callable[[Path], Engine]:
@@ -28,9 +28,9 @@ def engine_factory(kind: str) -> Callable[[Path], Engine]:
     if kind == "hash in Python":
         return lambda _path: PythonHashEngine()
     if kind == "btree in Python":
-        return lambda path: DiskEngine(registry.opener("btree")(path))
+        return lambda path: PythonDiskEngine(registry.opener("btree")(path))
     open_store = registry.opener(kind)
-    return lambda path: open_disk_engine(open_store(path))
+    return lambda path: DiskEngine(open_store(path))
 
 
 ENGINES = {
@@ -77,7 +77,7 @@ def test_engine_deletes_one_slot(engine: Engine) -> None:
     assert list(engine.items(5)) == []
 
 
-@pytest.mark.parametrize("size", [0, 1, 20, SORTED_KEYS_MIN + 50])
+@pytest.mark.parametrize("size", [0, 1, 20, MANY + 50])
 @pytest.mark.parametrize("limit", [1, 7, 10_000])
 def test_engine_scan_returns_a_slot_in_order(engine: Engine, size: int, limit: int) -> None:
     """A scan returns all keys in the order (position, key), and at least `limit` per call."""
@@ -108,12 +108,12 @@ def test_engine_scan_sees_changes_between_calls(engine: Engine) -> None:
     print("seed", seed)
     chance = random.Random(seed)
     model: set[bytes] = set()
-    for number in range(SORTED_KEYS_MIN * 2):
+    for number in range(MANY * 2):
         model.add(b"%d" % number)
         engine.put(0, b"%d" % number, b"v")
     start = 0
     for _ in range(500):
-        name = b"%d" % chance.randrange(SORTED_KEYS_MIN * 3)
+        name = b"%d" % chance.randrange(MANY * 3)
         if chance.random() < 0.5:
             engine.put(0, name, b"v")
             model.add(name)
@@ -182,7 +182,7 @@ def test_engine_read_view_does_not_show_later_writes(engine: Engine, seed: int) 
     """Every key and record is returned once and unchanged, also if it is deleted meanwhile."""
     print("seed", seed)
     rng = random.Random(seed)
-    names = [b"key:%d" % number for number in range(3 * WHOLE_KEYS_MAX)]
+    names = [b"key:%d" % number for number in range(3 * MANY)]
     slots: dict[int, int] = {}  # the slot of each collection
 
     def write_member(number: int) -> None:
@@ -193,7 +193,7 @@ def test_engine_read_view_does_not_show_later_writes(engine: Engine, seed: int) 
         if not slot:
             new = len(slots) + 1
             slots[new] = rng.randrange(1, 5)
-            engine.move_members(slot, of, slots[new], new)
+            engine.move_members(slot, of, slots[new], new, 0)
             del slots[of]
             slots[-of] = 0  # ids are not reused
         elif rng.random() < 0.4:
@@ -251,7 +251,7 @@ def test_engine_read_view_does_not_show_later_writes(engine: Engine, seed: int) 
     assert again is not view
 
 
-MANY_NAMES = [b"%04d" % number for number in range(WHOLE_KEYS_MAX + 100)]
+MANY_NAMES = [b"%04d" % number for number in range(MANY + 100)]
 
 
 def load_large_slot(engine: Engine) -> dict[tuple[int, int, bytes], bytes]:
@@ -268,7 +268,7 @@ def change_large_slot(engine: Engine, then: str) -> None:
     """Overwrite, delete and add keys and members; `then` says what happens to all of them."""
     new = string_body(b"new")
     for name in MANY_NAMES[::40]:
-        engine.replace(1, name, new)
+        engine.put(1, name, new)
         engine.put(1, name + b"+", new)
         for number in (1, 2):
             engine.members(1, number).store_many([name, name + b"+"], [new, new])
@@ -280,7 +280,7 @@ def change_large_slot(engine: Engine, then: str) -> None:
         if then == "drop":
             engine.drop_members(1, number)
         elif then == "move":
-            engine.move_members(1, number, 2, number + 2)
+            engine.move_members(1, number, 2, number + 2, 0)
     if then == "flush":
         engine.delete_slots([1])
 

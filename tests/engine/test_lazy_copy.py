@@ -11,14 +11,14 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.commands import semantics
 from redraft.commands.context import Context
-from redraft.storage.engine import cached_member_map, disk_engine, registry
+from redraft.storage.engine import disk_engine, member_loader, registry
 from redraft.storage.engine.btree import BTreeStore
-from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from tests.campaign import seeds
 from tests.engine import twins
+from tests.engine.python_engines import PythonDiskEngine
 from tests.engine.test_cached_disk_engine import ask, continue_checkpoint
 from tests.engine.test_engines import write_checkpoint
 
@@ -34,14 +34,14 @@ def context_of(engine) -> Context:
 
 @pytest.mark.parametrize("seed", seeds(3, 100))
 @pytest.mark.parametrize("kind", list(registry.STORES))
-@pytest.mark.parametrize("made", [CachedDiskEngine, DiskEngine])
+@pytest.mark.parametrize("made", [DiskEngine, PythonDiskEngine])
 def test_copies_are_independent_at_every_step_of_a_checkpoint(
     made: type[DiskEngine], kind: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Originals and copies are changed, copied again, cached, and deleted from the store."""
     rng = Random(seed)
     monkeypatch.setattr(disk_engine, "LAZY_COPY_BYTES_MIN", 0)
-    monkeypatch.setattr(cached_member_map, "MISSES_MIN", rng.choice((2, 1000)))
+    monkeypatch.setattr(member_loader, "MISSES_MIN", rng.choice((2, 1000)))
     with closing(made(registry.opener(kind)(tmp_path), rng.choice((100, 4000, 1 << 20)))) as engine:
         ours, model = context_of(engine), context_of(HashEngine())
         step, steps_rate = 0, rng.choice((0.05, 0.3))
@@ -61,7 +61,7 @@ def test_copies_are_independent_at_every_step_of_a_checkpoint(
                     engine.write_checkpoint()  # again, as after an error that came too late
                 if not step % 3:
                     engine.collect_garbage()
-                    engine._store.refresh()
+                    engine.store.refresh()
         for rest in range(step % 3, 6):
             continue_checkpoint(engine, rest)
         stored, expected = (
@@ -73,7 +73,7 @@ def test_copies_are_independent_at_every_step_of_a_checkpoint(
 @pytest.mark.parametrize("command", ["COPY", "RENAME"])
 def test_large_collection_is_not_read(command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The next checkpoint reads it, in the worker."""
-    with closing(CachedDiskEngine(BTreeStore(tmp_path), 1000)) as engine:
+    with closing(DiskEngine(BTreeStore(tmp_path), 1000)) as engine:
         ctx = context_of(engine)
         ask(ctx, "HSET a # " + "v" * 1000, 1100)
         write_checkpoint(engine)

@@ -7,21 +7,20 @@ from random import Random
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.commands.context import Context
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.replica.state.preload import preload
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Cached
-from redraft.storage.engine.memtable import SLOT_BYTES
+from redraft.storage.engine.store_format import SLOT_BYTES
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.worker import Worker
 from tests.campaign import seeds
 from tests.engine import twins
+from tests.engine.python_engines import PythonDiskEngine
 from tests.engine.test_cached_disk_engine import continue_checkpoint
 
 
@@ -61,7 +60,7 @@ def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogC
     print("seed", seed)
     rng, worker = Random(seed), Worker(threaded=False)
     prefetcher, commands = Prefetcher(worker, lambda: 1.0), twins.Commands(rng)
-    engines = [kind(WatchedStore()) for kind in (DiskEngine, *([CachedDiskEngine] if NATIVE else []))]
+    engines = [kind(WatchedStore()) for kind in (DiskEngine, PythonDiskEngine)]
     in_memory, *on_disk = [Context(Keyspace(engine, twins.SLOTS)) for engine in (HashEngine(), *engines)]
     step = 0
     for index in range(1, 80):

@@ -16,16 +16,16 @@ from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.preload import preload
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
-from redraft.storage.engine.disk_engine import DiskEngine, EngineState
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.disk_store import prefix_end
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.record_heads import HEADED_BYTES_MIN, HEADS, head_of
+from redraft.storage.engine.store_format import HEADED_BYTES_MIN, HEADS, EngineState, head_of
 from redraft.storage.engine.value_record import string_body, with_deadline
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
+from tests.engine.python_engines import PythonDiskEngine
 from tests.engine.test_engines import write_checkpoint
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="only the cache in C uses heads")
@@ -46,6 +46,20 @@ class CountingStore(MemoryStore):
 
     def get_many(self, keys: list[bytes], *, wait: bool = True) -> list[bytes | None]:
         return list(map(self.get, keys))
+
+
+class HeadlessEngine(PythonDiskEngine):
+    """Like release 0.2, it neither reads nor writes heads, and its checkpoints lack the kinds."""
+
+    def __init__(self, store: MemoryStore, memtable_bytes_max: int) -> None:
+        super().__init__(store, memtable_bytes_max)
+        self.table.use_heads(self._kinds, 0)
+
+    def _names_prefix(self, slot: int) -> bytes:
+        return self.state.prefix(slot)
+
+    def _stored_kinds(self) -> bytes:
+        return b""
 
 
 def context_of(engine: DiskEngine | HashEngine, counts: tuple[int, int, int] = (0, 0, 0)) -> Context:
@@ -107,7 +121,7 @@ def test_heads_change_no_reply_and_no_count(seed: int) -> None:
     print("seed", seed)
     rng = Random(seed)
     store = MemoryStore()
-    disk, memory = context_of(CachedDiskEngine(store, 3000)), context_of(HashEngine())
+    disk, memory = context_of(DiskEngine(store, 3000)), context_of(HashEngine())
     step = 0
     for now_ms in range(1000, 1400):
         commands = [random_command(rng) for _ in range(rng.choice((1, 4)))]
@@ -121,8 +135,8 @@ def test_heads_change_no_reply_and_no_count(seed: int) -> None:
             (lambda: engine.begin_checkpoint(b""), engine.write_checkpoint, engine.finish_checkpoint)[step]()  # noqa: B023
             step = (step + 1) % 3
         elif not step and not rng.randrange(4):
-            disk = reopened(disk, rng.choice((CachedDiskEngine, CachedDiskEngine, DiskEngine)))
-        elif not step and isinstance(engine, CachedDiskEngine):
+            disk = reopened(disk, rng.choice((DiskEngine, DiskEngine, PythonDiskEngine, HeadlessEngine)))
+        elif not step and not isinstance(engine, HeadlessEngine):
             engine.collect_garbage()
             check_heads(store)
     reads = [[b"DUMP", key] for key in KEYS]
@@ -141,10 +155,10 @@ def test_heads_change_no_reply_and_no_count(seed: int) -> None:
 )
 def test_replacing_a_long_record_does_not_read_it(command: list[bytes]) -> None:
     store = CountingStore()
-    disk, memory = context_of(CachedDiskEngine(store)), context_of(HashEngine())
+    disk, memory = context_of(DiskEngine(store)), context_of(HashEngine())
     for ctx in (disk, memory):
         run(ctx, 1000, [b"SET", b"k", LONG, b"EX", b"100"])
-    disk = reopened(disk, CachedDiskEngine)
+    disk = reopened(disk, DiskEngine)
     commands = [command, [b"PTTL", b"other"]]
     assert run(disk, 1001, *commands) == run(memory, 1001, *commands)
     assert disk.keyspace.counts == memory.keyspace.counts
@@ -157,9 +171,9 @@ def test_replacing_a_long_record_does_not_read_it(command: list[bytes]) -> None:
 def test_set_that_looks_at_the_value_has_it_preloaded(condition: list[bytes]) -> None:
     """Otherwise the node would wait for the disk while it applies the entry."""
     store = CountingStore()
-    ctx = context_of(CachedDiskEngine(store))
+    ctx = context_of(DiskEngine(store))
     run(ctx, 1000, [b"SET", b"k", LONG])
-    ctx = reopened(ctx, CachedDiskEngine)
+    ctx = reopened(ctx, DiskEngine)
     preload(ctx.keyspace, encode_request([b"SET", b"k", b"new", *condition]), 1)
     assert store.long_reads == 1
     assert run(ctx, 1001, [b"SET", b"k", b"new", *condition], [b"GET", b"k"])[1] == b"$3\r\nnew\r\n"
@@ -168,7 +182,7 @@ def test_set_that_looks_at_the_value_has_it_preloaded(condition: list[bytes]) ->
 
 def test_scan_lists_heads_while_a_slot_has_only_long_records() -> None:
     store = MemoryStore()
-    disk, memory = context_of(CachedDiskEngine(store)), context_of(HashEngine())
+    disk, memory = context_of(DiskEngine(store)), context_of(HashEngine())
     slot = key_slot(KEYS[0])
     steps = [[b"SET", key, LONG] for key in KEYS[:4]], [[b"DEL", KEYS[0]]], [[b"SET", KEYS[4], b"short"]]
     for commands in steps:
@@ -178,17 +192,17 @@ def test_scan_lists_heads_while_a_slot_has_only_long_records() -> None:
             engine = disk.keyspace.engine
             assert engine.scan(slot, 0, 9) == memory.keyspace.engine.scan(slot, 0, 9)
             assert engine._names_prefix(slot).startswith(HEADS) == (commands is not steps[-1])
-            disk = reopened(disk, CachedDiskEngine)
+            disk = reopened(disk, DiskEngine)
 
 
 def test_heads_outlast_an_engine_that_only_deletes_slots() -> None:
     """So the child of a split has them."""
     store = CountingStore()
-    ctx = context_of(CachedDiskEngine(store))
+    ctx = context_of(DiskEngine(store))
     run(ctx, 1000, [b"SET", KEYS[0], LONG], [b"SET", KEYS[-1], LONG])
     ctx = reopened(ctx, DiskEngine)
     ctx.keyspace.engine.delete_slots([key_slot(KEYS[-1])])
-    ctx = reopened(ctx, CachedDiskEngine)
+    ctx = reopened(ctx, DiskEngine)
     ctx.keyspace.engine.collect_garbage()
     assert len(list(store.range(HEADS, prefix_end(HEADS)))) == 1
     store.long_reads = 0
@@ -199,22 +213,22 @@ def test_heads_outlast_an_engine_that_only_deletes_slots() -> None:
 def test_engine_that_cannot_delete_stale_heads_goes_without_heads() -> None:
     """The disk is full when it is opened; the next start deletes them."""
     store = MemoryStore()
-    disk, memory = context_of(CachedDiskEngine(store)), context_of(HashEngine())
+    disk, memory = context_of(DiskEngine(store)), context_of(HashEngine())
     full = OSError(errno.ENOSPC, "No space left on device")
-    for number, kind in enumerate((DiskEngine, CachedDiskEngine, CachedDiskEngine, CachedDiskEngine)):
+    for number, kind in enumerate((HeadlessEngine, DiskEngine, DiskEngine, DiskEngine)):
         commands = [[b"SET", key, LONG * (number + 1)] for key in KEYS[number:]]
         assert run(disk, 1000, *commands) == run(memory, 1000, *commands)
         assert disk.keyspace.counts == memory.keyspace.counts
         with patch.object(MemoryStore, "delete_ranges", side_effect=full):
             disk = reopened(disk, kind)
-        assert bool(disk.keyspace.engine.state.kinds) == (kind is DiskEngine)
-    reopened(disk, CachedDiskEngine)
+        assert bool(disk.keyspace.engine.state.kinds) == (kind is HeadlessEngine)
+    reopened(disk, DiskEngine)
     assert not list(store.range(HEADS, prefix_end(HEADS)))
 
 
 def test_records_of_a_snapshot_get_heads() -> None:
     store = CountingStore()
-    engine = CachedDiskEngine(store)
+    engine = DiskEngine(store)
     engine.load(key_slot(b"k"), [b"k", b"{k}2"], [with_deadline(string_body(LONG), 5000), string_body(b"x")])
     engine.finish_load()
     check_heads(store)

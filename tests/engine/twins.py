@@ -21,10 +21,10 @@ from redraft.replica.state.migration.write_history import observe
 from redraft.replica.state.migration.write_tracker import WriteTracker
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.engine.value_record import body_of, collection_id, string_body, with_deadline
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT, ExpiredKeyError, Keyspace
+from tests.engine.python_engines import PythonHashEngine
 
 # In a form, K is a key, M a member, V a value, N a number, S a score, B a bound of scores, I the ID of an
 # entry and T a Unix time.  "/" separates choices, in which "_" is a space.  What follows "|" may be repeated.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.base.limits import TICK_MS
-from redraft.storage.engine.python_hash_engine import LAZY_FREE_MAX
+from redraft.storage.engine.hash_engine import LAZY_FREE_MAX
 from redraft.storage.keyspace.keyspace import Keyspace
 from tests.node.cluster_in_memory import Cluster
 

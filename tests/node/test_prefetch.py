@@ -19,7 +19,7 @@ from redraft.node.requests.prefetcher import KEPT_MS, Prefetcher
 from redraft.node.runtime.read_threads import ReadThreads
 from redraft.replica.apply import Applier
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Cached
 from redraft.storage.engine.store_reader import CHUNK_KEYS_MAX, COLD_FACTOR, NotCachedError, StoreReader
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -67,7 +67,7 @@ class OnSlowStores(Cluster):
     def states(self, _number, _worker):
         return MemoryStorage(
             lambda group, view: Applier(
-                Keyspace(open_disk_engine(SlowStore()), group.initial_slots, (0, 0, 0)), view
+                Keyspace(DiskEngine(SlowStore()), group.initial_slots, (0, 0, 0)), view
             )
         )
 

@@ -27,7 +27,7 @@ from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier, topology_request
 from redraft.replica.witness import Incident
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.registry import opener
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
@@ -214,7 +214,7 @@ def test_recover_refuses_a_directory_without_a_node(
 
 def checkpointed(path: Path, kind: str, index: int, term: int, owned: SlotOwnership | None = None) -> None:
     """Create a checkpoint of group 1 as of an entry in an engine on disk."""
-    engine = open_disk_engine(opener(kind)(path / "engine" / kind / "1" / "1"))
+    engine = DiskEngine(opener(kind)(path / "engine" / kind / "1" / "1"))
     applier = Applier(Keyspace(engine, [1], (0, 0, 0)), NoLog())
     applier.applied_index, applier.keyspace.ownership = index, owned
     engine.put(1, b"k", b"$1\r\nv\r\n")

@@ -19,7 +19,7 @@ from redraft.replica.digest import DigestBuilder
 from redraft.replica.state.splits import is_over, outgoing_of
 from redraft.storage.engine import disk_engine
 from redraft.storage.engine.disk_store import prefix_end
-from redraft.storage.engine.record_heads import HEADED_BYTES_MIN, HEADS, WITH_HEADS
+from redraft.storage.engine.store_format import HEADED_BYTES_MIN, HEADS, WITH_HEADS
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import CancelMigration

@@ -22,10 +22,10 @@ from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine, is_durable
-from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import ranges_of
 from tests.campaign import seeds
+from tests.engine.python_engines import PythonHashEngine
 
 MIGRATION, CHILD = 7, 2
 TAGS = [b"{%d}" % number for number in range(6)]

@@ -16,13 +16,13 @@ from redraft.replica.digest import DigestBuilder
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.python_hash_engine import PythonHashEngine
 from redraft.storage.keyspace import keyspace, recent_writes
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.recent_writes import RECENT_KEYS, SMALL_GROUP_RECENT_KEYS, SMALL_GROUP_SLOTS
 from redraft.storage.snapshot.format import Decoder
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
+from tests.engine.python_engines import PythonHashEngine
 
 SLOT = key_slot(b"{t}")
 SAME_CRC = b"{t}plumless", b"{t}buckeroo"

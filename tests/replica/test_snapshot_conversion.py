@@ -12,7 +12,6 @@ from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
-from redraft.storage.engine.copy_on_write_view import WHOLE_KEYS_MAX
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -45,7 +44,7 @@ def entry_of(rng: random.Random, index: int) -> Entry:
         requests = []
         for _ in range(rng.choice((1, 5, 60))):
             tag = rng.choice((b"{a}", b"{a}", b"{a}", b"{b}", b""))
-            key = tag + b"%d" % rng.randrange(2 * WHOLE_KEYS_MAX)
+            key = tag + b"%d" % rng.randrange(1024)
             template = rng.choice(COMMANDS)
             requests.append(
                 encode_request((template % ((key, index) if template.count(b"%") > 1 else key)).split())

@@ -12,7 +12,7 @@ import pytest
 
 from redraft.commands.reply import bulk
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import payload
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -111,7 +111,7 @@ def evals(scripts: Iterable[str]) -> list[list[bytes]]:
 def test_generated_scripts_get_redis_replies(redis_7_0: Oracle, kind: str, seed: int, tmp_path: Path) -> None:
     """With keys of three groups, one of them not declared."""
     rng = Random(f"{kind} {seed}")
-    engine = HashEngine() if kind == "hash" else open_disk_engine(registry.opener(kind)(tmp_path), 100)
+    engine = HashEngine() if kind == "hash" else DiskEngine(registry.opener(kind)(tmp_path), 100)
 
     def requests() -> Iterator[list[bytes]]:
         for _ in range(8):

@@ -15,7 +15,7 @@ from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.engine import native_overlay, registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.transactions import workspace
@@ -76,7 +76,7 @@ def test_workspace_agrees_with_direct_execution(engine: str, seed: int, tmp_path
     rng, node, direct = Random(f"{engine}{seed}"), FakeNode(), new_context()
     with ExitStack() as stack:
         for group, context in node.contexts.items() if engine != "hash" else ():
-            opened = open_disk_engine(registry.opener(engine)(tmp_path / str(group)), 1 << 20)
+            opened = DiskEngine(registry.opener(engine)(tmp_path / str(group)), 1 << 20)
             node.contexts[group] = Context(
                 Keyspace(stack.enter_context(closing(opened)), context.keyspace.slots)
             )

@@ -12,7 +12,7 @@ from redraft.base.limits import TICK_MS
 from redraft.node.keys.eviction import Eviction
 from redraft.replica.state.eviction import Sampler, evict
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -103,7 +103,7 @@ def test_every_node_knows_the_idle_time_and_the_frequency(served):
 def test_the_few_keys_with_deadlines_are_found_on_every_engine(engine, tmp_path, monkeypatch):
     """And one that has changed since the choice stays."""
     monkeypatch.setattr("redraft.replica.state.eviction.SAMPLE_MAX", 20)
-    opened = HashEngine() if engine == "hash" else open_disk_engine(registry.opener(engine)(tmp_path))
+    opened = HashEngine() if engine == "hash" else DiskEngine(registry.opener(engine)(tmp_path))
     with closing(opened):
         keyspace = Keyspace(opened, range(SLOTS), (0, 0, 0))
         for n in range(500):

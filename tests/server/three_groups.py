@@ -12,7 +12,7 @@ from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.reply import NULL_ARRAY
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -60,7 +60,7 @@ class Ours:
         self._engines += 1
         path = self._directory / f"{self.kind}-{self._engines}"
         self._engine: Engine = (
-            HashEngine() if self.kind == "hash" else open_disk_engine(registry.opener(self.kind)(path))
+            HashEngine() if self.kind == "hash" else DiskEngine(registry.opener(self.kind)(path))
         )
         self._made = 0
         """Collections created by earlier scripts: an engine never reuses an id."""

@@ -29,8 +29,6 @@ from redraft.commands.lists import elements
 from redraft.commands.streams import stream_trim
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX
 from redraft.commands.transaction import Segment
-from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
-from redraft.storage.engine.native_hash_engine import NativeHashEngine
 from redraft.storage.engine.value_record import MEMBER_BYTES
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
@@ -126,10 +124,7 @@ def native_table(ctx: Context) -> Table | None:
         classes = keyspace.settings.event_classes
         if "m" in classes if ctx.write else keyspace.changes.missed is not None:
             return None
-    engine = keyspace.engine
-    if isinstance(engine, NativeHashEngine):
-        return engine
-    return engine.table if isinstance(engine, CachedDiskEngine) else None
+    return keyspace.engine.native_table
 
 
 def _observed_slots(ctx: Context) -> Container[int] | None:

@@ -162,7 +162,11 @@ def _check_slots(group: int, keyspace: Keyspace, owned: set[int]) -> None:
 
 def _used_slots(keyspace: Keyspace) -> Iterable[int]:
     engine = keyspace.engine
-    return engine.used_slots() if isinstance(engine, HashEngine) else filter(engine.slot_size, range(SLOTS))
+    return (
+        engine.table.used_slots()
+        if isinstance(engine, HashEngine)
+        else filter(engine.slot_size, range(SLOTS))
+    )
 
 
 def _state(applier: Applier) -> dict[str, Any]:

@@ -8,13 +8,13 @@ from redraft.base.limits import KIB
 from redraft.node.control.migration_driver import SlotMigration
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries, TimeoutNow
-from redraft.replica.state.migration.write_tracker import scan_name
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
+from redraft.storage.engine.interface import scan_name
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 
 TWO_GROUPS = Shape(groups=2)

@@ -1,96 +1,612 @@
-"""The engine on disk: a key-value store (`redraft.storage.engine.disk_store`) below a memtable.
+"""The disk engine: a key-value store (`redraft.storage.engine.disk_store`) below a memtable and a cache.
 
-Writes go to the memtable, so they cost what they cost in memory.  At a checkpoint a worker writes the
-memtable to the store in one batch, with the metadata that apply needs to continue from that log entry, while
-a new memtable takes the next writes.  So the store always has the state as of one log entry, and after a
-crash the log has the rest.  `redraft.storage.engine.layered_store` reads through these layers.
+The cache is a table like that of the engine in memory (`native/engine/cache.h`), so commands run in C here
+too.  It has some of the keys, and a collection either whole or not at all.  A new collection is cached, and
+an evicted one is loaded again when it is used often.
 
-    key       = version u32, slot u16, "k", CRC-32 of the key, key      -> record
-    member    = version u32, slot u16, "m", collection id u64, name     -> value
-    deadline  = version u32, slot u16, "e", deadline u64, key           -> nothing
-    tombstone = FF "j", prefix                                          -> nothing: all below it is deleted
-    FF "c" -> the checkpoint's metadata; FF "s" -> `EngineState`
-    FF "h", key of a long record -> its head (`redraft.storage.engine.record_heads`)
-    FF "r" -> nothing: the space of deleted data has yet to be reclaimed (`redraft.storage.engine.shrinkage`)
+Writes go through to the memtable, so they cost what they cost in memory.  A checkpoint writes the memtable to
+the store in one batch, with the metadata that apply needs to continue from that log entry.  So the store
+always has the state as of one log entry, and after a crash the log has the rest.
 
-Numbers are big-endian.  To delete a slot the engine increments its version; to delete a collection it adds a
-tombstone for the prefix.  What is stored under an old version or a tombstone does not exist any more, and is
-removed from the store by ranges (`collect_garbage`).
-
-Nodes use the subclass in `redraft.storage.engine.cached_disk_engine`, of which this class is the
-specification.
+A checkpoint takes three steps: `begin_checkpoint` between two log entries, `write_checkpoint` in a worker,
+and `finish_checkpoint`.  A read view shows the newest checkpoint, so it is opened directly after that.
 """
 
 from __future__ import annotations
 
-import struct
-from binascii import crc32
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, islice
-from typing import Final, cast
+from typing import Final, TypeVar
 
 import msgspec
 
-from redraft.accel.by_slot import SlotNumbers
+from redraft.accel.by_slot import SlotNumbers, by_slot
+from redraft.accel.words import slots_of_keys
+from redraft.storage.engine.checkpoint_batch import CheckpointBatch
 from redraft.storage.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.storage.engine.disk_member_map import DiskMemberMap
-from redraft.storage.engine.disk_store import DiskStore, KeyRange, PageRequest, StoreView, Write, prefix_end
-from redraft.storage.engine.interface import POSITION_END, Chunk
-from redraft.storage.engine.layered_store import LayeredStore
-from redraft.storage.engine.memtable import (
-    ENTRY_OVERHEAD_BYTES,
-    MISSING,
+from redraft.storage.engine.disk_store import DiskStore, KeyRange, PageRequest, StoreView, prefix_end
+from redraft.storage.engine.hash_engine import LAZY_FREE_MAX
+from redraft.storage.engine.interface import (
+    KEYS,
     POSITION_BYTES,
-    SLOT_BYTES,
-    Layer,
-    Memtable,
+    POSITION_END,
+    Cached,
+    Engine,
+    Rows,
     pack_position,
 )
-from redraft.storage.engine.record_heads import HEADS
+from redraft.storage.engine.layered_store import LayeredStore
+from redraft.storage.engine.lazy_copy import LazyCopy
+from redraft.storage.engine.memtable import ENTRY_OVERHEAD_BYTES, ITEM_OVERHEAD_BYTES
 from redraft.storage.engine.shrinkage import Shrinkage
+from redraft.storage.engine.store_format import (
+    CHECKPOINT_KEY,
+    HEADED_BYTES_MIN,
+    HEADS,
+    KEY_AT,
+    RECLAIM_KEY,
+    SLOT_BYTES,
+    STATE_KEY,
+    TOMBSTONE,
+    WITH_HEADS,
+    WITHOUT_HEADS,
+    DiskReadView,
+    EngineState,
+    head_of,
+    tombstones_in,
+)
+from redraft.storage.engine.store_reader import NotCachedError
 from redraft.topology.slots import SLOTS
-
-_PREFIX: Final = struct.Struct(">IHc")
-"""Version, slot, kind."""
-_SLOT_PREFIX: Final = struct.Struct(">IH")
-_POSITION: Final = struct.Struct(">I")
-_ID: Final = struct.Struct(">Q")
-_PREFIX_BYTES: Final = _PREFIX.size
-assert _SLOT_PREFIX.size == SLOT_BYTES
-assert _PREFIX_BYTES == SLOT_BYTES + 1
-TOMBSTONE: Final = b"\xffj"
-"""Made once: most of the time of a small checkpoint would go into these numbers."""
-CHECKPOINT_KEY: Final = b"\xffc"
-STATE_KEY: Final = b"\xffs"
-RECLAIM_KEY: Final = b"\xffr"
 
 MEMTABLE_BYTES_MAX: Final = 32 << 20
 """The size of a memtable at which a checkpoint is due.  At twice the size writes stall."""
 TOMBSTONES_MAX: Final = SLOTS
 """Tombstones handled by one `collect_garbage`."""
-VIEW_BYTES_MAX: Final = 4 << 20
-"""Bytes that a read view returns at once, except that a record is never split."""
 LAZY_COPY_BYTES_MIN: Final = 1 << 20
 """Smaller collections are copied at once."""
 LAZY_COPIES_MAX: Final = 16
-"""So many count as a full memtable, for each keeps old writes in memory."""
-MEMBER_MAPS_MAX: Final = 4096
-"""Member maps that are kept for reuse."""
+"""This many count as a full memtable, because each keeps old writes in memory."""
+COPY_LAYERS_MAX: Final = 8
+"""A lazy copy of a lazy copy has its layers and some more, and each layer slows its reads."""
+COLLECTIONS_BYTES_MAX: Final = 256 << 20
+"""Bounds the cached collections under a shared limit: they may be a single one, which is freed in one go."""
+MEMBERS_BYTES_MAX: Final = 32 << 20
+"""The member cache is dropped as a whole, which takes some 10 ms at this size."""
+HEADS_SHARE: Final = 4
+HEADS_BYTES_MIN: Final = 1 << 20
+"""Heads and absent keys may take a quarter of `memtable_bytes_max`, but enough for the entries that wait."""
+
+T = TypeVar("T")
 
 
-def prefix_of(version: int, slot: int, number: int) -> bytes:
-    """Return the prefix of a collection's members; for the id 0, that of the slot's keys."""
-    return (
-        _PREFIX.pack(version, slot, b"m") + _ID.pack(number) if number else _PREFIX.pack(version, slot, b"k")
-    )
+class DiskEngine(LayeredStore, Engine):
+    """The engines `btree` and `rocksdb`, which differ only in their stores."""
+
+    on_disk = True
+
+    def __init__(self, store: DiskStore, memtable_bytes_max: int = 0) -> None:
+        self.memtable_bytes_max = memtable_bytes_max or MEMTABLE_BYTES_MAX
+        self.stall_bytes = 2 * self.memtable_bytes_max
+        """The `dirty_bytes` beyond which writes are stalled."""
+        self.cache_bytes_max = self.memtable_bytes_max
+        LayeredStore.__init__(self, store, self.cache_bytes_max)
+        Engine.__init__(self, self.table)
+        self.durable_index = 0
+        """The last log entry in the newest checkpoint on disk."""
+        self.sizes = SlotNumbers(self.state.slot_sizes)
+        """The number of keys in each slot."""
+        self.slot_size = self.sizes.__getitem__
+        self.expiry_queue: DiskExpiryQueue = DiskExpiryQueue(self)
+        self.shrinkage = Shrinkage()
+        self._batch: CheckpointBatch | None = None
+        """The checkpoint under way."""
+        self._read_view: DiskReadView | None = None
+        self._new_tombstones: list[bytes] = []
+        """The prefixes that were deleted since the newest checkpoint began."""
+        self._tombstones = deque(tombstones_in(store))
+        """Deleted prefixes that are in the store, the oldest first."""
+        self.collected_tombstones = 0
+        """How many have left that queue."""
+        self._must_reclaim = store.get(RECLAIM_KEY) is not None
+        self._is_reclaiming = False
+        self._extra_dirty_bytes = 0
+        """What new tombstones and lazy copies add to the size of the memtable."""
+        self._owed_bytes_max: int | None = None
+        """The size to which `evict` could not shrink the collections; the next checkpoint does."""
+        # The garbage collector can't see what C refers to, so that must not close a cycle.
+        self.table.become_cache(
+            weakref.proxy(self), self.sizes, self._memtable, ITEM_OVERHEAD_BYTES, self.cache_bytes_max
+        )
+        self._kinds = by_slot(self.state.kinds)
+        """By slot: whether it may have records with heads, and without."""
+        writes_heads = store.wants_heads
+        if not self.state.kinds:
+            for slot in self.state.slot_sizes:
+                self._kinds[slot] = WITHOUT_HEADS
+            writes_heads &= _delete_heads(store)
+        self.table.use_heads(self._kinds, HEADED_BYTES_MIN if writes_heads else 0)
+
+    # ---- called by the cache ----
+
+    def read_key(self, slot: int, key: bytes) -> bytes | None:
+        """Return the record that the store has of a key."""
+        record = self.reader.get(self._stored_keys([slot], [key])[0])
+        if record is None:
+            self._trim_heads()
+            self.table.fill_heads([slot], [key], [None])
+        return record
+
+    def on_deadline_changed(self, slot: int, key: bytes, old_ms: int, new_ms: int) -> None:
+        """A command in C has changed the deadline of a key; 0 is none."""
+        if old_ms:
+            self.expiry_queue.discard(old_ms, slot, key)
+        if new_ms:
+            self.expiry_queue.add(new_ms, slot, key)
+
+    def on_collection_made(self, number: int) -> None:
+        """Note the id of a collection, whose members the next checkpoint may store."""
+        self.state.last_collection = max(self.state.last_collection, number)
+
+    def on_members_missed(self, slot: int, number: int, size: int, members_bytes: int) -> None:
+        """A command goes to its handler because its collection is not cached."""
+        if size:
+            self.loader.count_miss(slot, number, size, members_bytes + size * ITEM_OVERHEAD_BYTES)
+        loading = self.loader.collection
+        if loading is not None and self.reader.read_or_fetch(
+            lambda: self.loader.step(self.members(*loading))
+        ):
+            self.member_cache.collections.pop(loading, None)
+            self._written_uncached.discard(loading)
+
+    # ---- keys ----
+
+    def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        self.table.write_uncached(slot, KEYS, keys, records)
+        self.sizes[slot] += len(keys)
+
+    def scan(self, slot: int, start: int, limit: int) -> tuple[list[bytes], int]:
+        assert limit > 0
+        keys: list[bytes] = []
+        position = start
+        for name, value in self._merged(
+            slot, KEYS, (pack_position(start), None), False, self._names_prefix(slot)
+        ):
+            if value is None:
+                continue
+            here = int.from_bytes(name[:POSITION_BYTES], "big")
+            if len(keys) >= limit and here != position:
+                return keys, here
+            keys.append(name[POSITION_BYTES:])
+            position = here
+        return keys, POSITION_END
+
+    def _names_prefix(self, slot: int) -> bytes:
+        """Return where the store lists a slot's keys most cheaply."""
+        prefix = self.state.prefix(slot)
+        return HEADS + prefix if self._kinds[slot] == WITH_HEADS else prefix
+
+    def scan_records(self, slot: int, low: bytes, keys_max: int, bytes_max: int) -> tuple[Rows, bytes | None]:
+        names, records, rest = self.slice(slot, KEYS, (low, None), keys_max, bytes_max)
+        keys = [name[POSITION_BYTES:] for name in names]
+        return list(zip(keys, records, strict=True)), rest[0] if rest is not None else None
+
+    def page_of_records(self, slot: int, low: bytes, rows_max: int) -> PageRequest:
+        """Return what to fetch for `scan_records`."""
+        prefix = self.state.prefix(slot)
+        return PageRequest(prefix + low, prefix_end(prefix), False, rows_max, is_bulk=True)
+
+    def items(self, slot: int) -> Iterator[tuple[bytes, bytes]]:
+        return ((name[POSITION_BYTES:], record) for name, record in self.iterate(slot, KEYS))
+
+    def delete_slots(self, slots: Iterable[int], *, even_if_empty: bool = False) -> None:
+        deleted = {slot for slot in slots if self.sizes[slot] or even_if_empty}
+        for slot in sorted(deleted):
+            self.shrinkage.slots_dropped(self.sizes[slot])
+            self.sizes[slot] = self._kinds[slot] = 0
+            self._add_tombstone(self.state.prefix(slot)[:SLOT_BYTES])
+            self.state.slot_versions[slot] = self.state.version(slot) + 1
+            for table in filter(None, (self.table, self._memtable, self._immutable)):
+                table.delete_slot(slot)
+        # A deleted slot may use the ids of its collections again.
+        for by_place in (self._copies, self._immutable_copies, self.member_cache.collections):
+            for place in [place for place in by_place if place[0] in deleted]:
+                del by_place[place]
+        self.loader.cancel()
+
+    def _add_tombstone(self, prefix: bytes) -> None:
+        """Delete all below a prefix that is never written to again."""
+        self._new_tombstones.append(prefix)
+        self._extra_dirty_bytes += len(prefix) + ENTRY_OVERHEAD_BYTES
+
+    # ---- members ----
+
+    def members(self, slot: int, number: int) -> DiskMemberMap:
+        self.on_collection_made(number)
+        return DiskMemberMap(self, slot, number)
+
+    def drop_members(self, slot: int, number: int) -> None:
+        self.table.drop_members(slot, number)
+        self._memtable.drop_members(slot, number)
+        self.member_cache.collections.pop((slot, number), None)
+        self._copies.pop((slot, number), None)
+        if self.loader.collection == (slot, number):
+            self.loader.cancel()
+        if number <= self._last_stored_collection:
+            self._add_tombstone(self.state.prefix(slot, number))
+
+    def copy_members(self, slot: int, number: int, to_slot: int, to_number: int, size: int) -> None:
+        """A large collection is not read now, but by the next checkpoint."""
+        prefix = self.state.prefix(slot, number)
+        original = self._copy_of(slot, number) or LazyCopy([], prefix, prefix, size)
+        if size < LAZY_COPY_BYTES_MIN or len(original.written) >= COPY_LAYERS_MAX:
+            self.members(to_slot, to_number).copy_from(self.members(slot, number))
+            return
+        written = [layer.clone() for layer in self._written_layers(slot, number)] + original.written
+        next_prefix = prefix if (slot, number) in self._immutable_copies else original.next_prefix
+        self._copies[to_slot, to_number] = LazyCopy(written, original.prefix, next_prefix, size)
+        self.on_collection_made(to_number)
+        self._extra_dirty_bytes += self.memtable_bytes_max // LAZY_COPIES_MAX
+
+    # ---- loading ahead ----
+
+    def load_keys_of(self, requests: bytes, keys_max: int, uses_heads: bool = False, /) -> bytes:
+        """Cache the keys of the commands that C knows, until `keys_max` keys were not cached.
+
+        Return the other requests, and the commands on uncached collections.  With `uses_heads` the caller
+        expects the engine to execute those that it knows, so it may leave out values that they only replace.
+        """
+        slots, keys, head_slots, head_keys, others = self.table.survey(requests, keys_max, uses_heads)
+        missed, has_collections = NotCachedError(), False
+        for fill, wanted in ((self._fill, (slots, keys)), (self._fill_heads, (head_slots, head_keys))):
+            try:
+                has_collections |= bool(wanted[0]) and fill(*wanted)
+            except NotCachedError as more:
+                missed.add(more)
+        missed.raise_if_any()
+        return self.table.survey(requests, keys_max, uses_heads)[-1] if has_collections else others
+
+    def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
+        """Cache keys with one batch of reads, so that NotCachedError names all that are missing."""
+        self._fill(*self.table.uncached(slots, keys))
+
+    def expect_keys(self, keys: Sequence[bytes]) -> None:
+        if self.reader.refuses_waits:
+            self.load_keys(slots_of_keys(keys), list(keys))
+
+    def read_slice(self, read: Callable[[], T]) -> T | None:
+        return self.reader.read_or_postpone(read)
+
+    def _fill(self, slots: list[int], keys: list[bytes]) -> bool:
+        """Read keys that only the store knows; return whether one has an uncached collection."""
+        return self.table.fill(slots, keys, self.reader.get_many(self._stored_keys(slots, keys)))
+
+    def _fill_heads(self, slots: list[int], keys: list[bytes]) -> bool:
+        """Do what `_fill` does for keys that will be replaced: read only the records without heads."""
+        kinds, read = self._kinds, self.reader.get_many
+        stored = self._stored_keys(slots, keys)
+        found: list[bytes | None] = [None] * len(keys)
+        if headed := [at for at, slot in enumerate(slots) if kinds[slot] & WITH_HEADS]:
+            for at, head in zip(headed, read([HEADS + stored[at] for at in headed]), strict=True):
+                found[at] = head
+        has_collections = False
+        if others := [at for at, slot in enumerate(slots) if kinds[slot] & WITHOUT_HEADS and not found[at]]:
+            records = read([stored[at] for at in others])
+            has_collections = self.table.fill(
+                [slots[at] for at in others], [keys[at] for at in others], records
+            )
+        self.table.fill_heads(slots, keys, found)  # it skips the keys that are known by now
+        return has_collections
+
+    def _stored_keys(self, slots: list[int], keys: list[bytes]) -> list[bytes]:
+        return self.table.keys_in_store(slots, keys, self.state.slot_versions, self.state.first_version)
+
+    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:
+        prefixes = ((self._names_prefix(slot), position) for slot, position in starts)
+        ranges = ((prefix + pack_position(start), prefix_end(prefix)) for prefix, start in prefixes)
+        self.reader.load_ranges(ranges, keys_max)
+
+    def load_expiring(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]] | None:
+        """Load what it takes to remove up to `limit` keys whose deadline is not after `cutoff_ms`.
+
+        Returns the slots and keys that it has loaded.  A call takes a bounded time; None: repeat it.
+        """
+        if not self._raise_expiry_bounds(cutoff_ms):
+            return None
+        if not self.reader.is_cold:  # to read all twice does not pay: find out with one whether it is
+            first = self._load_due(cutoff_ms, 1)
+            if not self.reader.is_cold:
+                return first
+        return self._load_due(cutoff_ms, limit)
+
+    def _load_due(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]]:
+        queue = self.expiry_queue
+        slots, keys = queue.keys_to_read(queue.due_bounds(cutoff_ms, limit), cutoff_ms, limit)
+        self.load_keys(slots, keys)
+        return slots, keys
+
+    def _raise_expiry_bounds(self, cutoff_ms: int) -> bool:
+        """Take a step with the bounds that are due but outdated; return whether there were none."""
+        queue = self.expiry_queue
+        if outdated := queue.outdated_bounds(cutoff_ms):
+            self.load_keys(*queue.keys_to_read(outdated, -1, 1))
+            for bound in outdated:
+                queue.advance_bound(bound)
+        return not outdated
+
+    def may_expire(self, cutoff_ms: int) -> bool:
+        """Whether a deadline may be at or before a time.  It reads nothing."""
+        return bool(self.expiry_queue.due_bounds(cutoff_ms, 1))
+
+    # ---- memory ----
+
+    def trim_cache(self) -> None:
+        """The keys that were loaded have been used: the cache need not exceed its limit for them any more."""
+        self._trim_heads()
+        self.table.trim()
+
+    def _trim_heads(self) -> None:
+        self.table.forget_heads(max(self.memtable_bytes_max // HEADS_SHARE, HEADS_BYTES_MIN))
+
+    def limit_caches(self, bytes_max: int) -> None:
+        """Let the caches grow up to a size.  A node that shares it among engines also calls `evict`."""
+        self.cache_bytes_max = bytes_max
+        self.memtable_bytes_max = self.member_cache.bytes_max = min(bytes_max // 2, MEMBERS_BYTES_MAX)
+        self.loader.bytes_max = min(bytes_max // 2, COLLECTIONS_BYTES_MAX)
+        self.table.limit_keys(max(bytes_max, self.table.cache_bytes()[1]))  # `evict` shrinks it in steps
+
+    def cached_bytes(self) -> tuple[int, int, int]:
+        """Return the memory of the caches, by the kinds of `Cached`."""
+        _, keys, collections, heads = self.table.cache_bytes()
+        return keys, collections, self.member_cache.bytes + heads
+
+    def evict(self, kind: Cached, bytes_max: int) -> None:
+        """Shrink a cache to a size or below.  Written collections stay until the next checkpoint begins."""
+        if kind is Cached.KEYS:
+            self.table.limit_keys(bytes_max)
+            self.table.limit_keys(max(bytes_max, self.cache_bytes_max))
+        elif kind is Cached.COLLECTIONS:
+            self._owed_bytes_max = None if self.table.evict_members(bytes_max) else bytes_max
+        elif self.cached_bytes()[kind] > bytes_max:
+            self.member_cache.clear()
+            self.table.forget_heads(0)
+
+    def lazy_free(self) -> bool:
+        return self.table.free_garbage(LAZY_FREE_MAX) or self._memtable.free_garbage(LAZY_FREE_MAX)
+
+    # ---- checkpoints ----
+
+    @property
+    def checkpoint(self) -> bytes | None:
+        """The metadata of the newest checkpoint on disk (see `begin_checkpoint`), or None."""
+        return self.store.get(CHECKPOINT_KEY)
+
+    @property
+    def dirty_bytes(self) -> int:
+        return self.table.cache_bytes()[0] + self._extra_dirty_bytes
+
+    @property
+    def checkpoint_due(self) -> bool:
+        """Whether the memtable is full."""
+        return self.dirty_bytes > self.memtable_bytes_max
+
+    @property
+    def write_stalled(self) -> bool:
+        return self.dirty_bytes > self.stall_bytes
+
+    @property
+    def checkpointing(self) -> bool:
+        """Whether a checkpoint has begun and is not finished."""
+        return self._batch is not None
+
+    def begin_checkpoint(self, checkpoint: bytes) -> None:
+        """Begin a checkpoint of the current state, with metadata to keep beside it."""
+        assert self._batch is None
+        state = self.state
+        state.kinds = self._stored_kinds()
+        state.slot_sizes = self.sizes.nonzero()
+        state.expiry_bounds = self.expiry_queue.bounds
+        metadata = {CHECKPOINT_KEY: checkpoint, STATE_KEY: msgspec.msgpack.encode(state)}
+        if self.shrinkage.checkpoint_begins(sum(state.slot_sizes.values())):
+            metadata[RECLAIM_KEY] = b""
+        self._batch = CheckpointBatch(
+            index=self.last_applied,
+            size=self.dirty_bytes + sum(copy.size for copy in self._copies.values()),
+            memtable=self._memtable,
+            cache=self.table,
+            state=EngineState(state.first_version, dict(state.slot_versions)),
+            copies=dict(self._copies),
+            tombstones=self._new_tombstones,
+            metadata=metadata,
+        )
+        bytes_max = self.loader.bytes_max
+        if self._owed_bytes_max is not None:
+            bytes_max, self._owed_bytes_max = min(bytes_max, self._owed_bytes_max), None
+        self.table.evict_members(bytes_max)  # first the collections that were not written
+        self._switch_memtable()
+        self.table.evict_members(bytes_max)
+        self.loader.cancel()
+
+    def _switch_memtable(self) -> None:
+        self._immutable, self._memtable = self._memtable.clone(), self._new_table()
+        self.table.set_memtables(self._memtable, self._immutable)
+        self._immutable_copies, self._copies = self._copies, {}
+        if self._immutable_copies and not self.store.needs_refresh:
+            self._before_checkpoint = self.store.view()
+        self._new_tombstones = []
+        self._extra_dirty_bytes = 0
+        self._written_uncached.clear()
+        self._last_stored_collection = self.state.last_collection
+
+    def _stored_kinds(self) -> bytes:
+        kinds = self._kinds.nonzero()
+        if not self.state.kinds and {WITHOUT_HEADS}.issuperset(kinds.values()):
+            return b""
+        stored = bytearray(SLOTS)
+        for slot, kind in kinds.items():
+            stored[slot] = kind
+        return bytes(stored)
+
+    def recover(self) -> None:
+        """Before writing: make the files usable, and as large as needed, unless a read view is open.
+
+        Runs in the node's thread while no worker uses the engine.  Raises StorageFailedError.
+        """
+        if self._read_view is None:
+            self.store.recover(self._batch.size if self._batch is not None else 0)
+
+    def write_checkpoint(self) -> None:
+        """Write the checkpoint and make it durable.  Runs in a worker.  Raises OSError."""
+        assert self._batch is not None
+        self._batch.write(self.store)
+
+    def finish_checkpoint(self) -> None:
+        """Note that the checkpoint is durable."""
+        batch = self._batch
+        assert batch is not None
+        assert self._immutable is not None
+        self._refresh()
+        self._release_copies()
+        self.table.discard(batch.memtable)  # for `lazy_free`
+        self.table.discard(self._immutable)
+        self._batch = self._immutable = None
+        self.table.set_memtables(self._memtable, None)
+        self.durable_index = batch.index
+        self._tombstones += batch.tombstones
+        self._must_reclaim |= RECLAIM_KEY in batch.metadata
+
+    def checkpoint_now(self, checkpoint: bytes) -> None:
+        """Take all steps of a checkpoint in this thread.  Raises OSError."""
+        self.begin_checkpoint(checkpoint)
+        self.recover()
+        self.write_checkpoint()
+        self.finish_checkpoint()
+
+    def make_room(self) -> None:
+        super().make_room()
+        if self.checkpoint_due:
+            self.checkpoint_now(b"")
+
+    def _release_copies(self) -> None:
+        self._immutable_copies = {}
+        if self._before_checkpoint is not None:
+            self._before_checkpoint.close()
+            self._before_checkpoint = None
+        for copy in self._copies.values():
+            copy.prefix = copy.next_prefix
+
+    # ---- garbage ----
+
+    @property
+    def has_garbage(self) -> bool:
+        """Whether the files have dropped data that `collect_garbage` has yet to remove."""
+        return bool(self._tombstones) or self._must_reclaim or self._is_reclaiming
+
+    def collect_garbage(self) -> bool:
+        """Delete some of the dropped data from disk, or see how far the store is; return `has_garbage`.
+
+        Runs in a worker, never during a checkpoint.  Raises OSError.
+        """
+        if self._tombstones:
+            self._delete_below_tombstones()
+        if not self._tombstones and (self._must_reclaim or self._is_reclaiming):
+            anew, self._is_reclaiming, self._must_reclaim = self._must_reclaim, True, False
+            if self.store.reclaim(anew=anew):
+                self.store.write([(RECLAIM_KEY, None)])
+                self._is_reclaiming = False
+        return self.has_garbage
+
+    def _delete_below_tombstones(self) -> None:
+        """Delete what is below the oldest tombstones, as far as the store gets in a step; then these too."""
+        prefixes = list(islice(self._tombstones, TOMBSTONES_MAX))
+        slots = [HEADS + prefix for prefix in prefixes if len(prefix) == SLOT_BYTES and self.state.kinds]
+        heads, ranges = _ranges_below(slots), _ranges_below(prefixes)
+        while heads:
+            del heads[: self.store.delete_ranges(heads)]
+        done, count = set(prefixes), self.store.delete_ranges(ranges)
+        if count < len(ranges):
+            with closing(self.store.view()) as view:
+                first = next((key for key, _ in view.range(*ranges[count])), ranges[count][1])
+            done = {prefix for prefix in done if prefix_end(prefix) <= first}
+        self.store.write((TOMBSTONE + prefix, None) for prefix in sorted(done))
+        left = [prefix for prefix in prefixes if prefix not in done]
+        self._tombstones = deque(chain(left, islice(self._tombstones, len(prefixes), None)))
+        self.collected_tombstones += len(prefixes) - len(left)
+
+    @property
+    def written_tombstones(self) -> int:
+        """What `collected_tombstones` will be once all garbage that is in the store now is gone."""
+        return self.collected_tombstones + len(self._tombstones)
+
+    # ---- whole checkpoints ----
+
+    @staticmethod
+    def stored_slots(view: StoreView, first: int) -> Iterator[tuple[int, Iterator[tuple[bytes, bytes]]]]:
+        """Yield the slots from one on that have keys in a view's checkpoint, each with keys and records."""
+        state = EngineState.of(view)
+        for slot in sorted(each for each in state.slot_sizes if each >= first):
+            prefix = state.prefix(slot)
+            stored = view.range(prefix, prefix_end(prefix))
+            yield slot, ((key[KEY_AT:], record) for key, record in stored)
+
+    @property
+    def copies_by_links(self) -> bool:
+        """Whether a copy of its store shares the files, so that it needs neither time nor space."""
+        return self.store.copies_by_links
+
+    @property
+    def has_read_view(self) -> bool:
+        """Whether a read view is open, so that the store must stay open too."""
+        return self._read_view is not None
+
+    def open_read_view(self) -> DiskReadView:
+        """The view shows the newest checkpoint."""
+        assert self._read_view is None, "one read view at a time"
+        self._read_view = DiskReadView(self.store.view())
+        return self._read_view
+
+    def close_read_view(self) -> None:
+        if self._read_view is not None:
+            self._read_view.close()
+            self._read_view = None
+
+    def close(self) -> None:
+        self.close_read_view()
+        self._release_copies()
+        self.store.close()
+
+    # ---- loading ----
+
+    def load(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        stored = self._stored_keys([slot] * len(keys), list(keys))
+        self.sizes[slot] += len(keys)
+        self.bulk_load(zip(stored, records, strict=True))
+        heads = list(map(head_of, records)) if self.store.wants_heads else [None]
+        self._kinds[slot] |= WITH_HEADS * any(heads) | WITHOUT_HEADS * (not all(heads))
+        if any(heads):
+            self.bulk_load((HEADS + key, head) for key, head in zip(stored, heads, strict=True) if head)
+
+    def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
+        prefix = self.state.prefix(slot, number)
+        self._last_stored_collection = self.state.last_collection = max(self.state.last_collection, number)
+        self.bulk_load((prefix + name, value) for name, value in zip(names, values, strict=True))
+
+    def finish_load(self) -> None:
+        self.store.finish_bulk_load()
 
 
-def parse_prefix(prefix: bytes) -> tuple[int, int] | None:
-    """Return the slot and the id that `prefix_of` was given; None for the prefix of deadlines."""
-    _, slot, kind = _PREFIX.unpack_from(prefix)
-    return (slot, int.from_bytes(prefix[_PREFIX_BYTES:], "big")) if kind != b"e" else None
+def _delete_heads(store: DiskStore) -> bool:
+    """Delete all heads; return False if some may be left, as on a full disk."""
+    if next(store.range(HEADS, prefix_end(HEADS)), None) is not None:
+        try:
+            while not store.delete_ranges([(HEADS, prefix_end(HEADS))]):
+                pass
+        except OSError:
+            return False
+    return True
 
 
 def _ranges_below(prefixes: list[bytes]) -> list[KeyRange]:
@@ -102,627 +618,3 @@ def _ranges_below(prefixes: list[bytes]) -> list[KeyRange]:
         elif not ranges or prefix >= ranges[-1][1]:  # else it is a collection in a deleted slot
             ranges.append((prefix, prefix_end(prefix)))
     return ranges
-
-
-class EngineState(msgspec.Struct, array_like=True):
-    """What the engine knows besides its keys; stored with each checkpoint."""
-
-    first_version: int = 1
-    """The version of slots that were never deleted."""
-    slot_versions: dict[int, int] = {}
-    """The version of the other slots."""
-    slot_sizes: dict[int, int] = {}
-    """The number of keys in each slot that has any."""
-    expiry_bounds: dict[int, int] = {}
-    """By slot: its first deadline, or an earlier time."""
-    last_collection: int = 0
-    """The highest collection id so far."""
-    kinds: bytes = b""
-    """By slot (`storage.engine.record_heads`); empty if no head is valid.  Releases 0.1 and 0.2 drop it."""
-
-
-class DiskEngine(LayeredStore):
-    """Implements `redraft.storage.engine.interface.DurableEngine`."""
-
-    __slots__ = (
-        "_expiry_queue",
-        "_immutable_index",
-        "_immutable_reclaims",
-        "_immutable_tombstones",
-        "_is_reclaiming",
-        "_member_maps",
-        "_must_reclaim",
-        "_new_tombstones",
-        "_prefixes",
-        "_read_view",
-        "_tombstones",
-        "collected_tombstones",
-        "durable_index",
-        "last_applied",
-        "shrinkage",
-        "sizes",
-        "state",
-        "tables",
-    )  # fmt: skip
-
-    on_disk = True
-
-    def __init__(self, store: DiskStore, memtable_bytes_max: int = MEMTABLE_BYTES_MAX) -> None:
-        super().__init__(store, memtable_bytes_max)
-        self.tables: dict[int, dict[bytes, bytes | None]] = {}
-        """By slot: the keys in the memtable."""
-        self._immutable_index = 0
-        """The last log entry in the immutable memtable."""
-        self._read_view: DiskReadView | None = None
-        state = store.get(STATE_KEY)
-        self.state = msgspec.msgpack.decode(state, type=EngineState) if state is not None else EngineState()
-        self.sizes = SlotNumbers(self.state.slot_sizes)
-        """The number of keys in each slot."""
-        self._expiry_queue = DiskExpiryQueue(self, self._expiry_prefix, self.state.expiry_bounds)
-        self.last_stored_collection = self.state.last_collection
-        self._member_maps: dict[int, DiskMemberMap] = {}
-        self._prefixes: dict[int, bytes] = {}
-        """By slot: the prefix of its keys."""
-        self._tombstones = deque(
-            key[len(TOMBSTONE) :] for key, _ in store.range(TOMBSTONE, prefix_end(TOMBSTONE))
-        )
-        """Deleted prefixes that are in the store, the oldest first."""
-        self.collected_tombstones = 0
-        """How many have left that queue."""
-        self._new_tombstones: list[bytes] = []
-        """Those in the memtable."""
-        self._immutable_tombstones: list[bytes] = []
-        """Those in the immutable memtable."""
-        self.shrinkage = Shrinkage()
-        self._must_reclaim = store.get(RECLAIM_KEY) is not None
-        self._is_reclaiming = self._immutable_reclaims = False
-        self.last_applied = self.durable_index = 0
-
-    # ---- keys ----
-
-    def get(self, slot: int, key: bytes) -> bytes | None:
-        """See `Engine.get`."""
-        table = self.tables.get(slot)
-        value: bytes | None = table.get(key, MISSING) if table is not None else MISSING
-        return value if value is not MISSING else self._fetch(slot, key)
-
-    def _fetch(self, slot: int, key: bytes) -> bytes | None:
-        """Return the record of a key that is not in the memtable, and cache it."""
-        value = self._find_in_memory(slot, key)
-        if value is MISSING:
-            prefix = self._prefix(slot)
-            value = self.reader.get(prefix + pack_position(crc32(key)) + key)
-            self.cache.values(prefix, by_position=True)[key] = value
-            self.cache_grew(len(key) + len(value or b""))
-        return value
-
-    def _peek(self, slot: int, key: bytes) -> bytes | None:
-        """Do what `_fetch` does for a key that is about to be written: do not cache it."""
-        value = self._find_in_memory(slot, key)
-        return (
-            value
-            if value is not MISSING
-            else self.reader.get(self._prefix(slot) + pack_position(crc32(key)) + key)
-        )
-
-    def _find_in_memory(self, slot: int, key: bytes) -> bytes | None:
-        """Return the record of a key according to the immutable memtable and the cache.
-
-        Returns None if there is no such key, and MISSING if only the store can tell.
-        """
-        if not self.sizes[slot]:
-            return None
-        prefix = self._prefix(slot)
-        if self._immutable is not None and (table := self._immutable.tables.get(prefix)) is not None:
-            value: bytes | None = table.values.get(key, MISSING)
-            if value is not MISSING:
-                return value
-        cached = self.cache.tables.get(prefix)
-        return cached.values.get(key, MISSING) if cached is not None else cast("bytes", MISSING)
-
-    def _writable_table(self, slot: int) -> dict[bytes, bytes | None]:
-        """Return the memtable's records of a slot, for the caller to write to."""
-        table = self.tables.get(slot)
-        if table is None:
-            table = self.tables[slot] = self.memtable.values(self._prefix(slot), by_position=True)
-        return table
-
-    def put(self, slot: int, key: bytes, record: bytes) -> bytes | None:
-        """See `Engine.put`."""
-        table = self._writable_table(slot)
-        old: bytes | None = table.get(key, MISSING)
-        if old is MISSING:
-            old = self._peek(slot, key)
-            self.memtable.bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
-        else:
-            self.memtable.bytes += len(record) - len(old or b"")
-        table[key] = record
-        if old is None:
-            self.sizes[slot] += 1
-        return old
-
-    def replace(self, slot: int, key: bytes, record: bytes) -> None:
-        """See `Engine.replace`."""
-        table = self._writable_table(slot)
-        old = table.get(key)
-        table[key] = record
-        self.memtable.bytes += (
-            len(record) - len(old) if old is not None else len(key) + len(record) + ENTRY_OVERHEAD_BYTES
-        )
-
-    def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """See `Engine.insert`."""
-        self._writable_table(slot).update(zip(keys, records, strict=True))
-        self.sizes[slot] += len(keys)
-        self.memtable.bytes += sum(map(len, keys)) + sum(map(len, records)) + len(keys) * ENTRY_OVERHEAD_BYTES
-
-    def delete(self, slot: int, key: bytes) -> bytes | None:
-        """See `Engine.delete`."""
-        table = self._writable_table(slot)
-        old: bytes | None = table.get(key, MISSING)
-        if old is MISSING:
-            old = self._peek(slot, key)
-            if old is not None:
-                self.memtable.bytes += len(key) + ENTRY_OVERHEAD_BYTES
-        elif old is not None:
-            self.memtable.bytes -= len(old)
-        if old is not None:
-            table[key] = None
-            self.sizes[slot] -= 1
-        return old
-
-    def slot_size(self, slot: int) -> int:
-        """See `Engine.slot_size`."""
-        return self.sizes[slot]
-
-    def scan(self, slot: int, start: int, limit: int) -> tuple[list[bytes], int]:
-        """See `Engine.scan`."""
-        assert limit > 0
-        keys: list[bytes] = []
-        position = start
-        for name, value in self._iterate(
-            self._prefix(slot), pack_position(start), None, below=self._names_prefix(slot)
-        ):
-            if value is None:
-                continue
-            here = _POSITION.unpack_from(name)[0]
-            if len(keys) >= limit and here != position:
-                return keys, here
-            keys.append(name[POSITION_BYTES:])
-            position = here
-        return keys, POSITION_END
-
-    def scan_records(
-        self, slot: int, low: bytes, keys_max: int, bytes_max: int
-    ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        """See `DurableEngine.scan_records`."""
-        found, following = self.scan_prefix(self._prefix(slot), low, keys_max, bytes_max)
-        return [(name[POSITION_BYTES:], record) for name, record in found], following
-
-    def page_of_records(self, slot: int, low: bytes, rows_max: int) -> PageRequest:
-        """See `DurableEngine.page_of_records`."""
-        prefix = self._prefix(slot)
-        return PageRequest(prefix + low, prefix_end(prefix), False, rows_max, is_bulk=True)
-
-    def items(self, slot: int) -> Iterator[tuple[bytes, bytes]]:
-        """See `Engine.items`."""
-        return (
-            (name[POSITION_BYTES:], record) for name, record in self.iterate(self._prefix(slot), b"", None)
-        )
-
-    def delete_slots(self, slots: Iterable[int], *, even_if_empty: bool = False) -> None:
-        """See `Engine.delete_slots`."""
-        sizes, tables, prefixes, state = self.sizes, self.tables, self._prefixes, self.state
-        versions, first = state.slot_versions, state.first_version
-        deleted = []
-        for slot in slots:
-            if sizes[slot] or even_if_empty:
-                self.shrinkage.slots_dropped(sizes[slot])
-                sizes[slot] = 0
-                tables.pop(slot, None)
-                version = versions.get(slot, first)
-                versions[slot] = version + 1
-                deleted.append(_SLOT_PREFIX.pack(version, slot))
-                prefixes.pop(slot, None)
-        if deleted:
-            self._member_maps.clear()
-            self.range_caches.clear()
-            self._delete_prefixes(deleted)
-
-    # ---- loading ahead ----
-
-    def load_keys_of(self, requests: bytes, _keys_max: int, _uses_heads: bool = False, /) -> bytes:
-        """See `DurableEngine.load_keys_of`: this class knows no command."""
-        return requests
-
-    def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
-        """See `DurableEngine.load_keys`."""
-        uncached = [
-            (slot, key)
-            for slot, key in zip(slots, keys, strict=True)
-            if key not in self.tables.get(slot, ())
-            and (not self.sizes[slot] or self._find_in_memory(slot, key) is MISSING)  # it may get keys
-        ]
-        stored = [self._prefix(slot) + pack_position(crc32(key)) + key for slot, key in uncached]
-        for (slot, key), record in zip(uncached, self.reader.get_many(stored), strict=True):
-            self.cache.values(self._prefix(slot), by_position=True)[key] = record
-            self.cache_grew(len(key) + len(record or b""))
-
-    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:
-        """See `DurableEngine.load_slots`."""
-        prefixes = ((self._names_prefix(slot), position) for slot, position in starts)
-        ranges = ((prefix + pack_position(start), prefix_end(prefix)) for prefix, start in prefixes)
-        self.reader.load_ranges(ranges, keys_max)
-
-    def load_expiring(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]] | None:
-        """See `DurableEngine.load_expiring`."""
-        if not self._raise_expiry_bounds(cutoff_ms):
-            return None
-        if not self.reader.is_cold:  # to read all twice does not pay: find out with one whether it is
-            first = self._load_due(cutoff_ms, 1)
-            if not self.reader.is_cold:
-                return first
-        return self._load_due(cutoff_ms, limit)
-
-    def _load_due(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]]:
-        queue = self._expiry_queue
-        slots, keys = queue.keys_to_read(queue.due_bounds(cutoff_ms, limit), cutoff_ms, limit)
-        self.load_keys(slots, keys)
-        return slots, keys
-
-    def _raise_expiry_bounds(self, cutoff_ms: int) -> bool:
-        """Take a step with the bounds that are due but outdated; return whether there were none."""
-        queue = self._expiry_queue
-        if outdated := queue.outdated_bounds(cutoff_ms):
-            self.load_keys(*queue.keys_to_read(outdated, -1, 1))
-            for bound in outdated:
-                queue.advance_bound(bound)
-        return not outdated
-
-    def may_expire(self, cutoff_ms: int) -> bool:
-        """See `DurableEngine.may_expire`."""
-        return bool(self._expiry_queue.due_bounds(cutoff_ms, 1))
-
-    def trim_cache(self) -> None:
-        """See `DurableEngine.trim_cache`: this cache never exceeds its limit."""
-
-    # ---- members ----
-
-    def is_cached(self, _slot: int, _number: int, /) -> bool:
-        """See `DurableEngine.is_cached`."""
-        return False
-
-    def members(self, slot: int, number: int) -> DiskMemberMap:
-        """See `Engine.members`."""
-        found = self._member_maps.get(number)
-        if found is None or found.slot != slot:
-            self.state.last_collection = max(self.state.last_collection, number)
-            if len(self._member_maps) >= MEMBER_MAPS_MAX:
-                self._member_maps.clear()
-            prefix = self._members_prefix(slot, number)
-            found = self._member_maps[number] = self._new_member_map(slot, number, prefix)
-        return found
-
-    def _new_member_map(self, slot: int, number: int, prefix: bytes) -> DiskMemberMap:
-        return DiskMemberMap(self, slot, number, prefix)
-
-    def drop_members(self, slot: int, number: int) -> None:
-        """See `Engine.drop_members`."""
-        prefix = self._members_prefix(slot, number)
-        self._member_maps.pop(number, None)
-        self.range_caches.pop(prefix, None)
-        self.memtable.tables.pop(prefix, None)
-        self._copies.pop(prefix, None)
-        if number <= self.last_stored_collection:
-            self._delete_prefixes([prefix])
-
-    def move_members(self, slot: int, number: int, to_slot: int, to_number: int) -> None:
-        """See `Engine.move_members`."""
-        write = self.members(to_slot, to_number).write
-        for name, value in self.iterate(self._members_prefix(slot, number), b"", None):
-            write(name, value)
-        self.drop_members(slot, number)
-
-    def copy_lazily(self, slot: int, number: int, to_slot: int, to_number: int, size: int) -> bool:
-        """See `DurableEngine.copy_lazily`."""
-        source, target = self._members_prefix(slot, number), self._members_prefix(to_slot, to_number)
-        if size < LAZY_COPY_BYTES_MIN or not self._copy_lazily(source, target):
-            return False
-        self.state.last_collection = max(self.state.last_collection, to_number)
-        self.memtable.bytes += self.memtable_bytes_max // LAZY_COPIES_MAX
-        self._copies[target].size = size
-        return True
-
-    def install_super_version(self) -> None:
-        """Also forget the member maps: those that nobody uses would keep the old tables in memory."""
-        super().install_super_version()
-        self._member_maps.clear()
-
-    def expiry_queue(self, is_current: Callable[[int, int, bytes], bool]) -> DiskExpiryQueue:
-        """See `Engine.expiry_queue`."""
-        self._expiry_queue.is_current = is_current
-        return self._expiry_queue
-
-    # ---- commits and checkpoints ----
-
-    def commit(self, last_applied: int) -> None:
-        """See `Engine.commit`."""
-        self.last_applied = last_applied
-
-    @property
-    def checkpoint(self) -> bytes | None:
-        """See `DurableEngine.checkpoint`."""
-        return self._store.get(CHECKPOINT_KEY)
-
-    @property
-    def dirty_bytes(self) -> int:
-        """See `Engine.dirty_bytes`."""
-        return self.memtable.bytes
-
-    @property
-    def checkpoint_due(self) -> bool:
-        """See `DurableEngine.checkpoint_due`."""
-        return self.dirty_bytes > self.memtable_bytes_max
-
-    @property
-    def write_stalled(self) -> bool:
-        """See `Engine.write_stalled`."""
-        return self.dirty_bytes > self.stall_bytes
-
-    @property
-    def checkpointing(self) -> bool:
-        """See `DurableEngine.checkpointing`."""
-        return self._immutable is not None
-
-    def begin_checkpoint(self, checkpoint: bytes) -> None:
-        """See `DurableEngine.begin_checkpoint`."""
-        assert self._immutable is None
-        self.state.kinds = self._stored_kinds()
-        immutable, self.memtable, self.tables = self.memtable, Memtable(), {}
-        self._freeze_copies()
-        self.install_super_version()
-        self.last_stored_collection = self.state.last_collection
-        self.state.slot_sizes = self.sizes.nonzero()
-        self.state.expiry_bounds = self._expiry_queue.bounds
-        self._immutable_reclaims = self.shrinkage.checkpoint_begins(sum(self.state.slot_sizes.values()))
-        if self._immutable_reclaims:
-            immutable.put(RECLAIM_KEY, b"", b"")
-        immutable.put(CHECKPOINT_KEY, b"", checkpoint)
-        immutable.put(STATE_KEY, b"", msgspec.msgpack.encode(self.state))
-        self._immutable, self._immutable_index = immutable, self.last_applied
-        self._immutable_tombstones, self._new_tombstones = self._new_tombstones, []
-
-    def _stored_kinds(self) -> bytes:
-        """Return `EngineState.kinds`: this class writes no heads, so a written key ends them all."""
-        return b"" if self.tables else self.state.kinds
-
-    def recover(self) -> None:
-        """See `DurableEngine.recover`."""
-        if self._read_view is None:
-            self._store.recover(self._checkpoint_bytes)
-
-    @property
-    def _checkpoint_bytes(self) -> int:
-        copied = sum(copy.size for copy in self._immutable_copies.values())
-        return self._immutable.bytes + copied if self._immutable is not None else 0
-
-    def write_checkpoint(self) -> None:
-        """See `DurableEngine.write_checkpoint`."""
-        layers = self._checkpoint_layers()
-        if not self._immutable_copies:
-            self._write_layers(layers)
-            return
-        with closing(self._store.view()) as view:
-            # A write that reported an error may have been made after all, and has changed the originals.
-            # The state tells, as each copy raises its `last_collection`.
-            stored_state = list(view.range(STATE_KEY, prefix_end(STATE_KEY)))
-            is_written = stored_state == list(layers[STATE_KEY].writes(STATE_KEY))
-            for prefix, copy in () if is_written else self._immutable_copies.items():
-                copy.stored.worker_view = view
-                layers[prefix] = copy.below(layers.get(prefix))
-            self._write_layers(layers)
-
-    def _checkpoint_layers(self) -> dict[bytes, Layer]:
-        assert self._immutable is not None
-        return dict(self._immutable.tables)
-
-    def _write_layers(self, layers: dict[bytes, Layer]) -> None:
-        deleted = frozenset(self._immutable_tombstones)
-        prefixes = [prefix for prefix in sorted(layers) if prefix[:SLOT_BYTES] not in deleted]
-        self._store.write(chain.from_iterable(self._writes(layers, prefixes)))
-
-    def _writes(self, layers: dict[bytes, Layer], prefixes: list[bytes]) -> Iterator[Iterable[Write]]:
-        """Yield the checkpoint's writes in order, in parts."""
-        return (layers[prefix].writes(prefix) for prefix in prefixes)
-
-    def finish_checkpoint(self) -> None:
-        """See `DurableEngine.finish_checkpoint`."""
-        assert self._immutable is not None
-        self._store.refresh()
-        self.reader.forget()
-        self._release_copies()
-        self.cache, self._immutable = self._immutable, None
-        self.install_super_version()
-        self.durable_index = self._immutable_index
-        self._tombstones += self._immutable_tombstones
-        self._must_reclaim |= self._immutable_reclaims
-
-    @property
-    def has_garbage(self) -> bool:
-        """See `DurableEngine.has_garbage`."""
-        return bool(self._tombstones) or self._must_reclaim or self._is_reclaiming
-
-    def collect_garbage(self) -> bool:
-        """See `DurableEngine.collect_garbage`."""
-        if self._tombstones:
-            self._delete_below_tombstones()
-        if not self._tombstones and (self._must_reclaim or self._is_reclaiming):
-            anew, self._is_reclaiming, self._must_reclaim = self._must_reclaim, True, False
-            if self._store.reclaim(anew=anew):
-                self._store.write([(RECLAIM_KEY, None)])
-                self._is_reclaiming = False
-        return self.has_garbage
-
-    def _delete_below_tombstones(self) -> None:
-        """Delete what is below the oldest tombstones, as far as the store gets in a step; then these too."""
-        prefixes = list(islice(self._tombstones, TOMBSTONES_MAX))
-        slots = [HEADS + prefix for prefix in prefixes if len(prefix) == SLOT_BYTES and self.state.kinds]
-        heads, ranges = _ranges_below(slots), _ranges_below(prefixes)
-        while heads:
-            del heads[: self._store.delete_ranges(heads)]
-        done, count = set(prefixes), self._store.delete_ranges(ranges)
-        if count < len(ranges):
-            with closing(self._store.view()) as view:
-                first = next((key for key, _ in view.range(*ranges[count])), ranges[count][1])
-            done = {prefix for prefix in done if prefix_end(prefix) <= first}
-        self._store.write((TOMBSTONE + prefix, None) for prefix in sorted(done))
-        left = [prefix for prefix in prefixes if prefix not in done]
-        self._tombstones = deque(chain(left, islice(self._tombstones, len(prefixes), None)))
-        self.collected_tombstones += len(prefixes) - len(left)
-
-    @property
-    def written_tombstones(self) -> int:
-        """What `collected_tombstones` will be once all garbage that is in the store now is gone."""
-        return self.collected_tombstones + len(self._tombstones)
-
-    def lazy_free(self) -> bool:
-        """See `Engine.lazy_free`: a worker deletes from disk instead (`collect_garbage`)."""
-        return False
-
-    @property
-    def store(self) -> DiskStore:
-        """The store below, for its maintenance."""
-        return self._store
-
-    @staticmethod
-    def stored_slots(view: StoreView, first: int) -> Iterator[tuple[int, Iterator[tuple[bytes, bytes]]]]:
-        """Yield the slots from one on that have keys in a view's checkpoint, each with keys and records."""
-        found = dict(view.range(STATE_KEY, prefix_end(STATE_KEY)))
-        state = msgspec.msgpack.decode(found[STATE_KEY], type=EngineState)
-        for slot in sorted(each for each in state.slot_sizes if each >= first):
-            prefix = prefix_of(state.slot_versions.get(slot, state.first_version), slot, 0)
-            stored = view.range(prefix, prefix_end(prefix))
-            yield slot, ((key[_PREFIX_BYTES + POSITION_BYTES :], record) for key, record in stored)
-
-    @property
-    def copies_by_links(self) -> bool:
-        """See `DurableEngine.copies_by_links`."""
-        return self._store.copies_by_links
-
-    @property
-    def has_read_view(self) -> bool:
-        """Whether a read view is open, so that the store must stay open too."""
-        return self._read_view is not None
-
-    def open_read_view(self) -> DiskReadView:
-        """See `Engine.open_read_view`: the view shows the newest checkpoint."""
-        assert self._read_view is None, "one read view at a time"
-        self._read_view = DiskReadView(self._store.view())
-        return self._read_view
-
-    def close_read_view(self) -> None:
-        """See `Engine.close_read_view`."""
-        if self._read_view is not None:
-            self._read_view.close()
-            self._read_view = None
-
-    def close(self) -> None:
-        """See `Engine.close`."""
-        self.close_read_view()
-        self._release_copies()
-        self._store.close()
-
-    # ---- loading ----
-
-    def load(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """See `Engine.load`."""
-        prefix = self._prefix(slot)
-        self.sizes[slot] += len(keys)
-        self.bulk_load(
-            (prefix + pack_position(crc32(key)) + key, record)
-            for key, record in zip(keys, records, strict=True)
-        )
-
-    def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """See `Engine.load_members`."""
-        prefix = self._members_prefix(slot, number)
-        self.last_stored_collection = self.state.last_collection = max(self.state.last_collection, number)
-        self.bulk_load((prefix + name, value) for name, value in zip(names, values, strict=True))
-
-    def finish_load(self) -> None:
-        """See `Engine.finish_load`."""
-        self._store.finish_bulk_load()
-
-    # ---- prefixes ----
-
-    def _prefix(self, slot: int) -> bytes:
-        """Return the prefix of a slot's keys."""
-        prefix = self._prefixes.get(slot)
-        if prefix is None:
-            state = self.state
-            version = state.slot_versions.get(slot, state.first_version)
-            prefix = self._prefixes[slot] = _PREFIX.pack(version, slot, b"k")
-        return prefix
-
-    def _names_prefix(self, slot: int) -> bytes:
-        """Return where the store lists a slot's keys most cheaply."""
-        return self._prefix(slot)
-
-    def _expiry_prefix(self, slot: int) -> bytes:
-        """Return the prefix of a slot's deadlines."""
-        return self._prefix(slot)[:SLOT_BYTES] + b"e"
-
-    def _members_prefix(self, slot: int, number: int) -> bytes:
-        return self._prefix(slot)[:SLOT_BYTES] + b"m" + _ID.pack(number)
-
-    def _delete_prefixes(self, prefixes: list[bytes]) -> None:
-        """Delete all below prefixes that are never written to again."""
-        tombstones = self.memtable.values(TOMBSTONE)
-        before = len(tombstones)
-        tombstones.update(dict.fromkeys(prefixes, b""))
-        self.memtable.bytes += (len(tombstones) - before) * (len(prefixes[0]) + ENTRY_OVERHEAD_BYTES)
-        self._new_tombstones += prefixes
-
-
-class DiskReadView:
-    """Implements `redraft.storage.engine.interface.ReadView`: shows the newest checkpoint in the store."""
-
-    __slots__ = ("_first_version", "_items", "_tombstones", "_versions", "_view")
-
-    def __init__(self, view: StoreView) -> None:
-        self._view = view
-        found = dict(view.range(STATE_KEY, prefix_end(STATE_KEY)))
-        state = msgspec.msgpack.decode(found[STATE_KEY], type=EngineState)
-        self._versions, self._first_version = state.slot_versions, state.first_version
-        self._tombstones = {key[len(TOMBSTONE) :] for key, _ in view.range(TOMBSTONE, prefix_end(TOMBSTONE))}
-        self._items = view.range(b"", b"\xff")
-
-    def read(self, keys_max: int) -> list[Chunk]:
-        """See `ReadView.read`."""
-        chunks: list[Chunk] = []
-        keys: list[bytes] = []
-        records: list[bytes] = []
-        left, bytes_left = keys_max, VIEW_BYTES_MAX
-        for key, value in self._items:
-            version, slot, kind = _PREFIX.unpack_from(key)
-            number, name_at = 0, _PREFIX_BYTES + POSITION_BYTES
-            if kind == b"m":
-                (number,), name_at = _ID.unpack_from(key, _PREFIX_BYTES), _PREFIX_BYTES + _ID.size
-            is_current = version == self._versions.get(slot, self._first_version)
-            exists = is_current and not (number and key[:name_at] in self._tombstones)
-            if exists and kind != b"e":
-                if not chunks or chunks[-1].slot != slot or chunks[-1].id != number:
-                    keys, records = [], []
-                    chunks.append(Chunk(slot, keys, records, number))
-                keys.append(key[name_at:])
-                records.append(value)
-                bytes_left -= len(value)
-            left -= 1
-            if not left or bytes_left < 0:
-                return chunks or [Chunk(slot, [], [])]
-        return chunks
-
-    def close(self) -> None:
-        """Close the view of the store."""
-        self._items = iter(())
-        self._view.close()

@@ -7,14 +7,17 @@ is only a lower bound for each slot: no deadline of the slot comes before it.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Final
 
 from redraft.storage.engine.disk_store import prefix_end
+from redraft.storage.engine.interface import ExpiryQueue
 from redraft.storage.engine.layered_store import LayeredStore
+from redraft.storage.engine.store_format import DEADLINES
 from redraft.storage.engine.store_reader import PAGE_ROWS_MIN
+from redraft.storage.engine.value_record import due_of
 
 _DEADLINE: Final = struct.Struct(">Q")
 STALE_HEADS_MAX: Final = 1024
@@ -24,27 +27,20 @@ LOADED_BOUNDS_MIN: Final = 20
 RAISED_BOUNDS_MAX: Final = 64
 """In one step: about 4 ms."""
 
-IsCurrent = Callable[[int, int, bytes], bool]
 Entry = tuple[int, int, bytes]
 """(deadline, slot, key)"""
 
 
-class DiskExpiryQueue:
-    """Implements `redraft.storage.engine.interface.ExpiryQueue`."""
+class DiskExpiryQueue(ExpiryQueue):
+    """The deadlines in a store and its memtables."""
 
-    __slots__ = ("_bounds", "_heads", "_outdated", "_paused", "_prefix_of", "_store", "is_current")
-
-    def __init__(
-        self, store: LayeredStore, prefix_of: Callable[[int], bytes], bounds: dict[int, int]
-    ) -> None:
-        """Start with the bounds from a checkpoint; `prefix_of` returns the prefix of a slot's deadlines."""
+    def __init__(self, store: LayeredStore) -> None:
+        super().__init__()
         self._store = store
-        self._prefix_of = prefix_of
-        self.is_current: IsCurrent = lambda _deadline_ms, _slot, _key: True
+        bounds = store.state.expiry_bounds
         self._bounds = {slot: (deadline_ms, slot, b"") for slot, deadline_ms in bounds.items()}
         self._heads = sorted(self._bounds.values())
         """Contains the bound of each slot that is not paused, and possibly outdated ones."""
-        self._paused: set[int] = set()
         self._outdated = dict.fromkeys(bounds)
         """The slots whose bound is from a checkpoint, or was discarded."""
 
@@ -54,33 +50,29 @@ class DiskExpiryQueue:
         return {slot: entry[0] for slot, entry in self._bounds.items()}
 
     def add(self, deadline_ms: int, slot: int, key: bytes) -> None:
-        """See `ExpiryQueue.add`."""
-        self._store.memtable.put(self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key, b"")
+        self._store.table.write_uncached(slot, DEADLINES, (_DEADLINE.pack(deadline_ms) + key,), (b"",))
         self._lower_bound((deadline_ms, slot, key))
 
     def discard(self, deadline_ms: int, slot: int, key: bytes) -> None:
-        """See `ExpiryQueue.discard`."""
-        self._store.memtable.put(self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key, None)
+        self._store.table.write_uncached(slot, DEADLINES, (_DEADLINE.pack(deadline_ms) + key,), (None,))
         if self._bounds.get(slot) == (deadline_ms, slot, key):
             self._outdated[slot] = None
 
     def load(self, deadlines: list[Entry]) -> None:
-        """See `ExpiryQueue.load`."""
         self._store.bulk_load(
-            (self._prefix_of(slot) + _DEADLINE.pack(deadline_ms) + key, b"")
+            (self._store.state.prefix(slot, DEADLINES) + _DEADLINE.pack(deadline_ms) + key, b"")
             for deadline_ms, slot, key in deadlines
         )
         for entry in deadlines:
             self._lower_bound(entry)
 
     def first(self, until_ms: int | None = None, /) -> Entry | None:
-        """See `ExpiryQueue.first`."""
         heads = self._heads
         while heads and (until_ms is None or heads[0][0] <= until_ms):
             entry = heads[0]
             if self._bounds.get(entry[1]) != entry or entry[1] in self._paused:
                 heappop(heads)
-            elif self.is_current(*entry):
+            elif self._is_current(*entry):
                 return entry
             else:
                 self.advance_bound(entry)
@@ -122,34 +114,23 @@ class DiskExpiryQueue:
         return [entry[1] for entry in seen], [entry[2] for entry in seen]
 
     def _range_from(self, bound: Entry) -> tuple[bytes, bytes]:
-        prefix = self._prefix_of(bound[1])
+        prefix = self._store.state.prefix(bound[1], DEADLINES)
         return prefix + _DEADLINE.pack(bound[0]) + bound[2], prefix_end(prefix)
 
     def _entries_from(self, bound: Entry) -> Iterator[Entry]:
         deadline_ms, slot, key = bound
-        for name, _ in self._store.iterate(self._prefix_of(slot), _DEADLINE.pack(deadline_ms) + key, None):
+        for name, _ in self._store.iterate(slot, DEADLINES, _DEADLINE.pack(deadline_ms) + key):
             yield _DEADLINE.unpack_from(name)[0], slot, name[_DEADLINE.size :]
 
-    def pause_slots(self, slots: Iterable[int]) -> None:
-        """See `ExpiryQueue.pause_slots`."""
-        paused = set(slots)
-        self.resume(self._paused - paused)
-        self._paused = paused
+    def _is_current(self, deadline_ms: int, slot: int, key: bytes) -> bool:
+        record = self._store.table.get(slot, key)
+        return record is not None and due_of(record) == deadline_ms
 
-    def pause(self, slots: Iterable[int]) -> None:
-        """See `ExpiryQueue.pause`."""
-        self._paused.update(slots)
-
-    def resume(self, slots: Iterable[int]) -> None:
-        """See `ExpiryQueue.resume`."""
-        for slot in slots:
-            self._paused.discard(slot)
-            bound = self._bounds.get(slot)
-            if bound is not None:
-                heappush(self._heads, bound)
+    def _on_paused(self, slot: int, is_paused: bool, /) -> None:
+        if not is_paused and slot in self._bounds:
+            heappush(self._heads, self._bounds[slot])
 
     def drop_slots(self, slots: Iterable[int]) -> None:
-        """See `ExpiryQueue.drop_slots`."""
         bounds = self._bounds
         if bounds:
             for slot in slots:
@@ -157,10 +138,6 @@ class DiskExpiryQueue:
                 self._outdated.pop(slot, None)
             if not bounds:
                 self._heads.clear()
-
-    def lazy_free(self) -> bool:
-        """See `ExpiryQueue.lazy_free`."""
-        return False
 
     def _lower_bound(self, entry: Entry) -> None:
         """Lower the bound of a slot if a new deadline comes before it."""
@@ -185,7 +162,7 @@ class DiskExpiryQueue:
         slot, following = bound[1], None
         stale: list[Entry] = []
         for entry in self._entries_from(bound):
-            if self.is_current(*entry):
+            if self._is_current(*entry):
                 following = entry
                 break
             stale.append(entry)

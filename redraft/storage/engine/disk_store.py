@@ -172,7 +172,7 @@ class DiskStore(Protocol):
 
     @property
     def wants_heads(self) -> bool:
-        """Whether a second key for each long record costs little to write (`storage.engine.record_heads`)."""
+        """Whether a second key for each long record costs little to write (`storage.engine.store_format`)."""
 
     @property
     def copies_by_links(self) -> bool:

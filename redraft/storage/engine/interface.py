@@ -14,28 +14,58 @@ An engine decides nothing: expiry, types and slot ownership are up to its caller
 
 from __future__ import annotations
 
+import struct
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, Protocol, Self, TypeGuard
+from typing import TYPE_CHECKING, ClassVar, Final, Protocol, TypeGuard, TypeVar
 from zlib import crc32
 
 import msgspec
 
-if TYPE_CHECKING:
-    from redraft.storage.engine.disk_store import PageRequest
-    from redraft.storage.engine.store_reader import StoreReader
-from redraft.storage.engine.shrinkage import Shrinkage
+from redraft.accel.native import NATIVE
+from redraft.accel.table import Table
 
+if TYPE_CHECKING:
+    from redraft.storage.engine.disk_engine import DiskEngine
+
+    DurableEngine = DiskEngine
+else:
+    DurableEngine = object
+
+T = TypeVar("T")
+Rows = list[tuple[bytes, bytes]]
 Bounds = tuple[bytes, bytes | None]
 """The first name of a range and the name after its last one; None for no end."""
 
-POSITION_END = 1 << 32
+KEYS: Final = 0
+"""In place of a collection's id: the keys of the slot."""
+UNLIMITED: Final = 1 << 62
+"""A number of names or bytes that is never reached."""
+
+POSITION_BYTES: Final = 4
+pack_position: Final = struct.Struct(">I").pack
+POSITION_END: Final = 1 << 32
 """Larger than every scan position."""
 
 
 def scan_position(key: bytes) -> int:
     """Return the key's position in the scan order of its slot."""
     return crc32(key)
+
+
+def scan_name(key: bytes) -> bytes:
+    """Return a key behind its scan position, so that such names sort in scan order."""
+    return pack_position(crc32(key)) + key
+
+
+def rank_range(first: int, end: int, offset: int, limit: int | None, reverse: bool) -> tuple[int, int]:
+    """Narrow the ranks [first, end) by the options of `MemberMap.range`."""
+    count = end - first - offset if limit is None else min(end - first - offset, limit)
+    if count <= 0:
+        return 0, 0
+    first = end - offset - count if reverse else first + offset
+    return first, first + count
 
 
 class Chunk(msgspec.Struct, frozen=True, gc=False):
@@ -47,29 +77,46 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
     id: int = 0
 
 
-class MemberMap(Protocol):
+class MemberMap(ABC):
     """The members of one collection: an ordered map from names to values."""
+
+    __slots__ = ("id", "slot")
 
     slot: int
     """The slot of the collection's key."""
     id: int
     """The collection's id; collections in other slots may have the same one."""
 
+    def has_ranks(self) -> bool:
+        """Whether names can be counted and skipped without reading them."""
+        return True
+
+    @abstractmethod
     def get(self, name: bytes) -> bytes | None:
         """Return the value of a name, or None."""
 
+    @abstractmethod
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
         """Return the values of several names."""
 
     def put(self, name: bytes, value: bytes) -> bytes | None:
         """Store a value and return the old one."""
+        old = self.get(name)
+        self.write(name, value)
+        return old
 
     def delete(self, name: bytes) -> bytes | None:
         """Delete a name and return its value, or None if there was none."""
+        old = self.get(name)
+        if old is not None:
+            self.write(name, None)
+        return old
 
+    @abstractmethod
     def write(self, name: bytes, value: bytes | None) -> None:
         """Store a value, or delete the name (None), without a look at the old value: the caller knows it."""
 
+    @abstractmethod
     def range(
         self,
         low: bytes = b"",
@@ -78,7 +125,7 @@ class MemberMap(Protocol):
         offset: int = 0,
         limit: int | None = None,
         reverse: bool = False,
-    ) -> list[tuple[bytes, bytes]]:
+    ) -> Rows:
         """Return the names in [low, high) with their values, in the order of the names.
 
         `reverse` starts at the other end.  `offset` skips names, `limit` is the largest number returned.
@@ -94,6 +141,7 @@ class MemberMap(Protocol):
         reverse: bool = False,
     ) -> list[bytes]:
         """Return the names that `range` returns."""
+        return [name for name, _ in self.range(low, high, offset=offset, limit=limit, reverse=reverse)]
 
     def columns(
         self,
@@ -105,6 +153,8 @@ class MemberMap(Protocol):
         reverse: bool = False,
     ) -> tuple[list[bytes], list[bytes]]:
         """Return what `range` does as two lists: the names and the values.  For large ranges it is faster."""
+        rows = self.range(low, high, offset=offset, limit=limit, reverse=reverse)
+        return [name for name, _ in rows], [value for _, value in rows]
 
     def slice(
         self,
@@ -121,41 +171,50 @@ class MemberMap(Protocol):
         of about `bytes_max` bytes; it may return none although there are more.  Without `with_values` the
         list of values is empty.
         """
+        raise NotImplementedError  # an overlay is never read in steps
 
-    def store_many(self, names: Sequence[bytes], values: Sequence[bytes]) -> None:
+    def store_many(self, names: Sequence[bytes], values: Sequence[bytes | None]) -> None:
         """Store the values of distinct names, without a look at the old ones."""
+        for name, value in zip(names, values, strict=True):
+            self.write(name, value)
 
     def delete_many(self, names: Sequence[bytes]) -> None:
         """Delete distinct names, which must exist."""
+        self.store_many(names, (None,) * len(names))
 
-    def copy_from(self, source: Self) -> None:
+    def copy_from(self, source: MemberMap) -> None:
         """Store all members of another collection of the same engine; this one must be new."""
+        self.store_many(*source.columns())
 
-    def scan(
-        self, low: bytes, names_max: int, bytes_max: int
-    ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
+    def scan(self, low: bytes, names_max: int, bytes_max: int) -> tuple[Rows, bytes | None]:
         """Return names from `low` on with their values, and the name to continue from (None at the end).
 
-        For reading a whole collection once while it is written to.  Nothing is cached for it, and no call
-        takes long.  A call returns up to `names_max` names of about `bytes_max` bytes; it may return none
-        although there are more.
+        It is `slice` for reading a whole collection once while it is written to.
         """
+        names, values, rest = self.slice((low, None), names_max, bytes_max)
+        return list(zip(names, values, strict=True)), rest[0] if rest is not None else None
 
+    @abstractmethod
     def count(self, low: bytes = b"", high: bytes | None = None) -> int:
         """Return the number of names in [low, high)."""
 
 
-class ExpiryQueue(Protocol):
+class ExpiryQueue:
     """The deadlines of keys in the order (deadline, slot, key), which is the order in which keys expire.
 
     Expiry can be paused for a slot: its deadlines are still recorded, but `first` skips them.
+
+    This class records nothing, which suits an overlay: its keys expire only when a command meets them.
     """
+
+    def __init__(self) -> None:
+        self._paused: set[int] = set()
 
     def add(self, deadline_ms: int, slot: int, key: bytes) -> None:
         """Add the deadline of a key."""
 
     def discard(self, deadline_ms: int, slot: int, key: bytes) -> None:
-        """Remove a key's deadline, either now or when it comes up."""
+        """Remove the deadline of a key."""
 
     def load(self, deadlines: list[tuple[int, int, bytes]]) -> None:
         """Add many deadlines from a snapshot."""
@@ -168,18 +227,27 @@ class ExpiryQueue(Protocol):
 
     def pause_slots(self, slots: Iterable[int]) -> None:
         """Pause expiry in exactly these slots."""
+        paused = set(slots)
+        self.resume(self._paused - paused)
+        self.pause(paused - self._paused)
 
     def pause(self, slots: Iterable[int]) -> None:
         """Pause expiry in these slots too."""
+        for slot in slots:
+            self._paused.add(slot)
+            self._on_paused(slot, True)
 
     def resume(self, slots: Iterable[int]) -> None:
         """End the pause of these slots."""
+        for slot in slots:
+            self._paused.discard(slot)
+            self._on_paused(slot, False)
 
     def drop_slots(self, slots: Iterable[int]) -> None:
         """Remove all deadlines of slots that are about to be deleted (`Engine.delete_slots`)."""
 
-    def lazy_free(self) -> bool:
-        """Free some of the removed deadlines; return whether there are more."""
+    def _on_paused(self, slot: int, is_paused: bool, /) -> None:
+        """React to the start or end of a slot's pause."""
 
 
 class ReadView(Protocol):
@@ -189,42 +257,56 @@ class ReadView(Protocol):
         """Return the next chunks, with about `keys_max` keys in total; an empty list at the end."""
 
 
-class Engine(Protocol):
-    """Stores the records of one replica."""
+class Engine(ABC):
+    """Stores the records of one replica.  The default methods are those of an engine without a disk."""
 
-    last_applied: int
-    """The index given to the last `commit`."""
+    in_c: ClassVar[bool] = NATIVE is not None
+    """Whether its tables are those in C, on which commands can run without their handlers."""
+    on_disk: ClassVar[bool] = False
+    expiry_queue: ExpiryQueue
+    slot_size: Callable[[int], int]
+    """Returns the number of keys in a slot."""
 
-    @property
-    def on_disk(self) -> bool:
-        """Whether this is a `DurableEngine`."""
+    def __init__(self, table: Table) -> None:
+        self.native_table = table if self.in_c else None
+        self.get = table.get
+        """Takes a slot and a key, and returns the record or None."""
+        self.put = table.put
+        """Stores a record and returns the old one."""
+        self.delete = table.delete
+        """Deletes a key and returns its record, or None if there was none."""
+        self.last_applied = 0
+        """The index given to the last `commit`."""
 
     @property
     def write_stalled(self) -> bool:
         """Whether apply has to wait until more of the writes are on disk."""
+        return False
 
     @property
     def dirty_bytes(self) -> int:
         """About how many bytes of writes are not being written to disk yet."""
+        return 0
 
-    def get(self, slot: int, key: bytes) -> bytes | None:
-        """Return the record of a key, or None."""
+    def expect_keys(self, keys: Sequence[bytes]) -> None:  # noqa: B027 - only a disk needs it
+        """Prepare for a read of these keys, so that one NotCachedError names all that are missing."""
 
-    def put(self, slot: int, key: bytes, record: bytes) -> bytes | None:
-        """Store a record and return the old one."""
+    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:  # noqa: B027 - likewise
+        """Do the same for a `scan` of up to `keys_max` keys from each (slot, position)."""
 
-    def replace(self, slot: int, key: bytes, record: bytes) -> None:
-        """Store a record for a key that exists: cheaper than `put`."""
+    def read_slice(self, read: Callable[[], T]) -> T | None:
+        """Make the reads for a slice of a long read.  Return None if they have to wait for the disk."""
+        return read()
 
+    def make_room(self) -> None:
+        """Do the work that keeps memory bounded, for a user of the engine that is not a node."""
+        self.lazy_free()
+
+    @abstractmethod
     def insert(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         """Store the records of keys that do not exist, without a look for old ones; they are not cached."""
 
-    def delete(self, slot: int, key: bytes) -> bytes | None:
-        """Delete a key and return its record, or None if there was none."""
-
-    def slot_size(self, slot: int) -> int:
-        """Return the number of keys in a slot."""
-
+    @abstractmethod
     def scan(self, slot: int, start: int, limit: int) -> tuple[list[bytes], int]:
         """Return the keys of a slot from scan position `start` on, and the position to continue from.
 
@@ -232,54 +314,73 @@ class Engine(Protocol):
         The position to continue from is POSITION_END at the end of the slot.
         """
 
+    @abstractmethod
+    def scan_records(self, slot: int, low: bytes, keys_max: int, bytes_max: int) -> tuple[Rows, bytes | None]:
+        """Do what `MemberMap.scan` does for the keys of a slot and their records; `low` is a `scan_name`."""
+
+    @abstractmethod
     def items(self, slot: int) -> Iterator[tuple[bytes, bytes]]:
         """Return the keys and records of a slot, in any order; the slot must not change meanwhile."""
 
+    @abstractmethod
     def load(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         """Store the records of many new keys, before anything scans the engine or opens a read view."""
 
+    @abstractmethod
     def delete_slots(self, slots: Iterable[int], *, even_if_empty: bool = False) -> None:
         """Delete all keys of slots, the members of their collections and their deadlines, in constant time.
 
         A slot that a migration is filling may have members but no keys: it needs `even_if_empty`.
         """
 
+    @abstractmethod
     def members(self, slot: int, number: int) -> MemberMap:
         """Return the members of the collection with that id, of a key in that slot; there may be none yet."""
 
+    @abstractmethod
     def drop_members(self, slot: int, number: int) -> None:
         """Delete a collection's members.  The id is not used again until the whole slot has been deleted."""
 
-    def move_members(self, slot: int, number: int, to_slot: int, to_number: int) -> None:
-        """Move a collection's members to another slot, under a new id."""
+    @abstractmethod
+    def copy_members(self, slot: int, number: int, to_slot: int, to_number: int, size: int, /) -> None:
+        """Copy a collection of `size` bytes to a new id."""
 
-    def expiry_queue(self, is_current: Callable[[int, int, bytes], bool]) -> ExpiryQueue:
-        """Return the queue of the keys' deadlines; `is_current` tells whether a deadline is still valid."""
+    def move_members(self, slot: int, number: int, to_slot: int, to_number: int, size: int) -> None:
+        """Move a collection of `size` bytes to another slot, under a new id."""
+        self.copy_members(slot, number, to_slot, to_number, size)
+        self.drop_members(slot, number)
 
+    @abstractmethod
     def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Store members with new names, before anything reads them."""
 
+    @abstractmethod
     def finish_load(self) -> None:
         """End loading: the engine is used from now on.
 
         Runs in a worker, while nobody else uses the engine.
         """
 
+    @abstractmethod
     def lazy_free(self) -> bool:
         """Free some of the memory of deleted data; return whether there is more."""
 
     def commit(self, last_applied: int) -> None:
         """End an atomic batch: the writes since the last one belong to log entry `last_applied`."""
+        self.last_applied = last_applied
 
+    @abstractmethod
     def open_read_view(self) -> ReadView:
         """Open a view of the current state, to be read in chunks while the engine is written to.
 
         Only one can be open at a time.
         """
 
+    @abstractmethod
     def close_read_view(self) -> None:
         """Close the read view, whether it was read to the end or not."""
 
+    @abstractmethod
     def close(self) -> None:
         """Release files and memory."""
 
@@ -289,123 +390,11 @@ class Cached(IntEnum):
 
     KEYS = 0
     COLLECTIONS = 1
-    """Whole ones."""
+    """Whole collections."""
     MEMBERS = 2
-    """Single members and ranges of other collections, and the names of keys that the store lacks."""
-
-
-class DurableEngine(Engine, Protocol):
-    """An engine on disk, which is brought up to date by checkpoints.
-
-    A checkpoint takes three steps: `begin_checkpoint` between two log entries, `write_checkpoint` in a
-    worker, `finish_checkpoint`.  A read view shows the newest checkpoint, so it has to be opened directly
-    after `finish_checkpoint`.
-    """
-
-    durable_index: int
-    """The last log entry in the newest checkpoint on disk."""
-    reader: StoreReader
-    """While it refuses waits, any read of the engine may raise NotCachedError; nothing may be written."""
-
-    def load_keys(self, slots: list[int], keys: list[bytes]) -> None:
-        """Cache keys with one batch of reads, so that NotCachedError names all that are missing."""
-
-    def load_keys_of(self, requests: bytes, keys_max: int, uses_heads: bool = False, /) -> bytes:
-        """Do that for the commands that the engine knows, until `keys_max` keys were not cached.
-
-        Return the other requests, and the commands on uncached collections.  With `uses_heads` the caller
-        expects the engine to execute those that it knows, so it may leave out values that they only replace.
-        """
-
-    def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:
-        """Do the same for a `scan` of so many keys from each (slot, position)."""
-
-    def load_expiring(self, cutoff_ms: int, limit: int) -> tuple[list[int], list[bytes]] | None:
-        """Do the same for the removal of up to `limit` keys whose deadline is not after `cutoff_ms`.
-
-        Returns the slots and keys that it has loaded.  A call takes a bounded time; None: repeat it.
-        """
-
-    def may_expire(self, cutoff_ms: int) -> bool:
-        """Whether a deadline may be at or before a time.  It reads nothing."""
-
-    def trim_cache(self) -> None:
-        """The keys that were loaded have been used: the cache need not exceed its limit for them any more."""
-
-    def is_cached(self, slot: int, number: int, /) -> bool:
-        """Whether the cache has all members of a collection, of which there may be none."""
-
-    stall_bytes: int
-    """The `dirty_bytes` beyond which writes are stalled."""
-    cache_bytes_max: int
-    """See `limit_caches`."""
-
-    def limit_caches(self, bytes_max: int) -> None:
-        """Let the caches grow up to a size; who shares it among engines keeps them smaller by `evict`."""
-
-    def cached_bytes(self) -> tuple[int, int, int]:
-        """Return the memory of the caches, by the kinds of `Cached`."""
-
-    def evict(self, kind: Cached, bytes_max: int) -> None:
-        """Shrink a cache to a size or below.  Written collections stay until the next checkpoint begins."""
-
-    @property
-    def checkpoint(self) -> bytes | None:
-        """The metadata of the newest checkpoint on disk (see `begin_checkpoint`), or None."""
-
-    @property
-    def checkpoint_due(self) -> bool:
-        """Whether so much has been written that a checkpoint should begin."""
-
-    @property
-    def checkpointing(self) -> bool:
-        """Whether a checkpoint has begun and is not finished."""
-
-    @property
-    def copies_by_links(self) -> bool:
-        """Whether a copy of its store shares the files, so that it needs neither time nor space."""
-
-    def scan_records(
-        self, slot: int, low: bytes, keys_max: int, bytes_max: int
-    ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        """Do what `MemberMap.scan` does for the keys of a slot and their records; `low` is b"" at first."""
-
-    def page_of_records(self, slot: int, low: bytes, rows_max: int) -> PageRequest:
-        """Return what to fetch for `scan_records`."""
-
-    def copy_lazily(self, slot: int, number: int, to_slot: int, to_number: int, size: int) -> bool:
-        """Copy a collection of `size` bytes to a new id without reading it; False if that does not pay."""
-
-    def begin_checkpoint(self, checkpoint: bytes) -> None:
-        """Begin a checkpoint of the current state, with metadata to keep beside it."""
-
-    def recover(self) -> None:
-        """Before writing: make the files usable, and as large as needed, unless a read view is open.
-
-        Runs in the node's thread while no worker uses the engine.  Raises StorageFailedError.
-        """
-
-    def write_checkpoint(self) -> None:
-        """Write the checkpoint and make it durable.  Runs in a worker.  Raises OSError."""
-
-    def finish_checkpoint(self) -> None:
-        """Note that the checkpoint is durable."""
-
-    @property
-    def shrinkage(self) -> Shrinkage:
-        """Wants to know the size of the data now and then, and tells when space should be reclaimed."""
-
-    @property
-    def has_garbage(self) -> bool:
-        """Whether the files have dropped data that `collect_garbage` has yet to remove."""
-
-    def collect_garbage(self) -> bool:
-        """Delete some of the dropped data from disk, or see how far the store is; return `has_garbage`.
-
-        Runs in a worker, never during a checkpoint.  Raises OSError.
-        """
+    """Single members and ranges of other collections, heads, and the names of absent keys."""
 
 
 def is_durable(engine: Engine) -> TypeGuard[DurableEngine]:
-    """Whether an engine is on disk.  `isinstance` with a protocol is too slow for loops over all groups."""
+    """Whether an engine is on disk."""
     return engine.on_disk

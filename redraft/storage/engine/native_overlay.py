@@ -13,14 +13,14 @@ import weakref
 from typing import Any, Final
 
 from redraft.accel.table import Overlay, Table
-from redraft.storage.engine.native_hash_engine import NativeMemberMap
+from redraft.storage.engine.hash_engine import TableMemberMap
+from redraft.storage.engine.interface import KEYS, UNLIMITED, MemberMap
+from redraft.storage.engine.memtable import MISSING
 from redraft.storage.engine.overlay import WRITE_BYTES, Changes, OverlayEngine, OverlayMembers, Source
 from redraft.storage.engine.value_record import collection_id, collection_size
 
 IDLE_TABLES_MAX: Final = 4
 """Each takes up to 1.2 MB."""
-_KEYS: Final = 0
-_ALL: Final = 1 << 62
 
 
 class _Tables:
@@ -32,7 +32,7 @@ class _Tables:
         self.item_bytes = item_bytes
         self.cache, self.memtable = Table(), Table()
         self.read_key: Any = None
-        self.cache.become_cache(weakref.proxy(self), None, self.memtable, item_bytes, _ALL)
+        self.cache.become_cache(weakref.proxy(self), None, self.memtable, item_bytes, UNLIMITED)
 
     def _ignore(self, *_arguments: object) -> None:
         """Keys expire only when a command meets them, and members are dropped with the workspace."""
@@ -41,6 +41,12 @@ class _Tables:
 
 
 _idle: Final[list[_Tables]] = []
+
+
+class _Members(TableMemberMap):
+    __slots__ = ()
+
+    copy_from = MemberMap.copy_from  # the source may not be in the table, and a copy counts as written
 
 
 class NativeOverlay(OverlayEngine):
@@ -99,8 +105,7 @@ class NativeOverlay(OverlayEngine):
     def is_written(self, slot: int, key: bytes) -> bool:
         memtable, record = self._tables.memtable, self.stored.get(key)
         return (
-            memtable.read(slot, _KEYS, (at := memtable.rank(slot, _KEYS, key)), at + 1, _ALL, False, False)[0]
-            == [key]
+            memtable.lookup(slot, KEYS, key, MISSING) is not MISSING
             or bool(record and (number := collection_id(record)) and memtable.rank(slot, number, None))
             or super().is_written(slot, key)
         )
@@ -108,7 +113,7 @@ class NativeOverlay(OverlayEngine):
     def member_changes(self, slot: int, number: int) -> Changes:
         if (slot, number) in self._collections:
             return super().member_changes(slot, number)
-        return self._tables.memtable.read(slot, number, 0, _ALL, _ALL, False, True)  # type: ignore[return-value]
+        return self._tables.memtable.read(slot, number, 0, UNLIMITED, UNLIMITED, False, True)  # type: ignore[return-value]
 
     def get(self, slot: int, key: bytes) -> bytes | None:
         return self.table.get(slot, key)
@@ -116,26 +121,16 @@ class NativeOverlay(OverlayEngine):
     def put(self, slot: int, key: bytes, record: bytes) -> bytes | None:
         return self.table.put(slot, key, record)
 
-    replace = put
-
     def delete(self, slot: int, key: bytes) -> bytes | None:
         return self.table.delete(slot, key)
 
-    def members(self, slot: int, number: int) -> Any:
+    def members(self, slot: int, number: int) -> MemberMap:
         self._slots[slot] = None
         return self._collections.get((slot, number)) or _Members(self.table, slot, number)
 
-    def move_members(self, slot: int, number: int, to_slot: int, to_number: int) -> None:
+    def move_members(self, slot: int, number: int, to_slot: int, to_number: int, size: int, /) -> None:
         self._slots[to_slot] = None
         if (slot, number) in self._collections:
-            super().move_members(slot, number, to_slot, to_number)
+            super().move_members(slot, number, to_slot, to_number, size)
         else:
             self.table.copy_members(slot, number, to_slot, to_number)
-
-
-class _Members(NativeMemberMap):
-    __slots__ = ()
-
-    def copy_from(self, source: Any) -> None:
-        """The source may be of either kind, and a copy counts as written."""
-        self.store_many(*source.columns())

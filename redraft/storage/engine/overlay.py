@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from sortedcontainers import SortedList
 
 from redraft.accel.table import Table
-from redraft.storage.engine.interface import Bounds
+from redraft.storage.engine.interface import Bounds, ExpiryQueue, MemberMap
 from redraft.storage.engine.value_record import collection_id
 
 WRITE_BYTES: Final = 32
@@ -50,19 +50,12 @@ class Source(Protocol):
         """See `MemberMap.count`."""
 
 
-class _NoExpiryQueue:
-    """Keys of an overlay expire only when a command meets them."""
-
-    def add(self, _deadline_ms: int, _slot: int, _key: bytes) -> None:
-        """Do nothing."""
-
-    discard = add
-
-
 class OverlayEngine:
     """For the methods see `redraft.storage.engine.interface.Engine`."""
 
     on_disk = False
+    native_table = None
+    expiry_queue = ExpiryQueue()
 
     def __init__(self, source: Source, member_bytes: int = WRITE_BYTES) -> None:
         """`member_bytes` is what a written key or member counts for, besides its own bytes."""
@@ -115,8 +108,6 @@ class OverlayEngine:
     def put(self, slot: int, key: bytes, record: bytes) -> bytes | None:
         return self._write(slot, key, record)
 
-    replace = put
-
     def delete(self, slot: int, key: bytes) -> bytes | None:
         return None if self.get(slot, key) is None else self._write(slot, key, None)
 
@@ -127,7 +118,7 @@ class OverlayEngine:
         self.records[key] = record
         return old
 
-    def members(self, slot: int, number: int) -> OverlayMembers:
+    def members(self, slot: int, number: int) -> MemberMap:
         found = self._collections.get((slot, number))
         if found is None:
             found = self._collections[slot, number] = OverlayMembers(self, slot, number, None)
@@ -136,16 +127,22 @@ class OverlayEngine:
     def drop_members(self, slot: int, number: int) -> None:
         self._collections.pop((slot, number), None)
 
-    def move_members(self, slot: int, number: int, to_slot: int, to_number: int) -> None:
+    def copy_members(self, slot: int, number: int, to_slot: int, to_number: int, _size: int, /) -> None:
+        self.members(to_slot, to_number).copy_from(self.members(slot, number))
+
+    def move_members(self, slot: int, number: int, to_slot: int, to_number: int, _size: int, /) -> None:
         members = self._collections[to_slot, to_number] = self._collections.pop((slot, number))
         members.slot, members.id = to_slot, to_number
 
-    def expiry_queue(self, _is_current: Callable[[int, int, bytes], bool]) -> _NoExpiryQueue:
-        return _NoExpiryQueue()
+    def read_slice(self, read: Callable[[], object]) -> object:
+        return read()
+
+    def expect_keys(self, keys: Sequence[bytes]) -> None:
+        """The source reads each key when it is needed."""
 
 
-class OverlayMembers:
-    """For the methods see `redraft.storage.engine.interface.MemberMap`."""
+class OverlayMembers(MemberMap):
+    """The changes to a collection, above the members that the source has."""
 
     def __init__(self, engine: OverlayEngine, slot: int, number: int, stored_key: bytes | None) -> None:
         """`stored_key` has the collection in the source; None: it is new."""
@@ -192,34 +189,17 @@ class OverlayMembers:
         elif old is not None and value is None:
             self._present.remove(name)
 
-    def put(self, name: bytes, value: bytes) -> bytes | None:
-        old = self.get(name)
-        self.write(name, value)
-        return old
-
-    def delete(self, name: bytes) -> bytes | None:
-        old = self.get(name)
-        if old is not None:
-            self.write(name, None)
-        return old
-
-    def store_many(self, names: Sequence[bytes], values: Sequence[bytes]) -> None:
+    def store_many(self, names: Sequence[bytes], values: Sequence[bytes | None]) -> None:
         if self._key is None and not self.changes:  # a new collection, which may be large
             self.changes.update(zip(names, values, strict=True))
             self._present.update(self.changes)
             self._engine.counted_bytes += (
-                sum(map(len, names)) + sum(map(len, values)) + self._engine.member_bytes * len(names)
+                sum(map(len, names))
+                + sum(map(len, filter(None, values)))
+                + self._engine.member_bytes * len(names)
             )
-            return
-        for name, value in zip(names, values, strict=True):
-            self.write(name, value)
-
-    def delete_many(self, names: Sequence[bytes]) -> None:
-        for name in names:
-            self.write(name, None)
-
-    def copy_from(self, source: OverlayMembers) -> None:
-        self.store_many(*source.columns())
+        else:
+            super().store_many(names, values)
 
     # ---- by range ----
 
@@ -275,29 +255,6 @@ class OverlayMembers:
             if wanted is None or len(found) < wanted:
                 return
             rest, wanted = _after(bounds, found[-1][0], reverse), 2 * wanted
-
-    def columns(
-        self,
-        low: bytes = b"",
-        high: bytes | None = None,
-        *,
-        offset: int = 0,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> tuple[list[bytes], list[bytes]]:
-        found = self.range(low, high, offset=offset, limit=limit, reverse=reverse)
-        return [name for name, _ in found], [value for _, value in found]
-
-    def names(
-        self,
-        low: bytes = b"",
-        high: bytes | None = None,
-        *,
-        offset: int = 0,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[bytes]:
-        return [name for name, _ in self.range(low, high, offset=offset, limit=limit, reverse=reverse)]
 
 
 def _after(bounds: Bounds, name: bytes, reverse: bool) -> Bounds:

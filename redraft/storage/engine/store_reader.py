@@ -20,8 +20,8 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 from redraft.base.errors import StorageFailedError
 from redraft.storage.engine.disk_store import DiskStore, Page, PageRequest
-from redraft.storage.engine.memtable import MISSING, SLOT_BYTES
-from redraft.storage.engine.record_heads import HEADS
+from redraft.storage.engine.memtable import MISSING
+from redraft.storage.engine.store_format import HEADS, SLOT_BYTES
 
 AT_ONCE_KEYS_MAX: Final = 512
 """More keys are left to threads even if the page cache has them: about 4 ms."""

@@ -10,7 +10,6 @@ An entry hides all expired fields of a hash, but removes only some.  Later entri
 from __future__ import annotations
 
 from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
-from redraft.storage.engine.native_hash_engine import NativeHashEngine
 from redraft.storage.engine.value_record import HASH, MEMBER_BYTES, has_expired, next_expiry_of
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 
@@ -45,8 +44,9 @@ def expire_due(keyspace: Keyspace, cutoff_ms: int, limit: int) -> int:
     keyspace.now_ms = cutoff_ms
     keyspace.open_modified()
     is_observed = keyspace.tracker is not None or keyspace.changes is not None or keyspace.readers
-    if isinstance(keyspace.engine, NativeHashEngine) and not is_observed:
-        work = keyspace.engine.expire_due(keyspace, cutoff_ms, limit, MEMBER_BYTES)
+    table = keyspace.engine.native_table
+    if table is not None and not keyspace.engine.on_disk and not is_observed:
+        work = table.expire_due(keyspace, cutoff_ms, limit, MEMBER_BYTES)
         keyspace.expired_keys += work
     while work < limit and (due := _first_due(keyspace)) is not None:
         _, slot, key = due

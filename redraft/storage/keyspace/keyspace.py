@@ -26,11 +26,10 @@ from operator import itemgetter
 from typing import Any, ClassVar, Final, TypeVar
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
-from redraft.accel.words import slots_of_keys
 from redraft.base.databases import MARK
 from redraft.base.entry_settings import DEFAULT_SETTINGS
 from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
-from redraft.storage.engine.interface import Engine, MemberMap, is_durable
+from redraft.storage.engine.interface import Engine, MemberMap
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
     BODY_AT,
@@ -41,7 +40,6 @@ from redraft.storage.engine.value_record import (
     STRINGS,
     collection_id,
     collection_size,
-    due_of,
     has_expired,
     memory_bytes,
     next_expiry_of,
@@ -199,7 +197,7 @@ class Keyspace:
         """Cache of `commands.collections` objects by key."""
         self.databases = DatabaseCounts()
         self.weights = weights or SlotWeights(known=counts is None or not any(counts))
-        self.expiry_queue = engine.expiry_queue(self._is_current)
+        self.expiry_queue = engine.expiry_queue
         if counts is None:
             self._count()
         else:
@@ -400,15 +398,12 @@ class Keyspace:
         return self.engine.get(slot, key)
 
     def load_keys(self, keys: Sequence[bytes]) -> None:
-        """A read is about to look up these keys: on disk, that is one batch, and one NotCachedError."""
-        engine = self.engine
-        if is_durable(engine) and engine.reader.refuses_waits:
-            engine.load_keys(slots_of_keys(keys), list(keys))
+        """Prepare for a read of these keys: on disk, that is one batch, and one NotCachedError."""
+        self.engine.expect_keys(keys)
 
     def read_slice(self, read: Callable[[], T]) -> T | None:
         """Make the reads for a slice of a long read; None: they wait for the disk, and the slice is empty."""
-        engine = self.engine
-        return engine.reader.read_or_postpone(read) if is_durable(engine) else read()
+        return self.engine.read_slice(read)
 
     def is_expired(self, slot: int, key: bytes, now_ms: int) -> bool:
         """Whether a read of a key at that time needs an entry first, as it or a field has expired."""
@@ -593,10 +588,7 @@ class Keyspace:
             self.dropped.pop()
             if to_slot != slot:  # the engine stores members by slot and id
                 new_number = self.new_collection()
-                if self._copy_lazily(slot, record, to_slot, new_number):
-                    self.engine.drop_members(slot, number)
-                else:
-                    self.engine.move_members(slot, number, to_slot, new_number)
+                self.engine.move_members(slot, number, to_slot, new_number, memory_bytes(record))
                 record = with_id(record, new_number)
                 if self.tracker is not None:
                     self.tracker.on_collection_dropped(slot, number)
@@ -632,11 +624,9 @@ class Keyspace:
         if number:
             new_number = self.new_collection()
             self.count_copy(record)
-            target = self.engine.members(to_slot, new_number)
-            if not self._copy_lazily(slot, record, to_slot, new_number):
-                target.copy_from(self.engine.members(slot, number))
+            self.engine.copy_members(slot, number, to_slot, new_number, memory_bytes(record))
             record = with_id(record, new_number)
-            self.filled(target, collection_size(record)[0])
+            self.filled(self.engine.members(to_slot, new_number), collection_size(record)[0])
         self.put(to_slot, to_key, record)
 
     def count_copy(self, record: bytes) -> None:
@@ -645,20 +635,13 @@ class Keyspace:
         if isinstance(self.engine, OverlayEngine):
             self.budget.build(memory_bytes(record))
 
-    def _copy_lazily(self, slot: int, record: bytes, to_slot: int, to_number: int) -> bool:
-        engine, size = self.engine, memory_bytes(record)
-        return is_durable(engine) and engine.copy_lazily(
-            slot, collection_id(record), to_slot, to_number, size
-        )
-
     def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Store members from a snapshot; the record of their collection counts them."""
         self.engine.load_members(slot, number, names, values)
 
     def lazy_free(self) -> bool:
         """Do a part of the deferred work; return whether there is more."""
-        more = self.expiry_queue.lazy_free()
-        return self.engine.lazy_free() or more
+        return self.engine.lazy_free()
 
     def load(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
         """Store new keys from a snapshot, even if they have expired."""
@@ -773,10 +756,6 @@ class Keyspace:
         number = collection_id(old)
         if number and number != collection_id(record):
             self.dropped.append((slot, number))
-
-    def _is_current(self, deadline_ms: int, slot: int, key: bytes) -> bool:
-        record = self.engine.get(slot, key)
-        return record is not None and due_of(record) == deadline_ms
 
     def _count(self) -> None:
         self.key_count = self.expiring_count = self.data_bytes = 0

@@ -24,7 +24,7 @@ from redraft.replica.apply import Applier
 from redraft.replica.division import divide
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.storage.archive.frames import decode_entries, frames_of
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.engine.registry import opener
@@ -109,7 +109,7 @@ class BackupState:
         directory = self._work_directory or _default_work_directory()
         path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
         memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_SHARE // sharers, ENGINE_MEMORY_BYTES_MIN)
-        return stack.enter_context(closing(open_disk_engine(opener("rocksdb")(path), memory_bytes)))
+        return stack.enter_context(closing(DiskEngine(opener("rocksdb")(path), memory_bytes)))
 
     def new_groups(self) -> list[GroupRecord]:
         """Return the groups of the topology that are missing here, but for those that a split will make."""

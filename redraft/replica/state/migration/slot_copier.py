@@ -22,9 +22,8 @@ from typing import Final, TypeVar
 import msgspec
 
 from redraft.replica.state.migration.imported_keys import Operation
-from redraft.replica.state.migration.write_tracker import Budget, WriteTracker, copy_members, scan_name
-from redraft.storage.engine.interface import POSITION_END, DurableEngine, Engine, is_durable
-from redraft.storage.engine.memtable import POSITION_BYTES, pack_position
+from redraft.replica.state.migration.write_tracker import Budget, WriteTracker, copy_members
+from redraft.storage.engine.interface import DurableEngine, is_durable, scan_name
 from redraft.storage.engine.store_reader import PAGE_ROWS_MAX, NotCachedError
 from redraft.storage.engine.value_record import STRINGS, collection_id
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -111,7 +110,7 @@ class SlotCopier:
         """Copy keys up to the first collection that does not fit, which stays open."""
         cursor = self.cursor
         keys_max = min(self._read_keys, budget.keys)
-        read = partial(_read, self._keyspace.engine, cursor.slot, low, keys_max, budget.bytes)
+        read = partial(self._keyspace.engine.scan_records, cursor.slot, low, keys_max, budget.bytes)
         found, cursor.low = self._try(read, budget) or ([], low)
         if not found:
             if cursor.low is not None:
@@ -193,21 +192,3 @@ class SlotCopier:
             left -= max(keyspace.weights.of((slot,))[1], engine.slot_size(slot) * mean)
             if left <= 0:
                 return
-
-
-def _read(engine: Engine, slot: int, low: bytes, keys_max: int, bytes_max: int) -> _Page:
-    """Do what `DurableEngine.scan_records` does, on any engine."""
-    if is_durable(engine):
-        return engine.scan_records(slot, low, keys_max, bytes_max)
-    keys, position = engine.scan(slot, int.from_bytes(low[:POSITION_BYTES], "big"), keys_max)
-    while keys and scan_name(keys[0]) < low:
-        del keys[0]
-    found: list[tuple[bytes, bytes]] = []
-    for key in keys:
-        if bytes_max <= 0 or len(found) == keys_max:
-            return found, scan_name(key)
-        record = engine.get(slot, key)
-        assert record is not None
-        found.append((key, record))
-        bytes_max -= len(key) + len(record)
-    return found, pack_position(position) if position != POSITION_END else None

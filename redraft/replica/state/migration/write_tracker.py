@@ -18,19 +18,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from redraft.replica.state.migration.imported_keys import Operation
-from redraft.storage.engine.interface import MemberMap, scan_position
-from redraft.storage.engine.memtable import pack_position
+from redraft.storage.engine.interface import MemberMap, scan_name
 from redraft.storage.keyspace.keyspace import Keyspace
 
 MEMBER_BATCH_MAX: Final = 64
 """Written members that are read at once, if they are small."""
 COLLECTION_COST: Final = 4
 """Cost of opening a collection, in keys: a disk engine searches for it."""
-
-
-def scan_name(key: bytes) -> bytes:
-    """Return what orders the keys of a slot on every engine."""
-    return pack_position(scan_position(key)) + key
 
 
 class Budget:

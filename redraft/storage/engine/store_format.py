@@ -1,0 +1,158 @@
+"""The format of a disk engine's store, and the reader of a whole checkpoint.
+
+    key       = version u32, slot u16, "k", CRC-32 of the key, key      -> record
+    member    = version u32, slot u16, "m", collection id u64, name     -> value
+    deadline  = version u32, slot u16, "e", deadline u64, key           -> nothing
+    tombstone = FF "j", prefix                                          -> nothing: all below it is deleted
+    FF "c" -> the checkpoint's metadata; FF "s" -> `EngineState`
+    FF "h", key of a long record -> its head: length u32, the record up to and including its type
+    FF "r" -> nothing: the space of deleted data has yet to be reclaimed (`redraft.storage.engine.shrinkage`)
+
+Numbers are big-endian.  To delete a slot the engine increments its version; to delete a collection it adds a
+tombstone for the prefix.  What is stored under an old version or a tombstone does not exist any more, and is
+removed from the store by ranges (`collect_garbage`).
+
+A *head* is all that a write has to know of the record that it replaces.  Counts, sizes and the expiry queue
+depend on the old record, so SET has to learn whether there is one, and its length and deadline.  Heads are
+next to each other, fifty times as dense as records of 2 KB, so they stay cached where the records do not.
+
+Invariants: a head in the store is that of the record there; a record may lack one, and is read then.  A
+slot's *kinds* say whether it may have records with heads, and without, so a new key mostly costs one lookup.
+
+Releases 0.1 and 0.2 write no heads, nor does 0.3 without the C extension.  Their checkpoints lack the kinds,
+and then all heads are deleted before one is used again.  An engine that can't delete them when it is opened
+neither reads nor writes heads.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+import msgspec
+
+from redraft.storage.engine.disk_store import StoreView, prefix_end
+from redraft.storage.engine.interface import KEYS, POSITION_BYTES, Chunk
+from redraft.storage.engine.value_record import BODY_AT, EXPIRING, SELF_CONTAINED
+
+DEADLINES: Final = (1 << 64) - 2
+"""In place of a collection's id: the deadlines of the slot."""
+
+_PREFIX: Final = struct.Struct(">IHc")
+"""Version, slot, kind."""
+_ID: Final = struct.Struct(">Q")
+SLOT_BYTES: Final = _PREFIX.size - 1
+"""The length of the prefix that a slot's keys, members and deadlines share."""
+KEY_AT: Final = _PREFIX.size + POSITION_BYTES
+TOMBSTONE: Final = b"\xffj"
+CHECKPOINT_KEY: Final = b"\xffc"
+STATE_KEY: Final = b"\xffs"
+RECLAIM_KEY: Final = b"\xffr"
+
+VIEW_BYTES_MAX: Final = 4 << 20
+"""Bytes that a read view returns at once, except that a record is never split."""
+
+HEADS: Final = b"\xffh"
+HEADED_BYTES_MIN: Final = 1000
+"""Shorter records cost about as much to read as a head.  Part of the format: it tells where heads are."""
+WITH_HEADS: Final = 1
+WITHOUT_HEADS: Final = 2
+"""The bits of a slot's kinds."""
+
+
+def head_of(record: bytes) -> bytes | None:
+    """Return the head of a record, if it gets one."""
+    if len(record) < HEADED_BYTES_MIN:
+        return None
+    type_at = BODY_AT if record[0] == EXPIRING else 0
+    return (
+        len(record).to_bytes(4, "big") + record[: type_at + 1] if record[type_at] in SELF_CONTAINED else None
+    )
+
+
+def prefix_of(version: int, slot: int, number: int) -> bytes:
+    """Return the prefix of a collection's members, or of a slot's `KEYS` or `DEADLINES`."""
+    if KEYS < number < DEADLINES:
+        return _PREFIX.pack(version, slot, b"m") + _ID.pack(number)
+    return _PREFIX.pack(version, slot, b"k" if number == KEYS else b"e")
+
+
+def tombstones_in(view: StoreView) -> list[bytes]:
+    """Return the deleted prefixes whose keys may still be in a store."""
+    return [key[len(TOMBSTONE) :] for key, _ in view.range(TOMBSTONE, prefix_end(TOMBSTONE))]
+
+
+class EngineState(msgspec.Struct, array_like=True):
+    """What the engine knows besides its keys; stored with each checkpoint."""
+
+    first_version: int = 1
+    """The version of slots that were never deleted."""
+    slot_versions: dict[int, int] = {}
+    """The version of the other slots."""
+    slot_sizes: dict[int, int] = {}
+    """The number of keys in each slot that has any."""
+    expiry_bounds: dict[int, int] = {}
+    """By slot: its first deadline, or an earlier time."""
+    last_collection: int = 0
+    """The highest collection id so far."""
+    kinds: bytes = b""
+    """One byte for each slot; empty if no head is valid.  Releases 0.1 and 0.2 drop it."""
+
+    @classmethod
+    def decode(cls, stored: bytes | None) -> EngineState:
+        """Return the state from the value of `STATE_KEY`, which a new store lacks."""
+        return cls() if stored is None else msgspec.msgpack.decode(stored, type=cls)
+
+    @classmethod
+    def of(cls, view: StoreView) -> EngineState:
+        """Return the state of the checkpoint that a view shows."""
+        return cls.decode(dict(view.range(STATE_KEY, prefix_end(STATE_KEY)))[STATE_KEY])
+
+    def version(self, slot: int) -> int:
+        """Return the current version of a slot."""
+        return self.slot_versions.get(slot, self.first_version)
+
+    def prefix(self, slot: int, number: int = KEYS) -> bytes:
+        """Return the `prefix_of` a map in the current version of its slot."""
+        return prefix_of(self.slot_versions.get(slot, self.first_version), slot, number)
+
+
+class DiskReadView:
+    """Implements `redraft.storage.engine.interface.ReadView`: shows the newest checkpoint in the store."""
+
+    __slots__ = ("_items", "_state", "_tombstones", "_view")
+
+    def __init__(self, view: StoreView) -> None:
+        self._view = view
+        self._state = EngineState.of(view)
+        self._tombstones = set(tombstones_in(view))
+        self._items = view.range(b"", b"\xff")
+
+    def read(self, keys_max: int) -> list[Chunk]:
+        chunks: list[Chunk] = []
+        keys: list[bytes] = []
+        records: list[bytes] = []
+        left, bytes_left = keys_max, VIEW_BYTES_MAX
+        for key, value in self._items:
+            version, slot, kind = _PREFIX.unpack_from(key)
+            number, name_at = 0, KEY_AT
+            if kind == b"m":
+                (number,), name_at = _ID.unpack_from(key, _PREFIX.size), _PREFIX.size + _ID.size
+            is_current = version == self._state.version(slot)
+            exists = is_current and not (number and key[:name_at] in self._tombstones)
+            if exists and kind != b"e":
+                if not chunks or chunks[-1].slot != slot or chunks[-1].id != number:
+                    keys, records = [], []
+                    chunks.append(Chunk(slot, keys, records, number))
+                keys.append(key[name_at:])
+                records.append(value)
+                bytes_left -= len(value)
+            left -= 1
+            if not left or bytes_left < 0:
+                return chunks or [Chunk(slot, [], [])]
+        return chunks
+
+    def close(self) -> None:
+        """Close the view of the store."""
+        self._items = iter(())
+        self._view.close()
