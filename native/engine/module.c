@@ -194,7 +194,8 @@ static PyObject *write_each(table *t, PyObject *const *args, bool (*write)(map, 
         ok = write(m, PyTuple_GetItem(names, i), PyTuple_GetItem(values, i), &old);
         item_release(old);
     }
-    if (ok) free_garbage(&t->garbage, (size_t)Py_SIZE(names)); /* as a batch does */
+    /* As a batch does.  But a deadline is written uncached during a command, which may still use the garbage. */
+    if (ok && write == write_value) free_garbage(&t->garbage, (size_t)Py_SIZE(names));
     Py_XDECREF(names);
     Py_XDECREF(values);
     return ok ? Py_NewRef(Py_None) : NULL;

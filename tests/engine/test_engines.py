@@ -322,7 +322,7 @@ def test_engine_expiry_queue_skips_paused_and_dropped_slots(engine: Engine) -> N
     queue.resume([2, 3])
     queue.drop_slots([2])
     engine.delete_slots([2])
-    while queue.lazy_free():
+    while engine.lazy_free():
         pass
     assert queue.first() == deadlines[3]
 

@@ -26,21 +26,22 @@ COPY_BATCH_SIZE: Final = 1000
 class DiskMemberMap(MemberMap):
     """A collection that may or may not be cached."""
 
-    __slots__ = ("_is_cached", "_place", "_store", "_whole")
+    __slots__ = ("_place", "_store", "_whole")
 
     def __init__(self, store: LayeredStore, slot: int, number: int) -> None:
         self._store = store
         self.slot = slot
         self.id = number
         self._place = slot, number
-        self._is_cached = partial(store.is_cached, slot, number)
         self._whole = TableMemberMap(store.table, slot, number)
 
     def has_ranks(self) -> bool:
-        return self._is_cached()
+        """Only the table has ranks.  It lacks every collection of which the member cache has a part."""
+        store = self._store
+        return self._place not in store.member_cache.collections and store.is_cached(self.slot, self.id)
 
     def get(self, name: bytes) -> bytes | None:
-        if self._is_cached():
+        if self.has_ranks():
             return self._whole.get(name)
         store = self._store
         known = store.member_cache.of(self._place)
@@ -54,7 +55,7 @@ class DiskMemberMap(MemberMap):
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
         """The store is read in one batch, so that NotCachedError names all that are missing."""
-        if self._is_cached():
+        if self.has_ranks():
             return self._whole.get_many(names)
         store = self._store
         known = store.member_cache.of(self._place)
@@ -73,13 +74,13 @@ class DiskMemberMap(MemberMap):
         return values
 
     def write(self, name: bytes, value: bytes | None) -> None:
-        if self._is_cached():
+        if self.has_ranks():
             self._whole.write(name, value)
         else:
             self._store.write_uncached(self._place, name, value)
 
     def store_many(self, names: Sequence[bytes], values: Sequence[bytes | None]) -> None:
-        if self._is_cached():
+        if self.has_ranks():
             self._whole.store_many(names, values)
         else:
             super().store_many(names, values)
@@ -99,7 +100,7 @@ class DiskMemberMap(MemberMap):
         limit: int | None = None,
         reverse: bool = False,
     ) -> Rows:
-        if self._is_cached():
+        if self.has_ranks():
             return self._whole.range(low, high, offset=offset, limit=limit, reverse=reverse)
         if high is not None and high <= low:
             return []
@@ -117,13 +118,13 @@ class DiskMemberMap(MemberMap):
         reverse: bool = False,
         with_values: bool = True,
     ) -> tuple[list[bytes], list[bytes], Bounds | None]:
-        if self._is_cached():
+        if self.has_ranks():
             return self._whole.slice(bounds, names_max, bytes_max, reverse=reverse, with_values=with_values)
         names, values, rest = self._store.slice(*self._place, bounds, names_max, bytes_max, reverse=reverse)
         return names, values if with_values else [], rest
 
     def count(self, low: bytes = b"", high: bytes | None = None) -> int:
-        if self._is_cached():
+        if self.has_ranks():
             return self._whole.count(low, high)
         if high is not None and high <= low:
             return 0

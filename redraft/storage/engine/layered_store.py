@@ -64,7 +64,7 @@ class LayeredStore:
     def write_uncached(self, place: tuple[int, int], name: bytes, value: bytes | None) -> None:
         """Write a member of a collection that `table` lacks."""
         self._written_uncached.add(place)
-        self.table.write_uncached(*place, (name,), (value,))
+        self.table.write_uncached(place[0], place[1], (name,), (value,))
         self.loader.on_write(place, name, value)
         if (known := self.member_cache.collections.get(place)) is not None:
             known.on_write(name, value)
@@ -107,10 +107,10 @@ class LayeredStore:
 
     def find_written(self, slot: int, number: int, name: bytes) -> bytes | None:
         """Return the value of a member, or MISSING if only the store can tell."""
-        for layer in self._layers(slot, number):
-            if (value := layer.get(name)) is not MISSING:
-                return value
-        return cast("bytes", MISSING)
+        if self._immutable is None and not self._copies:
+            return self._memtable.lookup(slot, number, name, MISSING)
+        values = (layer.get(name) for layer in self._layers(slot, number))
+        return next((value for value in values if value is not MISSING), MISSING)
 
     def _merged(
         self, slot: int, number: int, bounds: Bounds, reverse: bool, prefix: bytes = b""

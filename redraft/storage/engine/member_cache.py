@@ -42,7 +42,7 @@ class MemberCache:
         """By slot and id."""
 
     def of(self, place: tuple[int, int]) -> KnownMembers:
-        """Return what is known of a collection, for use until the next write."""
+        """Return what is known of a collection, which must not be cached whole."""
         known = self.collections.get(place)
         if known is None:
             known = self.collections[place] = KnownMembers(self)

@@ -11,12 +11,9 @@ so they are kept here and freed gradually (`free_discarded`).
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from redraft.raft.entry import Entry
-
-if TYPE_CHECKING:
-    from redraft.storage.wal.group_log import GroupLog
 
 ENTRY_OVERHEAD_BYTES = 200
 """Memory for an entry in addition to its data: the struct, its numbers, the header of the bytes object."""
@@ -28,6 +25,13 @@ APPENDS_MAX = 1 << 15
 Most of these appends may be compacted already: they are recorded until the oldest one, perhaps of an idle
 group, is evicted.
 """
+
+
+class CachedLog(Protocol):
+    """The log of a group, which holds its cached entries itself."""
+
+    def evict(self, index: int) -> int:
+        """Remove durable entries up to `index` from memory, and return the bytes that they used."""
 
 
 class EntryCache:
@@ -43,7 +47,7 @@ class EntryCache:
         self.bytes = 0
         self.next_sequence = next_sequence  # of the pending batch
         self._limit = limit
-        self._logs: deque[GroupLog] = deque()
+        self._logs: deque[CachedLog] = deque()
         self._last_indexes: deque[int] = deque()
         """Index of the last entry of each append."""
         self._sequences: deque[int] = deque()
@@ -59,14 +63,14 @@ class EntryCache:
         """Memory for `count` entries with `data_bytes` of data."""
         return data_bytes + count * ENTRY_OVERHEAD_BYTES
 
-    def appended(self, log: GroupLog, index: int, count: int, data_bytes: int) -> None:
+    def appended(self, log: CachedLog, index: int, count: int, data_bytes: int) -> None:
         """Record appended entries, the last one at `index`."""
         self.bytes += data_bytes + count * ENTRY_OVERHEAD_BYTES
         self._logs.append(log)
         self._last_indexes.append(index)
         self._sequences.append(self.next_sequence)
 
-    def truncated(self, log: GroupLog, index: int, count: int, data_bytes: int) -> None:
+    def truncated(self, log: CachedLog, index: int, count: int, data_bytes: int) -> None:
         """Subtract entries truncated from `index` on.  New ones at these indexes are durable later."""
         self.bytes -= self.cost(count, data_bytes)
         appends = zip(self._logs, self._last_indexes, strict=True)
