@@ -291,7 +291,7 @@ def test_replaced_collection_is_not_continued(group: Group) -> None:
             tracker.take(100, 1000)
         group.ask("DEL {a}set")
         engine = group.keyspace.engine
-        assert not isinstance(engine, HashEngine) or A not in engine.used_slots()
+        assert not isinstance(engine, HashEngine) or A not in engine.table.used_slots()
 
 
 def test_member_written_after_the_copy_is_sent_again(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:

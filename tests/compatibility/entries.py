@@ -20,7 +20,6 @@ from redraft.replica.digest import DigestBuilder
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.storage.engine import registry
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -68,7 +67,7 @@ def apply_today(log: RecordedLog, engine: str, directory: Path) -> Iterator[Appl
     if log.founding:
         applier = TopologyApplier(decode_topology(log.founding), view)
     else:
-        kept = HashEngine() if engine == "hash" else open_disk_engine(registry.opener(engine)(directory))
+        kept = HashEngine() if engine == "hash" else DiskEngine(registry.opener(engine)(directory))
         applier = Applier(Keyspace(kept, range(SLOTS), (0, 0, 0)), view)
     for index, recorded in enumerate(log.entries, start=1):
         view.append([Entry(1, index, recorded.kind, recorded.data)])

@@ -334,7 +334,8 @@ def test_engine_commit_remembers_the_entry(engine: Engine) -> None:
     assert engine.last_applied == 42
 
 
-@pytest.mark.parametrize("engine", ["hash", "hash in Python"], indirect=True)
+@pytest.mark.skipif(not HashEngine.in_c, reason="the table in Python frees memory at once")
+@pytest.mark.parametrize("engine", ["hash"], indirect=True)
 def test_memory_of_long_values_is_freed_in_smaller_steps(engine: Engine) -> None:
     """Freeing 300 MB at once would be a pause; a step frees at most 5000 short values, or as much work."""
     members = engine.members(1, 1)

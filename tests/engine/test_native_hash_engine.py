@@ -23,8 +23,7 @@ from redraft.commands.transaction import encode_exec
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.execute_native import Limits, execute_native
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
-from redraft.storage.engine.native_hash_engine import NativeHashEngine
-from redraft.storage.engine.python_hash_engine import LAZY_FREE_MAX
+from redraft.storage.engine.hash_engine import LAZY_FREE_MAX, HashEngine
 from redraft.storage.engine.value_record import with_deadline
 from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT
 from tests.campaign import seeds
@@ -322,12 +321,12 @@ def test_garbage_does_not_pile_up_between_ticks():
     ctx.begin(now_ms=1, write=True)
     for _ in range(20):
         executed(ctx, [*[[b"RPUSH", b"k", *[b""] * 100]] * 10, [b"DEL", b"k"]], 2)
-    assert not ctx.keyspace.engine.free_garbage(1000)
+    assert not ctx.keyspace.engine.table.free_garbage(1000)
 
 
 def test_engine_takes_over_the_garbage_of_a_read_view():
     """So closing the view does not free a deleted collection at once."""
-    engine, names = NativeHashEngine(), [b"%d" % number for number in range(3 * LAZY_FREE_MAX)]
+    engine, names = HashEngine(), [b"%d" % number for number in range(3 * LAZY_FREE_MAX)]
     engine.load_members(0, 1, names, names)
     view = engine.open_read_view()
     engine.drop_members(0, 1)
@@ -335,7 +334,7 @@ def test_engine_takes_over_the_garbage_of_a_read_view():
     view.read(len(names))
     engine.close_read_view()
     assert engine.lazy_free()
-    assert not engine.free_garbage(len(names))
+    assert not engine.table.free_garbage(len(names))
 
 
 @pytest.mark.parametrize("count", [1, 500], ids=["in the root", "in leaves"])
@@ -353,15 +352,15 @@ def test_values_of_the_same_size_do_not_overwrite_those_of_a_read_view(count):
 
 def test_long_values_are_not_copied():
     """So STRLEN of a long string takes as long as of a short one."""
-    engine, record = NativeHashEngine(), bytes(100_000)
+    engine, record = HashEngine(), bytes(100_000)
     engine.put(0, b"k", record)
     assert engine.get(0, b"k") is record
 
 
 def test_paused_slots_keep_their_deadlines():
     """Also those that are set meanwhile; a deleted slot has none."""
-    engine = NativeHashEngine()
-    queue = engine.expiry_queue(lambda *_: True)
+    engine = HashEngine()
+    queue = engine.expiry_queue
     engine.put(1, b"a", with_deadline(b":1\r\n", 20))
     engine.put(2, b"b", with_deadline(b":1\r\n", 30))
     queue.pause([1])
@@ -378,10 +377,10 @@ def test_paused_slots_keep_their_deadlines():
 )
 def test_wrong_arguments_raise_exceptions(arguments):
     """And change nothing."""
-    engine = NativeHashEngine()
+    engine = HashEngine()
     with pytest.raises((IndexError, TypeError)):
         engine.put(*arguments)
-    assert engine.used_slots() == []
+    assert engine.table.used_slots() == []
 
 
 def test_truncated_requests_are_not_executed():

@@ -70,7 +70,7 @@ def state(cluster: Cluster, number: int) -> dict[bytes, Any]:
     """Return the records of a node's replica by key."""
     keyspace = cluster.nodes[number].replicas[1].applier.keyspace
     engine = keyspace.engine
-    return {key: record for slot in engine.used_slots() for key, record in engine.items(slot)}
+    return {key: record for slot in engine.table.used_slots() for key, record in engine.items(slot)}
 
 
 @contextmanager

@@ -71,7 +71,9 @@ def test_digest_shows_a_replica_that_differs(what: str) -> None:
         engine.put(slot, key, record[:-3] + b"X\r\n")
     else:
         ids = (
-            (slot, collection_id(record)) for slot in engine.used_slots() for _, record in engine.items(slot)
+            (slot, collection_id(record))
+            for slot in engine.table.used_slots()
+            for _, record in engine.items(slot)
         )
         members = next(engine.members(slot, number) for slot, number in ids if number)
         members.put(members.names()[0], b"other")

@@ -489,7 +489,7 @@ def test_engine_on_disk_deletes_old_data_when_idle(made: Make) -> None:
     cluster.run(20_000)
     engine = cluster.nodes[1].replicas[1].applier.keyspace.engine
     assert isinstance(engine, DiskEngine)
-    view = engine._store.view()
+    view = engine.store.view()
     assert len(list(view.range(b"", b"\xff"))) == 1
     view.close()
     assert cluster.nodes[1].idle

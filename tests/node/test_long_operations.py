@@ -16,7 +16,6 @@ from redraft.node.snapshots import snapshot_sender, snapshot_sources
 from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot
 from redraft.replica.state.migration import slot_copier, write_history
 from redraft.storage.engine import btree, disk_engine
-from redraft.storage.engine.cached_disk_engine import CachedDiskEngine
 from redraft.storage.engine.store_reader import StoreReader
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
@@ -380,7 +379,7 @@ def test_migration_leaves_cold_reads_to_threads_and_fills_no_cache(
     assert 1 <= len(trips) <= 3
     assert not looked_up
     assert isinstance(target.engine, disk_engine.DiskEngine)
-    assert not isinstance(target.engine, CachedDiskEngine) or not target.engine.table.cache_bytes()[1]
+    assert not target.engine.table.cache_bytes()[1]
 
 
 @pytest.mark.parametrize(("old", "new"), [("btree", "rocksdb"), ("rocksdb", "hash")])

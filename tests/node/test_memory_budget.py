@@ -20,7 +20,6 @@ from redraft.simulation.campaign import Failure, run_seeds
 from redraft.simulation.runs.random_run import Kind, RunOptions
 from redraft.simulation.workloads import long_operations
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Cached
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -49,7 +48,7 @@ class Budgeted(Cluster):
 
     def states(self, _number: int, _worker: Worker) -> ReplicaStorage:
         def make(group: Group, view: LogView) -> Applier:
-            engine = open_disk_engine(MemoryStore(), self.config.engine_memory_bytes)
+            engine = DiskEngine(MemoryStore(), self.config.engine_memory_bytes)
             return Applier(Keyspace(engine, group.initial_slots, (0, 0, 0)), view)
 
         return MemoryStorage(make)

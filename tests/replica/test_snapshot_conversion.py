@@ -65,7 +65,7 @@ def state_of(applier: Applier) -> dict[str, object]:
     assert isinstance(engine, HashEngine)
     return {
         "applied": (applier.applied_index, applier.clock_ms, applier.keyspace.expired_keys),
-        "tables": {slot: dict(engine.items(slot)) for slot in engine.used_slots()},
+        "tables": {slot: dict(engine.items(slot)) for slot in engine.table.used_slots()},
         "counts": (
             keyspace.key_count,
             keyspace.data_bytes,

@@ -27,7 +27,6 @@ from redraft.node.runtime.scheduler import Scheduler, defer
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoint
-from redraft.storage.engine.cached_disk_engine import open_disk_engine
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.disk_store import DiskStore, SentStore, damage_note
 from redraft.storage.engine.hash_engine import HashEngine
@@ -234,7 +233,7 @@ class DiskStorage(ReplicaStorage):
 
         self._busy[path], is_staged = None, False
         defer(remove_unless_staged)
-        engine = open_disk_engine(run_job(self._worker.submit, adopt), self._memory_bytes)
+        engine = DiskEngine(run_job(self._worker.submit, adopt), self._memory_bytes)
         if engine.checkpoint is None:
             raise CorruptionError(f"{path} has no checkpoint.")
         state = open_checkpoint(engine, group.initial_slots, view)
@@ -332,7 +331,7 @@ class DiskStorage(ReplicaStorage):
     def _open_engine(self, path: Path) -> DiskEngine:
         store = self._open_store(path)
         try:
-            return open_disk_engine(store, self._memory_bytes)
+            return DiskEngine(store, self._memory_bytes)
         except BaseException:
             store.close()
             raise

@@ -27,7 +27,7 @@ from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait, wait
 from redraft.node.snapshots.copy_check import check_copy
 from redraft.node.transport.snapshot_messages import StoreFileList
 from redraft.replica.snapshot_conversion import checkpoint_header
-from redraft.storage.engine.disk_engine import CHECKPOINT_KEY
+from redraft.storage.engine.store_format import CHECKPOINT_KEY
 from redraft.storage.snapshot.file_tree import FileTree, size_of
 from redraft.storage.snapshot.worker import ignore
 

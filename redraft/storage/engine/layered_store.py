@@ -10,7 +10,7 @@ those of the slot.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import ClassVar, Final, cast
+from typing import ClassVar, Final
 
 from redraft.accel.table import Table
 from redraft.storage.engine.disk_store import DiskStore, StoreView, Write
