@@ -19,9 +19,10 @@ from redraft.base.progress import ProgressLog
 from redraft.node.hosting.replica_storage import generations, remove_directory, remove_leftovers
 from redraft.node.hosting.transfer_directories import INCOMING, OUTGOING
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
-from redraft.storage.engine.disk_engine import CHECKPOINT_KEY, DiskEngine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.disk_store import damage_note
 from redraft.storage.engine.registry import STORES, opener
+from redraft.storage.engine.store_format import CHECKPOINT_KEY
 from redraft.storage.snapshot.store import SnapshotStore
 
 STEP_KEYS: Final = 5000
