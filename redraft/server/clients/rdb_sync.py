@@ -93,7 +93,7 @@ class RdbSync:
         if connection.port.cluster_enabled:
             raise CommandError("ERR The RDB file has the keys of all slots: ask for it at the client port")
         if mode in _FOR_REPLICAS:
-            if sum(not (each.closed or each.hung_up) for each in self.replicas) >= REPLICAS_MAX:
+            if sum(not each.hung_up for each in self.replicas) >= REPLICAS_MAX:
                 raise CommandError(
                     f"ERR A node serves at most {REPLICAS_MAX} Redis replicas: use another node"
                 )
@@ -104,12 +104,12 @@ class RdbSync:
             number = min(numbers.difference(self._relays))
             connection.clients.node.scheduler.spawn(self._serve, connection, mode, number, server)
 
-        def forget_if_closed() -> None:
-            if connection.closed:
-                self.replicas.discard(connection)
+        connection.block(BlockedOn.SYNC, Wait(begin, until=lambda: not numbers.issubset(self._relays)))
 
-        wait = Wait(begin, until=lambda: not numbers.issubset(self._relays), end=forget_if_closed)
-        connection.block(BlockedOn.SYNC, wait)
+    def forget(self, connection: Connection) -> None:
+        """Drop a closed connection, which may be that of a replica or of its process."""
+        self.replicas.discard(connection)
+        self.messages.pop(connection, None)
 
     def published(self, message: Published) -> None:
         """Pass a message on to the replicas."""
@@ -153,9 +153,6 @@ class RdbSync:
         while not self._relays[number].has_ended():
             sleep(CHECK_MS)
         del self._relays[number]
-        self.replicas.discard(connection)
-        if child is not None:
-            self.messages.pop(child, None)
 
 
 class _Relay:

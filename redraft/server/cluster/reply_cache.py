@@ -23,8 +23,7 @@ from redraft.base.address import Audience, TlsPorts
 from redraft.base.limits import CLUSTER_REPLY_BYTES_PER_TURN, GROUPS_PER_TURN
 from redraft.base.resp import CommandError
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.server.clients.connection import Connection
-from redraft.server.clients.connection_set import ConnectionSet
+from redraft.server.clients.connection import Connection, ConnectionSet
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.ports.known_leaders import KnownLeaders, choose_acting_leader
 from redraft.server.protocol.resp_encoder import Encoded, Value, encode

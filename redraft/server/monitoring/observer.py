@@ -39,8 +39,7 @@ if TYPE_CHECKING:
     from redraft.server.ports.client_ports import Port
     from redraft.server.protocol.resp_encoder import Value
     from redraft.server.sessions.handler import Reply
-    from redraft.server.sessions.services import Services
-    from redraft.server.sessions.session import Session
+    from redraft.server.sessions.session import Services, Session
     from redraft.storage.wal.write_ahead_log import WriteAheadLog
 
 GATHER_MS: Final = 500.0

@@ -274,6 +274,7 @@ class Session(Connection):
     def _on_close(self) -> None:
         self._forget()
         del self.front.connections[self.number]
+        self.front.rdb_sync.forget(self)
         self.front.peer_clients.forget(self)
 
 
