@@ -90,6 +90,8 @@ class BlockedKeys:
         self._by_group: dict[int, dict[int, BlockedRequest]] = {}
         self._routes: dict[int, Route | None] = {}
         """By group, where its blocked requests were sent to."""
+        self._writers: dict[bytes, int] = {}
+        """By key, how many of this node's requests may write it."""
         self.wait_queues: dict[int, WaitQueue] = {}
         """Of the groups that this node leads, where requests wait."""
         self.due: dict[int, None] = {}
@@ -109,6 +111,8 @@ class BlockedKeys:
         now_ms = self._context.now_ms()
         self._last_ticket += 1
         blocked = BlockedRequest(self._last_ticket, group, command, min(since_ms, now_ms), wake)
+        for key in command.written:
+            self._writers[key] = self._writers.get(key, 0) + 1
         self.reservations.announce(command.written)
         self._by_group.setdefault(group, {})[blocked.ticket] = blocked
         self._send_waits(group, (blocked,), now_ms)
@@ -122,6 +126,9 @@ class BlockedKeys:
 
     def cancel(self, blocked: BlockedRequest) -> None:
         """The request does not wait any more."""
+        for key in blocked.command.written:
+            if others := self._writers.pop(key) - 1:
+                self._writers[key] = others
         group, route = blocked.group, self._routes[blocked.group]
         del self._by_group[group][blocked.ticket]
         if not self._by_group[group]:
@@ -154,8 +161,7 @@ class BlockedKeys:
 
     def restate(self) -> None:
         """Tell the leaders again which requests wait, and all nodes in which slots."""
-        requests = (each for by_ticket in self._by_group.values() for each in by_ticket.values())
-        self.reservations.restate({key for each in requests for key in each.command.written})
+        self.reservations.restate(self._writers)
         for group, route in list(self._routes.items()):
             if (
                 route is not None
