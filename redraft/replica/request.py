@@ -97,6 +97,16 @@ class Request:
             COMMANDS[number & (LOOSE - 1)].kind is not CommandKind.READ for number in commands[3 * count :: 3]
         )
 
+    def give_priority(self) -> None:
+        """Let the commands use keys that are reserved for blocked clients.
+
+        This puts another command in front, whose reply the caller drops.  If the next one has long
+        arguments, `complete_part` gets only that reply.
+        """
+        assert not self.reroutes
+        self.data = encode_priority(self.count) + self.data
+        self.count += 1
+
     def fail(self, error: bytes) -> None:
         """Answer every command with the same error reply (whole RESP line, CRLF included)."""
         self.complete([error] * self.count)
@@ -202,23 +212,3 @@ def refuse_all(requests: Iterable[Request], refuse: Refuse) -> None:
 def not_executed(request: Request, replies: list[bytes]) -> None:
     """Complete a request whose refused commands nobody sends to another group."""
     request.complete([TRYAGAIN if reply == REFUSED else reply for reply in replies])
-
-
-class PriorityRequest(Request):
-    """Carries a request that may use keys which are reserved for blocked clients."""
-
-    __slots__ = ("_refuse", "_request")
-    reroutes = False
-
-    def __init__(self, request: Request, refuse: Refuse = not_executed) -> None:
-        data = encode_priority(request.count) + request.data
-        super().__init__(request.group, data, request.count + 1, request.proto, request.write)
-        self._request, self._refuse = request, refuse
-
-    def complete(self, replies: list[bytes]) -> None:
-        """See `Request.complete`."""
-        deliver((self._request,), replies[1:], self._refuse)
-
-    def complete_part(self, replies: list[bytes]) -> None:
-        """See `Request.complete_part`; the request gets no replies if its first command is a long one."""
-        self._request.complete_part(replies[1:])

@@ -41,7 +41,6 @@ from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
 from redraft.node.runtime.scheduler import Task, current_task, sleep, wait_until
 from redraft.replica.proposals import MISCONF
-from redraft.replica.request import PriorityRequest
 from redraft.replica.state.group_transactions import (
     ALL,
     CHANGED,
@@ -113,7 +112,9 @@ class Steps:
         if words[0] in _ENDING_STEPS:
             then = partial(self._unless_full, group, data, then)
         step = Question(group, data, then, write=True)
-        self._submit(PriorityRequest(step) if has_priority else step)
+        if has_priority:
+            step.give_priority()
+        self._submit(step)
 
     def _unless_full(self, group: int, data: bytes, then: Callable[[Answer], None], answer: Answer) -> None:
         if answer.reply == MISCONF:  # The reserve is used only now, as such a request shares no batch.

@@ -81,6 +81,16 @@ def test_a_later_command_waits_for_a_withheld_confirmation(served, proto, words,
     assert subscriber.messages() == [["subscribe", "a", 1], reply]
 
 
+def test_a_confirmation_does_not_wait_for_a_peer_whose_link_breaks(served):
+    subscriber = served.client(1)
+    served.cluster.paused.add(2)
+    subscriber.post("SUBSCRIBE", "a")
+    assert not subscriber.read()
+    served.cluster.crash(2)
+    served.run(20)
+    assert subscriber.messages() == [["subscribe", "a", 1]]
+
+
 def test_messages_do_not_pile_up_behind_a_withheld_confirmation(served, monkeypatch):
     """Sent all at once, they could exceed the output limit of a client that reads fast enough."""
     monkeypatch.setattr("redraft.server.clients.connection.WITHHELD_BYTES_MAX", 100)

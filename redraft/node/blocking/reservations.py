@@ -5,8 +5,8 @@ again.  Meanwhile a command that could see or change the element waits, for RESE
 
 The group enforces the rule: its leader names the keys in its entries (`redraft.replica.wait_queue`), and all
 replicas refuse other commands on them (`redraft.commands.blocking.reserved_keys`).  The woken client's try,
-and a command that has waited long enough, pass as a `PriorityRequest`.  Each node adds what one group can't
-see, and the rest of the code asks this file three questions:
+and a command that has waited long enough, pass (`Request.give_priority`).  Each node adds what one group
+can't see, and the rest of the code asks this file three questions:
 
 - *May a new command start?*  (`holding`, `after`)  A leader that wakes clients puts a *hold* on the keys that
   they will write, at all nodes, together with the reply to the push.  So whoever knows of the push finds the

@@ -82,8 +82,8 @@ class Question(Request):
         self._then = then
 
     def complete(self, replies: list[bytes]) -> None:
-        """Pass the only reply on."""
-        self._then(Answer(replies[0]))
+        """Pass the reply on.  An earlier one would be that of `give_priority`."""
+        self._then(Answer(replies[-1]))
 
 
 def topology_question(command: Command, then: Callable[[bytes], object]) -> Question:

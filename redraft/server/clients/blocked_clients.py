@@ -40,7 +40,7 @@ from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.blocking.blocked_keys import JUST_NOW
 from redraft.node.runtime.questions import Answer, Question
-from redraft.replica.request import TRYAGAIN, PriorityRequest, Request
+from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.stored_reads import NOW, Records, decode_answer, encode_fetch
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_ports import RouteQuery
@@ -288,8 +288,9 @@ class BlockedClient:
         """Execute a command in one group, which refuses it if it does not serve the keys now."""
         answers: list[Answer] = []
         data, then = encode_request(command.words), partial(self._receive, answers)
-        question = Question(group, data, then, write=bool(command.written), proto=self._client.proto)
-        self._request = PriorityRequest(question) if has_priority else question
+        self._request = Question(group, data, then, write=bool(command.written), proto=self._client.proto)
+        if has_priority:
+            self._request.give_priority()
         self._node.submit(self._request)
         answer = yield from self._result(answers)
         if has_priority and answer.reply == TRYAGAIN:

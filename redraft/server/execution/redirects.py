@@ -32,7 +32,7 @@ from redraft.commands.reply import NULL_ARRAY, POSTPONED, REFUSED, array, bulk
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.commands.transaction import segments_of, watched_keys, watched_of
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.replica.request import TRYAGAIN, PriorityRequest, Request
+from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.group_transactions import KEPT_FREE_MS
 from redraft.replica.state.request_slots import keys_of_request, slots_of_request
 from redraft.server.clients.pipeline import Part, fan_out, single_commands
@@ -214,9 +214,13 @@ class Redirects:
             data = b"".join([command.data for command in commands])
             part = Part((group, data, len(commands), request.write), request.proto, reroutes=False)
             part.then = answered[group].set
-            self._node.submit(PriorityRequest(part) if has_priority else part)
+            if has_priority:
+                part.give_priority()
+            self._node.submit(part)
         for group, commands in by_group.items():
             replies = answered[group].result().replies
+            if has_priority and replies:
+                replies.popleft()
             for command in commands:
                 command.group = group
                 command.reply = whole(replies.popleft()) if replies else POSTPONED
