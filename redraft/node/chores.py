@@ -26,9 +26,9 @@ def chores_of(node: Node) -> Periodic:
     context, now_ms = node.context, node.context.now_ms
     return Periodic([
         # Requests
-        (EVERY_TICK, lambda: node.requests.tick(context.request_clock.now_ms())),
+        (EVERY_TICK, node.requests.time_out),
+        (EVERY_TICK, node.work.apply_delayed),
         (EVERY_TICK, node.free_memory),
-        (OFTEN_MS, lambda: node.prefetcher.tick(now_ms())),
         # Health and clocks
         (OFTEN_MS, node.health.measure),
         (OFTEN_MS, node.raft_timers.follow_clocks),
@@ -58,7 +58,7 @@ def chores_of(node: Node) -> Periodic:
         (EVERY_TICK, node.blocked_keys.sweep),
         # Keys and messages
         (OFTEN_MS, node.key_usage.resize),
-        (EVERY_TICK, lambda: node.key_usage.tick(now_ms())),
+        (EVERY_TICK, node.key_usage.flush_gathered),
         (EVERY_TICK, node.eviction.ask_for_room),
         (OFTEN_MS, node.change_feed.check_leaders),
         (EVERY_TICK, node.publisher.forget_old),

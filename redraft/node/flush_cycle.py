@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from redraft.node.peers.heartbeat import Heartbeat
     from redraft.node.peers.peer_links import Links
     from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.long_read_scheduler import LongReads
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.requests.read_rounds import ReadRounds
+    from redraft.node.requests.pending_work import GroupQueues, PendingWork
+    from redraft.node.requests.read_executor import ReadExecutor
+    from redraft.node.requests.read_path import ReadRounds
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.node_log import NodeLog
     from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
@@ -54,26 +54,7 @@ ON_INPUT, SOON, NOW = NextFlush
 
 
 class FlushCycle:
-    """One node's; `run` it after every turn, `release_durable` when the log's writer reports progress."""
-
-    __slots__ = (
-        "_blocked_keys",
-        "_context",
-        "_eviction",
-        "_gated",
-        "_gateways",
-        "_heartbeat",
-        "_links",
-        "_liveness",
-        "_log",
-        "_long_reads",
-        "_now_ms",
-        "_read_rounds",
-        "_replicas",
-        "_snapshots",
-        "_topology",
-        "_work",
-    )  # fmt: skip
+    """Call `run` after every turn, and `release_durable` when the log's writer reports progress."""
 
     def __init__(
         self,
@@ -87,7 +68,7 @@ class FlushCycle:
         liveness: Liveness,
         heartbeat: Heartbeat,
         read_rounds: ReadRounds,
-        long_reads: LongReads,
+        read_executor: ReadExecutor,
         snapshots: SnapshotScheduler,
         eviction: Eviction,
         topology: TopologyFollower,
@@ -103,7 +84,7 @@ class FlushCycle:
         self._liveness = liveness
         self._heartbeat = heartbeat
         self._read_rounds = read_rounds
-        self._long_reads = long_reads
+        self._reads = read_executor
         self._snapshots = snapshots
         self._eviction = eviction
         self._topology = topology
@@ -119,20 +100,22 @@ class FlushCycle:
             blocked_keys.wake()
         if work.timers.due_ms < inf and (now_ms := self._now_ms()) >= work.timers.due_ms:
             work.timers.run(now_ms)
-        if rounds.to_confirm:
+        if rounds.has_answers:
             rounds.confirm()
         if work.to_pump or work.to_collect or self._liveness.due or self._links.due:
             self._send()
         if work.to_apply:
             self._apply_entries()
-        if rounds.confirmed:
-            rounds.execute()
+        while rounds.confirmed:
+            path, _ = rounds.confirmed.popitem()
+            path.execute()
+        if self._reads.is_due:
+            self._reads.take_turn()
         if blocked_keys.due:
             blocked_keys.wake()
-        more = self._long_reads.is_busy and self._long_reads.run()
         if work.to_pump or work.to_collect or self._liveness.due or self._links.due:
             self._send()
-        if more or work.to_apply or work.to_pump:
+        if self._reads.is_due or work.to_apply or work.to_pump:
             return NOW
         return SOON if work.timers.due_ms == timers.SOON else ON_INPUT
 
@@ -143,7 +126,8 @@ class FlushCycle:
             self._read_rounds.open_round = 0
             gateways, work.to_pump = work.to_pump, {}
             for gateway in gateways:
-                gateway.pump()
+                if gateway.group_id in self._gateways:  # A timer may outlive its group.
+                    self._gateways[gateway.group_id].pump()
                 if gateway.replica is not None:
                     work.to_collect[gateway.replica] = None
         if self._liveness.due:
@@ -183,8 +167,8 @@ class FlushCycle:
             position = self._log.flush()
             for replica, output in outputs:
                 self._gated.append((position, replica, output))
-                if output.wrote and replica.applier.keyspace.engine.on_disk:
-                    self._gateways[replica.group.group_id].entries.look_ahead(replica)
+                if output.wrote and (prefetch := self._gateways[replica.group.group_id].prefetch) is not None:
+                    prefetch.look_ahead()
             if not wrote and len(self._gated) == len(outputs):
                 # Nothing waits for the disk, so nothing will be reported durable either: all is.
                 self.release_durable(position)
@@ -208,7 +192,7 @@ class FlushCycle:
                 elif replica.large_index > replica.applier.applied_index < raft.commit_index:
                     self._work.committed(self._gateways[group], replica)
 
-    def _announce_slow_entries(self, gateways: Iterable[GroupGateway]) -> None:
+    def _announce_slow_entries(self, gateways: Iterable[GroupQueues]) -> None:
         """Tell followers that a slow entry is committed: they should apply it together with the leader."""
         announced = False
         for gateway in gateways:
@@ -236,18 +220,18 @@ class FlushCycle:
         gateways, work.to_apply = work.to_apply, {}
         self._announce_slow_entries(gateways)
         for gateway in gateways:
-            if gateway.replica is not None and gateway.replica.quiet_periods:
-                self._context.awake.wake(gateway.replica)
-            if gateway.apply():
+            if (replica := gateway.replica) is None:
+                continue
+            if replica.quiet_periods:
+                self._context.awake.wake(replica)
+            if self._gateways[gateway.group_id].apply(replica):
                 work.to_apply[gateway] = None
-            if gateway.replica is not None:
-                self._snapshots.applied(gateway.replica)
+            self._snapshots.applied(replica)
             if gateway.group_id in self._eviction.shrinking:
                 self._eviction.advance(gateway.group_id)
             if gateway.group_id == TOPOLOGY_GROUP:
                 self._topology.applied()
             elif gateway.group_id in blocked_keys.wait_queues:
                 blocked_keys.due[gateway.group_id] = None
-            replica = gateway.replica
-            if replica is not None and (peers := self._context.transactions.applied(replica)):
+            if peers := self._context.transactions.applied(replica):
                 self._send_commit_index(replica, peers)

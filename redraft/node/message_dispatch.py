@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from redraft.node.node import Node
     from redraft.node.peers.heartbeat import Heartbeat
     from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.requests.read_rounds import ReadRounds
+    from redraft.node.requests.read_path import ReadRounds
     from redraft.node.runtime.context import NodeContext
     from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.replica import Replica
@@ -86,7 +86,7 @@ def message_handlers(node: Node) -> dict[type, Handler]:
 
     def on_forward_read(peer: int, group: int, message: ForwardRead) -> None:
         called(peer, group)
-        gateways[group].reads.on_forward_read(peer, message)
+        gateways[group].on_forward_read(peer, message)
 
     return {
         **dict.fromkeys((AppendEntries, AppendReply, RequestVote, VoteReply, TimeoutNow), raft.on_message),
@@ -108,7 +108,7 @@ def message_handlers(node: Node) -> dict[type, Handler]:
             peer, message
         ),
         ReadIndexReply: lambda _peer, group, message: gateways[group].reads.on_read_index_reply(message),
-        ExpireRequest: lambda _peer, group, _message: gateways[group].on_expire_request(),
+        ExpireRequest: lambda _peer, group, _message: gateways[group].expiry.propose(),
         Wait: blocked_keys.on_wait,
         Waiting: blocked_keys.on_waiting,
         Wake: blocked_keys.on_wake,

@@ -50,10 +50,10 @@ from redraft.node.raft_timers import RaftTimers
 from redraft.node.requests.batch_delay import READ_CLIENTS_MAX, WRITE_CLIENTS_MAX, BatchWindow
 from redraft.node.requests.group_gateway import GatewayServices, GroupGateway
 from redraft.node.requests.key_usage import KeyUsage
-from redraft.node.requests.long_read_scheduler import LongReads
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.requests.prefetcher import Prefetcher, Threads
-from redraft.node.requests.read_rounds import ReadRounds
+from redraft.node.requests.read_executor import ReadExecutor
+from redraft.node.requests.read_path import ReadRounds
 from redraft.node.requests.request_router import RequestRouter
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.context import NodeContext
@@ -162,7 +162,7 @@ class Node:
         self.steady_wall_clock = SteadyWallClock(
             startup.metadata, context.now_ms, heartbeat.wall_ms, lambda: self.ready
         )
-        self.prefetcher = Prefetcher(read_threads or store.worker, context.now_ms)
+        self.prefetcher = Prefetcher(read_threads or store.worker, context.scheduler)
         self.memory = MemoryBudget(
             context,
             replicas,
@@ -171,7 +171,6 @@ class Node:
             prefetcher=self.prefetcher,
             checkpoints=self.snapshots.checkpoints,
         )
-        long_reads = LongReads(context.now_ms, self.prefetcher)
         self.change_feed = ChangeFeed(context, gateways, links, heartbeat)
         self.key_usage = KeyUsage(
             context, gateways, replicas, links, lambda: self.topology.cluster.group_of_slot
@@ -185,6 +184,7 @@ class Node:
             work=work,
             usage=self.key_usage,
         )
+        read_executor = ReadExecutor(context, health, self.key_usage)
         services = GatewayServices(
             context=context,
             links=links,
@@ -195,12 +195,11 @@ class Node:
             write_window=write_window,
             read_window=BatchWindow(work.timers, context.now_ms, READ_CLIENTS_MAX),
             read_rounds=self.read_rounds,
-            long_reads=long_reads,
+            read_executor=read_executor,
             prefetcher=self.prefetcher,
             step_aside=self.leader_balance.step_aside,
             steady_wall_clock=self.steady_wall_clock,
             change_feed=self.change_feed,
-            key_usage=self.key_usage,
         )
         lifecycle = GroupLifecycle(gateways, services, hosted=self.hosted, loader=loader, client=client)
         self.topology = TopologyFollower(
@@ -309,7 +308,7 @@ class Node:
             liveness=self.liveness,
             heartbeat=heartbeat,
             read_rounds=self.read_rounds,
-            long_reads=long_reads,
+            read_executor=read_executor,
             snapshots=self.snapshots,
             eviction=self.eviction,
             topology=self.topology,
@@ -394,7 +393,6 @@ class Node:
         if request_clock.tick(now_ms, peer_is_busy=bool(busy) and self.requests.depends_on(busy)):
             self.heartbeat.resume(self.replicas.values(), now_ms)
         self.links.release_deferred()
-        work.tick()
         awake.tick(now_ms)
         self.raft_timers.tick(now_ms)
         self._log.maintain(now_ms)
@@ -413,10 +411,12 @@ class Node:
     def free_memory(self) -> None:
         """Free what replicas no longer use, a bit in each tick: all at once would hold up the clients."""
         work = self.work
-        for gateway in work.to_free:
+        gateways, work.to_free = work.to_free, {}
+        for gateway in gateways:
             if gateway.replica is not None:
                 self._log.uncache(gateway.group_id, gateway.replica.done_index)
-        work.to_free = {gateway: None for gateway in work.to_free if gateway.lazy_free()}
+                if gateway.replica.lazy_free():
+                    work.to_free[gateway] = None
 
     # ---- the driver's questions ----
 

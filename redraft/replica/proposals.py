@@ -48,7 +48,7 @@ class Proposals:
 
     __slots__ = (
         "_acknowledged_below", "_bytes_max", "_commands_max", "_incarnation", "_is_registered",
-        "_lowest_open", "_next_sequence", "_node_id", "_refuse", "after_answer", "inflight",
+        "_next_sequence", "_node_id", "_refuse", "after_answer", "inflight",
         "owes_acknowledgement", "pending", "pending_bytes", "postponed",
     )  # fmt: skip
 
@@ -67,8 +67,6 @@ class Proposals:
         self._commands_max = commands_max
         self._refuse = refuse
         self._next_sequence = 1
-        self._lowest_open = 1
-        """No sequence below is in flight."""
         self._acknowledged_below = 1
         """As the last batch said."""
         self._is_registered = False
@@ -117,7 +115,7 @@ class Proposals:
             authors |= request.author
         self.pending_bytes -= size
         self.owes_acknowledgement = False
-        self._acknowledged_below = self._advance_lowest_open()
+        self._acknowledged_below = min(self.inflight, default=self._next_sequence)
         sequence = self._next_sequence
         data = encode_batch(
             self._node_id,
@@ -202,8 +200,3 @@ class Proposals:
                 for request in batch.requests:
                     request.fail(TIMEOUT)
         return unsent
-
-    def _advance_lowest_open(self) -> int:
-        while self._lowest_open < self._next_sequence and self._lowest_open not in self.inflight:
-            self._lowest_open += 1
-        return self._lowest_open

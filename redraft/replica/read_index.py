@@ -4,12 +4,8 @@ A batch goes through three states:
 
 - *pending*: it collects reads while the batches before it are unconfirmed;
 - *unconfirmed*: at the leader a liveness round is under way, which confirms that it still leads, for the
-  commit
-  index of when the round was opened; a follower has asked the leader for its read index;
+  commit index of when the round was opened; a follower has asked the leader for its read index;
 - *ready*: the read index is known, and the batch waits until it is applied here.
-
-Once replies are large, the other reads of a batch are *postponed*, each by itself: they wait for a turn, but
-for no leader.  Those with small replies go first; the *large* ones also wait for memory.
 
 Always true: every unconfirmed batch has an id of its own, and what was asked of a leadership that ended is
 asked again from the start.
@@ -20,11 +16,8 @@ Knows nothing of Raft or links: its owner begins, confirms and resets.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
-from typing import Any
 
 import msgspec
-from msgspec.structs import replace
 
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import Request
@@ -49,22 +42,10 @@ class ReadBatch(msgspec.Struct):
     read_index: int = 0
     clock_ms: int = 0
     since_ms: float = 0.0
-    tries: int = 0
-    """How often a long read had to start again."""
-    prefetch: Any = None
-    """For a batch of one request: what its owner has fetched for it from the disk."""
-
-    def part(self, requests: list[Request]) -> ReadBatch:
-        """Return a batch of some of its requests."""
-        return replace(self, requests=requests, followers=[])
 
 
 class ReadIndexQueue:
     """The reads of one group on this node."""
-
-    __slots__ = (
-        "_unconfirmed_max", "expired", "followers", "large", "pending", "postponed", "ready", "unconfirmed",
-    )  # fmt: skip
 
     def __init__(self, *, unconfirmed_max: int) -> None:
         self._unconfirmed_max = unconfirmed_max
@@ -73,12 +54,12 @@ class ReadIndexQueue:
         """(peer, request id) of followers that ask for the read index."""
         self.unconfirmed: deque[ReadBatch] = deque()
         self.ready: deque[ReadBatch] = deque()
-        self.postponed: deque[ReadBatch] = deque()
-        """Batches of one request whose read index is applied, but whose replies may be large."""
-        self.large: deque[ReadBatch] = deque()
-        """Those of them whose replies have turned out to be large."""
-        self.expired: list[tuple[Request, int]] = []
-        """Reads that met an expired key, each with the clock at which it did."""
+        self.forwarded: dict[int, ReadBatch] = {}
+        """The reads that the leader executes, by request id."""
+        self.slow = 0
+        """The number of requests whose read index is applied, but which could not be answered at once."""
+        self.from_peers = 0
+        """The number of unanswered requests that peers have forwarded."""
 
     def has_room(self) -> bool:
         """Whether another batch may begin."""
@@ -115,7 +96,9 @@ class ReadIndexQueue:
 
     def reset(self) -> None:
         """The leadership that was asked is over: local reads are pending again, followers ask again."""
-        self.pending[:0] = [request for batch in self.unconfirmed for request in batch.requests]
+        asked = (*self.forwarded.values(), *self.unconfirmed)
+        self.pending[:0] = [request for batch in asked for request in batch.requests]
+        self.forwarded.clear()
         self.unconfirmed.clear()
         self.followers = []
 
@@ -126,25 +109,11 @@ class ReadIndexQueue:
             return ready.popleft()
         return None
 
-    def postpone(self, batch: ReadBatch, requests: Iterable[Request]) -> None:
-        """Let requests of a batch that was ready wait for their turn."""
-        self.postponed.extend(batch.part([request]) for request in requests)
-
-    def take_large(self, may_take: Callable[[Request], bool]) -> ReadBatch | None:
-        """Return the first batch with large replies that may be taken."""
-        for at, batch in enumerate(self.large):
-            if may_take(batch.requests[0]):
-                del self.large[at]
-                return batch
-        return None
-
-    def take_expired(self) -> list[tuple[Request, int]]:
-        """Return and forget the reads that wait for an entry to remove a key, with the clock they read at.
-
-        They are executed again at that clock: at a later one other keys would have expired, and so for ever.
-        """
-        expired, self.expired = self.expired, []
-        return expired
+    def take_pending(self) -> list[Request]:
+        """Return and forget the reads that have no read index."""
+        self.reset()
+        pending, self.pending = self.pending, []
+        return pending
 
     def time_out(self, now_ms: float, wait_ms: float) -> None:
         """Fail reads that found no leader in time; a read that was not answered had no effect."""
@@ -152,11 +121,9 @@ class ReadIndexQueue:
         def is_late(request: Request) -> bool:
             return now_ms - request.submitted_ms > wait_ms
 
-        late = [request for request, _clock in self.expired if is_late(request)]
-        if late:
-            self.expired = [item for item in self.expired if not is_late(item[0])]
-            for request in late:
-                request.fail(CLUSTERDOWN)
+        for batch in list(self.forwarded.values()):
+            if now_ms - batch.since_ms > wait_ms:
+                self.pending[:0] = self.forwarded.pop(batch.batch_id).requests
         batches = (*self.unconfirmed, *self.ready)
         for requests in (self.pending, *(batch.requests for batch in batches)):
             if requests and is_late(requests[0]):

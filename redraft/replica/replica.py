@@ -10,14 +10,16 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import slots_of_keys
 from redraft.base.config import Config
 from redraft.base.entry_settings import EntrySettings
-from redraft.base.limits import EXPIRE_KEYS_ON_DISK
+from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK
 from redraft.commands import semantics
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.raft.core import FOLLOWER, LEADER, Raft
@@ -25,19 +27,26 @@ from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult
 from redraft.replica.group_clock import STEP_MS, GroupClock
 from redraft.replica.request_batch import (
+    decode_batches,
+    decode_evicted,
+    decode_header,
     encode_clock_offset,
     encode_ended_sessions,
     encode_evicted,
     encode_payload,
     encode_split,
+    expired_keys_max,
 )
 from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint
 from redraft.replica.state.eviction import Sampler, Score
 from redraft.replica.state.migration.slot_copy import Progress, SlotCopy
 from redraft.replica.state.migration.write_history import WriteHistory, observe
+from redraft.replica.state.preload import preload, preload_expiry
 from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
 from redraft.replica.wait_queue import WaitQueue
+from redraft.replica.witness import ENTRY, GROUP_BITS
 from redraft.storage.engine.interface import DurableEngine
+from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
 from redraft.storage.keyspace.slot_weights import SlotWeights
@@ -50,6 +59,8 @@ SMALL_ENTRY_BYTES: Final = 16 * 1024
 """Below this size, the fixed cost of an entry is more than that of its commands."""
 LATER_ENTRIES_MAX: Final = 16
 """A busy follower applies up to so many small entries together."""
+EXPIRY_HORIZONS_MS: Final = tuple(1000 * 4**power for power in range(6, 0, -1))
+"""An engine on disk only says whether a key may expire by a given time; it is asked about these."""
 _BATCHES: Final = EntryKind.BATCHES
 _INTERNAL: Final = b"\nREDRAFT\r"
 """In the steps of transactions and migrations, which commands may wait for on any node."""
@@ -83,8 +94,8 @@ class Replica:
         "batches_bytes",
         "borrows",
         "clock",
+        "delays_writes",
         "group",
-        "holds_writes",
         "known_leadership",
         "large_index",
         "opened_log",
@@ -123,7 +134,7 @@ class Replica:
         """The entries that it had when it was opened or took a snapshot: it never has earlier ones."""
         self.borrows = False
         """Whether a split has made it, and its first state is not on disk yet (`node.control.divisions`)."""
-        self.holds_writes = False
+        self.delays_writes = False
         """Whether request batches wait for eviction to make room (`redraft.node.keys.eviction`)."""
         self.await_unlock: set[int] = set()
         """At the leader, the peers whose commands may have met a lock: they hear at once that it is gone."""
@@ -283,7 +294,93 @@ class Replica:
         index = self.applier.applied_index
         return self.group.group_id, self.raft.log.term(index), self.raft.configuration_at(index).encode()
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether apply has to wait until a checkpoint has made room."""
+        return self.applier.keyspace.engine.write_stalled
+
+    @property
+    def records_changes(self) -> bool:
+        """Whether the state notes which keys the entries change."""
+        return self.applier.keyspace.changes is not None
+
+    def lazy_free(self) -> bool:
+        """Free some of the memory that the state no longer uses; return whether there is more."""
+        return self.applier.keyspace.lazy_free()
+
+    # ---- expiry ----
+
+    @property
+    def expired_count(self) -> int:
+        """The number of expired keys and fields that were removed."""
+        return self.applier.keyspace.expired_keys + self.applier.keyspace.expired_fields
+
+    @property
+    def expired_keys_per_entry(self) -> int:
+        """The number of expired keys that one entry should remove."""
+        is_small = self.disk is not None and self._semantics() >= semantics.RELEASE_0_3
+        return EXPIRE_KEYS_ON_DISK if is_small else EXPIRE_KEYS_MAX
+
+    def is_expired(self, key: bytes, clock_ms: int) -> bool:
+        """Whether a key, or one of its fields, has expired but is still stored."""
+        return self.applier.keyspace.is_expired(key_slot(key), key, clock_ms)
+
+    def may_expire(self, clock_ms: int) -> bool:
+        """Whether a key may have expired by a time."""
+        if self.disk is None:
+            return self.until_expiry_ms(clock_ms) <= 0
+        return self.applier.keyspace.expiring_count > 0 and self.disk.may_expire(clock_ms)
+
+    def until_expiry_ms(self, clock_ms: int) -> float:
+        """Return for how long after a time no key expires, at least."""
+        keyspace = self.applier.keyspace
+        if self.disk is None:
+            deadline_ms = keyspace.next_deadline_ms()
+            return inf if deadline_ms is None else deadline_ms - clock_ms
+        if not keyspace.expiring_count:
+            return inf
+        return next((each for each in EXPIRY_HORIZONS_MS if not self.disk.may_expire(clock_ms + each)), 0)
+
+    # ---- loading from disk (`redraft.replica.state.preload`) ----
+
+    def preload(self, requests: bytes, seed: int | None, keys_max: int) -> None:
+        """Load what requests will read, or raise NotCachedError."""
+        preload(self.applier.keyspace, requests, seed, keys_max)
+
+    def preload_expiry(self, clock_ms: int) -> bool:
+        """Do the same for the next removal of expired keys.  Return False if it takes another call."""
+        return preload_expiry(self.applier.keyspace, clock_ms, self.expired_keys_per_entry)
+
+    def preload_entry(self, entry: Entry) -> bool:
+        """Do the same for an entry.  This runs handlers, so it is left out if the node has died there."""
+        keyspace, guard = self.applier.keyspace, self.applier.guard
+        if entry.index in guard.indexes:
+            return True
+        guard.witness.words[ENTRY] = entry.index << GROUP_BITS | guard.group
+        is_loaded = True
+        try:
+            if entry.kind == _BATCHES:
+                header = decode_header(entry.data)
+                batches = decode_batches(entry.data, header.batch_count)
+                preload(keyspace, b"".join([batch.commands for batch in batches]), header.seed)
+            elif entry.kind == EntryKind.EXPIRE:
+                header = decode_header(entry.data)
+                is_loaded = preload_expiry(keyspace, header.clock_ms, expired_keys_max(header))
+            elif entry.kind == EntryKind.EVICT and self.disk is not None:
+                keys = decode_evicted(entry.data)[1]
+                self.disk.load_keys(slots_of_keys(keys), keys)
+        except NotCachedError:  # Any other error ends the node, and the witness has to keep the entry.
+            guard.witness.words[ENTRY] = 0
+            raise
+        guard.witness.words[ENTRY] = 0
+        return is_loaded
+
     # ---- leading ----
+
+    def wake_ahead(self, requests: list[bytes]) -> None:
+        """Wake the blocked clients for which the waiting batches or these requests will bring something."""
+        assert self.wait_queue is not None
+        self.wait_queue.wake_ahead(self.batches, requests, self.applier.keyspace)
 
     def leadership_changed(self) -> bool:
         """Whether (term, leader) is another than at the last call; then drop what belonged to the old one."""
@@ -441,7 +538,11 @@ class Replica:
 
     def apply(self, bytes_max: int, may_apply: Callable[[Entry], bool] | None = None) -> list[BatchResult]:
         """Apply one slice of what is committed."""
+        keyspace = self.applier.keyspace
+        lookups = keyspace.hits, keyspace.misses
         results = self.applier.apply_slice(self.raft.commit_index, bytes_max, may_apply)
+        if self.raft.role is not LEADER:  # Reads in entries count only once.
+            keyspace.hits, keyspace.misses = lookups
         if self.clock is not None:
             self.clock.advance_to(self.applier.clock_ms)
             self.clock.offset_ms = self.applier.clock_offset_ms

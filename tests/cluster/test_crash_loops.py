@@ -256,8 +256,8 @@ def test_second_fatal_request_of_an_entry_needs_a_second_decision(tmp_path, redr
 def test_entry_that_crashes_its_prefetch_is_applied_without_that(tmp_path):
     settings = plant(tmp_path, "") | {"REDRAFT_ENGINE": "btree"}
     (tmp_path / "sitecustomize.py").write_text(
-        "import os, redraft.node.requests.entry_prefetch as prefetch\n"
-        "prefetch.preload = lambda keyspace, requests, seed: b'BITFIELD' in requests and os.abort()"
+        "import os, redraft.replica.replica as replica\n"
+        "replica.preload = lambda keyspace, requests, *_: b'BITFIELD' in requests and os.abort()"
     )
     with Supervised(tmp_path, size=1, settings=settings) as cluster:
         with pytest.raises(redis.ConnectionError):

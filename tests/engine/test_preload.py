@@ -9,6 +9,7 @@ import pytest
 
 from redraft.commands.context import Context
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
+from redraft.node.runtime.scheduler import Scheduler
 from redraft.replica.state.preload import preload
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -40,14 +41,14 @@ class WatchedStore(MemoryStore):
 def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int) -> Prefetch:
     """Fetch until the requests lack nothing, as a node does."""
     reader = keyspace.engine.reader
-    prefetch = Prefetch(reader)
+    prefetch = Prefetch(reader.fetcher, reader)
     reader.note_wait()
     while True:
         try:
             reader.read_now(partial(preload, keyspace, requests, seed))
         except NotCachedError as missed:
             assert not prefetch.has_given_up
-            reader.fetcher.fetch(prefetch, missed, lambda: None)
+            reader.fetcher.scheduler.spawn(prefetch.fetch, missed)
             while worker.step():
                 worker.take_done()
         else:
@@ -59,7 +60,7 @@ def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogC
     """In replies and contents, with evictions and checkpoints between them."""
     print("seed", seed)
     rng, worker = Random(seed), Worker(threaded=False)
-    prefetcher, commands = Prefetcher(worker, lambda: 1.0), twins.Commands(rng)
+    prefetcher, commands = Prefetcher(worker, Scheduler(lambda: 1.0)), twins.Commands(rng)
     engines = [kind(WatchedStore()) for kind in (DiskEngine, PythonDiskEngine)]
     in_memory, *on_disk = [Context(Keyspace(engine, twins.SLOTS)) for engine in (HashEngine(), *engines)]
     step = 0
@@ -78,7 +79,7 @@ def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogC
                 waited_for = ctx.keyspace.engine.store.waited_for
                 assert not [key for key in waited_for if b"\n%b\r" % key[SLOT_BYTES + 5 :] in data]
                 waited_for.clear()
-                prefetcher.release(prefetch)
+                prefetch.release()
         assert results[1:] == results[:-1], requests
         if rng.randrange(2):
             for engine in engines:

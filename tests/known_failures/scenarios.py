@@ -78,6 +78,8 @@ def without_applying(cluster: Cluster, number: int) -> Iterator[None]:
     """Let a node do everything except apply committed entries."""
     node = cluster.nodes[number]
     slow, apply = node.gateways[1], GroupGateway.apply
-    with replaced(GroupGateway, apply=lambda gateway: gateway is not slow and apply(gateway)):
+    with replaced(
+        GroupGateway, apply=lambda gateway, replica: gateway is not slow and apply(gateway, replica)
+    ):
         yield
     node.work.to_apply[slow] = None

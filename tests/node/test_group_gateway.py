@@ -248,7 +248,7 @@ def test_large_replies_of_an_idle_node_are_acknowledged() -> None:
 
 def test_forwarded_replies_fit_into_a_frame(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replies that do not fit become errors; each command has its reply, and no node stops."""
-    monkeypatch.setattr("redraft.node.requests.write_path.FORWARDED_REPLY_BYTES_MAX", 2500)
+    monkeypatch.setattr("redraft.node.requests.peer_replies.FORWARDED_REPLY_BYTES_MAX", 2500)
     cluster = Cluster(size=5)
     cluster.elect()
     stranger = next(number for number, node in cluster.nodes.items() if 1 not in node.replicas)
@@ -427,7 +427,7 @@ def test_refused_command_stays_refused_when_replies_are_too_large(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It was not executed, so it goes to another group, however large the replies before it are."""
-    monkeypatch.setattr("redraft.node.requests.write_path.FORWARDED_REPLY_BYTES_MAX", 2500)
+    monkeypatch.setattr("redraft.node.requests.peer_replies.FORWARDED_REPLY_BYTES_MAX", 2500)
     refuse_from(monkeypatch, b"moved")
     cluster = Cluster(size=5)
     cluster.elect()

@@ -10,10 +10,9 @@ from redraft.base.long_reply import LongReply, whole
 from redraft.base.resp import encode_request
 from redraft.commands.reply import POSTPONED
 from redraft.commands.transaction import encode_exec
-from redraft.node.requests.read_path import ReadPath
+from redraft.node.flush_cycle import NextFlush
 from redraft.node.runtime.context import NoClients
 from redraft.node.transport.node_messages import ReadReply
-from redraft.replica.replica import Replica
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 
 LIMIT = 2500
@@ -62,10 +61,10 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """Five nodes with a group on three of them, and low limits; `a` has a value of 1000 bytes."""
     monkeypatch.setattr("redraft.replica.apply.REPLIES_BYTES_MAX", LIMIT)
     monkeypatch.setattr("redraft.replica.apply.ENTRY_REPLIES_BYTES_MAX", LIMIT)
-    monkeypatch.setattr("redraft.node.requests.read_path.REPLIES_BYTES_MAX", LIMIT)
-    monkeypatch.setattr("redraft.node.requests.read_path.BATCH_REPLIES_BYTES_MAX", LIMIT)
-    monkeypatch.setattr("redraft.node.requests.read_path.REPLIES_BYTES_PER_TURN", 3 * LIMIT)
-    monkeypatch.setattr("redraft.node.requests.read_path.LARGE_REPLY_BYTES", len(VALUE) // 2)
+    monkeypatch.setattr("redraft.node.requests.read_executor.REPLIES_BYTES_MAX", LIMIT)
+    monkeypatch.setattr("redraft.node.requests.read_executor.BATCH_REPLIES_BYTES_MAX", LIMIT)
+    monkeypatch.setattr("redraft.node.requests.read_executor.REPLIES_BYTES_PER_TURN", 3 * LIMIT)
+    monkeypatch.setattr("redraft.node.requests.read_executor.LARGE_REPLY_BYTES", len(VALUE) // 2)
     made = Cluster(size=5)
     made.elect()
     made.call(made.leader(), [b"SET", b"a", VALUE], write=True)
@@ -178,14 +177,15 @@ def test_replies_of_one_turn_have_a_limit(cluster: Cluster, monkeypatch: pytest.
     node = kinds_of_node(cluster)["leader"]
     readers = [Reader(cluster, node, [[b"GET", b"a"]]) for _ in range(50)]
     turns = []
-    execute = ReadPath.execute
+    flush = cluster.nodes[node].flush
 
-    def counted(path: ReadPath, replica: Replica) -> None:
+    def counted() -> NextFlush:
         before = sum(reader.replies is not None for reader in readers)
-        execute(path, replica)
+        due = flush()
         turns.append(sum(reader.replies is not None for reader in readers) - before)
+        return due
 
-    monkeypatch.setattr(ReadPath, "execute", counted)
+    monkeypatch.setattr(cluster.nodes[node], "flush", counted)
     for reader in readers:
         reader.submit()
     assert [reader.all_replies() for reader in readers] == [[REPLY]] * 50
@@ -263,8 +263,8 @@ def test_only_the_last_reply_is_in_pieces(
     cluster: Cluster, limit: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The replies before it are joined when they are sent."""
-    monkeypatch.setattr("redraft.node.requests.read_path.REPLIES_BYTES_MAX", limit)
-    monkeypatch.setattr("redraft.node.requests.read_path.BATCH_REPLIES_BYTES_MAX", limit)
+    monkeypatch.setattr("redraft.node.requests.read_executor.REPLIES_BYTES_MAX", limit)
+    monkeypatch.setattr("redraft.node.requests.read_executor.BATCH_REPLIES_BYTES_MAX", limit)
 
     class Client(Reader):
         takes_long_replies = True

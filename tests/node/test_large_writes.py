@@ -267,7 +267,7 @@ class PiecesRequest(RecordedRequest):
 
 def test_long_string_is_read_in_pieces_by_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """All others get whole replies, also when they are read together."""
-    monkeypatch.setattr("redraft.node.requests.read_path.REPLIES_BYTES_MAX", LONG)
+    monkeypatch.setattr("redraft.node.requests.read_executor.REPLIES_BYTES_MAX", LONG)
     monkeypatch.setattr("redraft.commands.context.LARGE_REPLY_BYTES", LONG)
     monkeypatch.setattr("redraft.commands.transaction.LARGE_REPLY_BYTES", LONG)
     cluster = started()

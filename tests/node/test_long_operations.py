@@ -10,7 +10,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.node.control import migration_driver
-from redraft.node.requests.prefetcher import Prefetcher
+from redraft.node.requests.prefetcher import Prefetch
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.snapshots import snapshot_sender, snapshot_sources
 from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot
@@ -366,11 +366,11 @@ def test_migration_leaves_cold_reads_to_threads_and_fills_no_cache(
     write(cluster, 100)
     cluster.run(2000)
     cluster.change(1, CreateGroup((1,)))
-    fetch, trips, looked_up = Prefetcher.fetch, [], []
+    fetch, trips, looked_up = Prefetch.fetch, [], []
     monkeypatch.setattr(StoreReader, "is_cold", True)
     monkeypatch.setattr(StoreReader, "_range_of_store", None)
     monkeypatch.setattr(StoreReader, "get", lambda _reader, key: looked_up.append(key))
-    monkeypatch.setattr(Prefetcher, "fetch", lambda *each: trips.append(fetch(*each)))
+    monkeypatch.setattr(Prefetch, "fetch", lambda *each: trips.append(fetch(*each)))
     monkeypatch.setattr(slot_copier, "AHEAD_SLOTS", 16384)
     cluster.change(1, BeginMigration(((0, 16383),), 1, 2))
     assert cluster.run(10_000, until=lambda: not cluster.nodes[1].api.migrations)

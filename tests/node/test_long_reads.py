@@ -7,7 +7,7 @@ import copy
 import pytest
 
 from redraft.commands.collections.member_reader import MemberReader, Rows
-from redraft.node.requests.long_read_scheduler import LongReads
+from redraft.node.requests.read_executor import ReadExecutor
 from tests.commands.executors import set_native_limits
 from tests.node.cluster_in_memory import Cluster
 from tests.node.test_large_replies import Memory, Reader, kinds_of_node
@@ -25,7 +25,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.setattr("redraft.commands.collections.collection.LONG_READ_MEMBERS", 50)
     set_native_limits(monkeypatch, read_members=50)
     monkeypatch.setattr("redraft.commands.collections.member_reader.SLICE_MEMBERS", SLICE)
-    monkeypatch.setattr("redraft.node.requests.long_read_scheduler.SLICES_PER_TURN", 1)
+    monkeypatch.setattr("redraft.node.requests.read_executor.SLICES_PER_TURN", 1)
     made = Cluster(size=5)
     made.elect()
     write(made, fill())
@@ -174,21 +174,20 @@ def test_bug_in_a_later_slice_is_an_error_reply(cluster: Cluster, monkeypatch: p
 def test_each_turn_makes_about_one_slice(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """However many clients read: each read may make its first slice when it comes, but one in a turn."""
     slices = turns = most = 0
-    read, run = MemberReader.read, LongReads.run
+    read, run = MemberReader.read, ReadExecutor.take_turn
 
     def counted_read(reader: MemberReader, limit: int = SLICE) -> Rows:
         nonlocal slices
         slices += 1
         return read(reader, limit)
 
-    def counted_run(reads: LongReads) -> bool:
+    def counted_run(reads: ReadExecutor) -> None:
         nonlocal slices, turns, most
-        more = run(reads)
+        run(reads)
         turns, most, slices = turns + 1, max(most, slices), 0
-        return more
 
     monkeypatch.setattr(MemberReader, "read", counted_read)
-    monkeypatch.setattr(LongReads, "run", counted_run)
+    monkeypatch.setattr(ReadExecutor, "take_turn", counted_run)
     readers = [Reader(cluster, cluster.leader(), [READ]) for _ in range(10)]
     for reader in readers:
         reader.submit()

@@ -17,6 +17,7 @@ from redraft.commands.strings.long_string import FLAT_BYTES_MAX
 from redraft.node.hosting.replica_storage import MemoryStorage
 from redraft.node.requests.prefetcher import KEPT_MS, Prefetcher
 from redraft.node.runtime.read_threads import ReadThreads
+from redraft.node.runtime.scheduler import Scheduler
 from redraft.replica.apply import Applier
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -73,7 +74,7 @@ class OnSlowStores(Cluster):
 
     def boot(self, number):
         node = super().boot(number)
-        node.prefetcher._threads = self
+        node.prefetcher.threads = self
         return node
 
     def submit(self, job, done):
@@ -153,6 +154,23 @@ def test_cached_keys_are_served_while_others_wait_for_the_disk(site: Site) -> No
     assert cold.next() == list(map(str, range(100, 600)))
     assert [pipelined.next(), pipelined.next()] == ["1", "1"]
     assert (SlowStore.waits, site.node.prefetcher.bytes) == (0, 0)
+
+
+def test_waiting_reads_have_a_limited_number_of_tasks(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The others stand in line, and cached keys are still served."""
+    monkeypatch.setattr("redraft.node.requests.read_executor.TASKS_MAX", 2)
+    warm, *cold = clients = [site.client() for _ in range(8)]
+    keys = fill(warm, len(clients))
+    site.checkpoint()
+    assert warm.call("GET", keys[0]) == "0"
+    site.cluster.stalled = True
+    for client, key in zip(cold, keys[1:], strict=True):
+        client.post("GET", key)
+    site.run(60)
+    assert (len(site.cluster.jobs), warm.call("GET", keys[0])) == (2, "0")
+    site.cluster.stalled = False
+    assert [client.next() for client in cold] == list("1234567")
+    assert site.node.requests.drained
 
 
 MEMBERS = [f"{number:0100}" for number in range(12_000)]
@@ -275,7 +293,7 @@ def test_followers_fetch_before_an_entry_is_committed() -> None:
         cluster.stalled, committed = True, cluster.nodes[leader].replicas[1].raft.commit_index
         client.sock.sendall(request("INCR", keys[1]))
         site.reactors[leader].cycle()
-        assert cluster.catch(100, lambda: any(node.gateways[1].entries._by_index for node in followers))
+        assert cluster.catch(100, lambda: any(node.gateways[1].prefetch._by_index for node in followers))
         assert [node.replicas[1].raft.commit_index for node in followers] == [committed] * 2
         cluster.stalled = False
         assert client.next() == 2
@@ -341,7 +359,7 @@ def test_store_that_cannot_tell_is_left_to_threads_after_slow_reads() -> None:
             return super().get(key)
 
     reader = StoreReader(Sluggish({b"key": b"value"}))
-    reader.fetcher = Prefetcher(None, lambda: now_ms)
+    reader.fetcher = Prefetcher(None, Scheduler(lambda: now_ms))
     read = partial(reader.read_now, partial(reader.get, b"key"))
     assert read() == b"value"
     reader.get(b"key")
@@ -373,16 +391,18 @@ def test_threads_get_only_what_the_page_cache_lacks() -> None:
             asked.extend(keys)
             return super().get_many(keys, wait=wait or b"100" not in keys)
 
+    now_ms = 1.0
     reader = StoreReader(PartlyCached({key: key for key in keys}))
     with closing(Worker(threaded=False)) as worker:
-        prefetcher = reader.fetcher = Prefetcher(worker, lambda: 1.0)
+        prefetcher = reader.fetcher = Prefetcher(worker, Scheduler(lambda: now_ms))
         read = partial(reader.read_or_fetch, partial(reader.get_many, keys))
         assert read() is None
         while worker.step():
             worker.take_done()
     assert read() == keys
     assert len(asked) - len(keys) == prefetcher.fetched == CHUNK_KEYS_MAX
-    prefetcher.tick(2 * KEPT_MS)
+    now_ms += KEPT_MS
+    prefetcher.scheduler.tick()
     assert not prefetcher.bytes
 
 

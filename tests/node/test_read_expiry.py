@@ -60,7 +60,7 @@ def test_part_of_a_read_over_several_groups_does_not_wait_for_earlier_keys(clust
 def test_read_of_many_keys_is_not_repeated_while_their_removal_is_under_way(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.node.requests.read_expiry.EXPIRE_KEYS_MAX", 4)
+    monkeypatch.setattr("redraft.replica.replica.EXPIRE_KEYS_MAX", 4)
     with patch.object(Applier, "read", autospec=True, side_effect=Applier.read) as tries:
         with monkeypatch.context() as delayed:
             delayed.setattr(WritePath, "forward", lambda *_: None)

@@ -14,7 +14,7 @@ import pytest
 from redraft.commands import semantics
 from redraft.commands.strings import long_string, string_value
 from redraft.node.keys.eviction import Eviction
-from redraft.node.requests import large_writes, read_path, request_router
+from redraft.node.requests import large_writes, read_executor, request_router
 from redraft.replica import apply
 from redraft.replica.state import execute
 from redraft.server.pubsub.tracking import TrackingTable
@@ -217,11 +217,11 @@ def test_simulation_holds_when_all_replies_are_large(monkeypatch: pytest.MonkeyP
     """Clients get them in parts; what happens between these neither repeats nor reorders commands."""
     monkeypatch.setattr(execute, "SMALL_REPLY_BYTES", 0)
     set_native_limits(monkeypatch, small_reply_bytes=0)
-    for module in (apply, read_path):
+    for module in (apply, read_executor):
         monkeypatch.setattr(module, "REPLIES_BYTES_MAX", 15)
     monkeypatch.setattr(apply, "ENTRY_REPLIES_BYTES_MAX", 15)
-    monkeypatch.setattr(read_path, "BATCH_REPLIES_BYTES_MAX", 30)
-    monkeypatch.setattr(read_path, "REPLIES_BYTES_PER_TURN", 60)
+    monkeypatch.setattr(read_executor, "BATCH_REPLIES_BYTES_MAX", 30)
+    monkeypatch.setattr(read_executor, "REPLIES_BYTES_PER_TURN", 60)
     parts = 0
     complete_part = Pipeline.complete_part
 

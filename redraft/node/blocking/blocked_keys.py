@@ -36,7 +36,8 @@ from redraft.replica.wait_queue import Ticket, Waiter, WaitQueue
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.group_gateway import GroupGateway, Route
+    from redraft.node.requests.group_gateway import GroupGateway
+    from redraft.node.requests.pending_work import Route
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
 

@@ -61,8 +61,9 @@ class GroupLifecycle:
             replica = self._loader.open(group, first_start=first_start)
             if replica is not None:
                 self._hosted.enter(replica)
-            kind = UnusedGateway if replica is None else GroupGateway
-            self._gateways[group.group_id] = kind(group, replica, self._services)
+            gateway = self._gateways[group.group_id] = UnusedGateway(group, self._services)
+            if replica is not None:
+                gateway.replica_added(replica)
         self._loader.finish_drops()
 
     def remove_replicas(self, gone: Iterable[int]) -> None:
@@ -92,7 +93,7 @@ class GroupLifecycle:
             number = group.group_id
             if number not in self._gateways:
                 log.info("group %d was created on nodes %s", number, ", ".join(map(str, group.voters)))
-                gateway = self._gateways[number] = UnusedGateway(group, None, self._services)
+                gateway = self._gateways[number] = UnusedGateway(group, self._services)
                 self._services.work.touch(gateway)
                 self._open(number)
             elif number in declined:
@@ -103,7 +104,6 @@ class GroupLifecycle:
         assert gateway.replica is None
         gateway.close()
         self._services.work.discard(gateway)
-        self._services.read_rounds.discard(gateway)
 
     def _open(self, group: int) -> None:
         if group in self._gateways and not self._hosted.open(self._gateways[group].group):

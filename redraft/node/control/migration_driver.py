@@ -328,12 +328,12 @@ class SlotMigration:
     def _fetch(self, missed: NotCachedError) -> None:
         """Let threads read what the copy lacks; after many tries without progress it waits for the disk."""
         assert self.replica.disk is not None
-        prefetch = self._prefetch = self._prefetch or Prefetch(self.replica.disk.reader)
-        if prefetch.bytes > 2 * AHEAD_BYTES:
-            self._prefetcher.release(prefetch)
-        fetched: Event[None] = Event()
-        self._prefetcher.fetch(prefetch, missed, fetched.notify)
-        wait(fetched)
+        if self._prefetch is None:
+            self._prefetch = Prefetch(self._prefetcher, self.replica.disk.reader)
+            defer(self._prefetch.release)
+        if self._prefetch.bytes > 2 * AHEAD_BYTES:
+            self._prefetch.release()
+        self._prefetch.fetch(missed)
 
     def _check_clock(self) -> None:
         """Start over if the expiry times sent so far were converted with another offset of the clock."""

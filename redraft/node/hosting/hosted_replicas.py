@@ -110,7 +110,7 @@ class HostedReplicas:
         """A group has a replica here from now on."""
         group = replica.group.group_id
         gateway = self._gateways[group]
-        gateway.replica = replica
+        gateway.replica_added(replica)
         self.enter(replica)
         self._leaders.liveness.update_support(group)
         self._work.touch(gateway)

@@ -113,7 +113,7 @@ class Eviction:
             size, target = replica.stored_bytes, self._asked[group][0]
             if size <= target or not (self._context.evicts and self._health.has_room(0)):
                 return
-            replica.holds_writes = size > ceiling
+            replica.delays_writes = size > ceiling
             if gateway.route is not None and gateway.route == gateway.find_route():
                 gateway.writes.propose(replica)  # They go first, as they would wait for an entry in flight.
             index = raft.last_index + 1
@@ -135,6 +135,6 @@ class Eviction:
 
     def _end(self, group: int, replica: Replica) -> None:
         del self.shrinking[group], self._asked[group]
-        replica.holds_writes = False
+        replica.delays_writes = False
         if group in self._gateways:
             self._work.touch(self._gateways[group])

@@ -14,7 +14,7 @@ time, and if the first became an entry at once, the others would wait for its co
 
 Always true: a single client does not wait for itself, nor does a full batch wait; a slow queue is not waited
 for.
-Must not know: what a batch holds, and where it goes.
+Must not know: what a batch contains, and where it goes.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class BatchWindow(ReturningClients):
             if self.waiting:
                 self.retry_soon()
 
-    def hold(self, queue: BatchDelay, retry: Action) -> None:
+    def delay(self, queue: BatchDelay, retry: Action) -> None:
         """A queue has to wait."""
         self.waiting[queue] = retry
         self._timers.start(self._retry, self._answers_due_ms)
@@ -190,7 +190,7 @@ class BatchDelay:
         if window.waits_for is None:
             window.decide(now_ms)
         if window.waits_for is _CLIENTS or (window.waits_for is _ANSWERS and not alone):
-            window.hold(self, self._retry)
+            window.delay(self, self._retry)
             return False
         if clients:
             self._sent_ms = now_ms

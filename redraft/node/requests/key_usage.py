@@ -20,19 +20,19 @@ from redraft.topology.slots import SLOTS
 
 if TYPE_CHECKING:
     from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.group_gateway import GroupGateway
+    from redraft.node.requests.pending_work import GroupQueues
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
 
 CELLS_MIN: Final = 1 << 16
-"""Without a policy that needs more, a node knows the last use of about so many keys."""
+"""Without a policy that needs more, a node knows the last use of about this many keys."""
 CELLS_MAX: Final = 1 << 26
 CELLS_PER_KEY: Final = 2
 CLOCK_MS: Final = 10
 """The unit of the table's clock, which wraps around after 497 days."""
 UNSENT_BYTES_MAX: Final = 64 * 1024
 MS_PER_MESSAGE: Final = 8.0
-"""After telling some peers, a node gathers uses for so long for each, so that more peers cost it no more."""
+"""A node gathers uses this long for each peer that it has just told, so that more peers cost it no more."""
 GATHER_MS_MAX: Final = 500.0
 """Half of what OBJECT IDLETIME can show."""
 QUEUED_BYTES_MAX: Final = 16 << 20
@@ -40,12 +40,12 @@ QUEUED_BYTES_MAX: Final = 16 << 20
 
 
 class KeyUsage:
-    """One node's; implements `redraft.commands.context.Usage`."""
+    """A node's table of uses.  It implements `redraft.commands.context.Usage`."""
 
     def __init__(
         self,
         context: NodeContext,
-        gateways: Mapping[int, GroupGateway],
+        gateways: Mapping[int, GroupQueues],
         replicas: Mapping[int, Replica],
         links: Links,
         group_of_slot: Callable[[], list[int]],
@@ -73,9 +73,9 @@ class KeyUsage:
         if self._is_needed or len(self._unsent) > UNSENT_BYTES_MAX:  # a new key must not look unused
             self.flush()
 
-    def tick(self, now_ms: float) -> None:
+    def flush_gathered(self) -> None:
         """Pass the uses on, unless many peers were just told."""
-        if self._unsent and now_ms >= self._gather_until_ms:
+        if self._unsent and self._context.now_ms() >= self._gather_until_ms:
             self.flush()
 
     def flush(self) -> None:
@@ -114,11 +114,11 @@ class KeyUsage:
         return usage.scores_of(self._cells, keys, self._rules())
 
     def idle_seconds(self, key: bytes) -> int | None:
-        """See `Usage.idle_seconds`."""
+        """Return the time since the last use of a key; None under an LFU policy."""
         return None if self._rules().by_frequency else self.scores([key])[0] * CLOCK_MS // 1000
 
     def frequency(self, key: bytes) -> int | None:
-        """See `Usage.frequency`."""
+        """Return the logarithmic use counter of a key; None unless the policy is LFU."""
         return usage.COUNTER_MAX - (self.scores([key])[0] >> 32) if self._rules().by_frequency else None
 
     def _rules(self) -> usage.Rules:
@@ -147,7 +147,7 @@ class KeyUsage:
             self._slot_ranges, self._slots = ranges, bytes(slots)
 
 
-def _replicas_of(gateway: GroupGateway) -> Sequence[int]:
+def _replicas_of(gateway: GroupQueues) -> Sequence[int]:
     """Return the nodes of a group's placement, and its leader, which is not among them while it moves."""
     voters, route = gateway.group.voters, gateway.route
     return voters if route is None or route[0] in voters else (*voters, route[0])

@@ -1,4 +1,4 @@
-"""The gateways and replicas of a node that have something to do, so that nothing has to look at all of them.
+"""The requests that wait for each group on a node, and the groups that have something to do.
 
 A large node has thousands of groups, and few of them are busy.  Whoever changes something says here what
 follows from it; `flush_cycle` and the node's ticks carry it out, in the order that the promises need.
@@ -14,51 +14,77 @@ from redraft.raft.core import FOLLOWER
 
 if TYPE_CHECKING:
     from redraft.node.peers.group_leaders import GroupLeaders
-    from redraft.node.requests.group_gateway import GroupGateway
+    from redraft.node.requests.replica_prefetch import ReplicaPrefetch
+    from redraft.replica.proposals import Proposals
+    from redraft.replica.read_index import ReadIndexQueue
     from redraft.replica.replica import Replica
+    from redraft.topology.cluster_map import Group
+
+Route = tuple[int, int, int]
+"""(leader, term, link id): where requests go; what is unanswered is sent again when it changes."""
+
+
+class GroupQueues:
+    """The part of a `GroupGateway` that its paths share: where the group is, and which requests wait."""
+
+    __slots__ = ("group", "group_id", "prefetch", "proposals", "read_queue", "replica", "route")
+    proposals: Proposals
+    read_queue: ReadIndexQueue
+
+    def __init__(self, group: Group) -> None:
+        self.group = group
+        self.group_id = group.group_id
+        self.replica: Replica | None = None
+        self.prefetch: ReplicaPrefetch | None = None
+        self.route: Route | None = None
+        """The route as of the last pump."""
+
+    @property
+    def idle(self) -> bool:
+        """Whether no request waits."""
+        writes, reads = self.proposals, self.read_queue
+        return not (
+            writes.pending
+            or writes.inflight
+            or writes.postponed
+            or (self.prefetch is not None and self.prefetch.delayed_writes)
+            or reads.pending
+            or reads.unconfirmed
+            or reads.ready
+            or reads.forwarded
+            or reads.slow
+        )
 
 
 class PendingWork:
-    """One node's; every set is emptied by who does the work.
+    """The sets of a node's groups that have something to do.  Whoever does the work empties the set.
 
     The sets are dictionaries, whose order does not depend on addresses: a run from a seed is always the same.
     """
 
-    __slots__ = (
-        "_gateways",
-        "_leaders",
-        "timers",
-        "to_apply",
-        "to_apply_later",
-        "to_collect",
-        "to_free",
-        "to_pump",
-        "unanswered",
-    )  # fmt: skip
-
-    def __init__(self, gateways: Mapping[int, GroupGateway], leaders: GroupLeaders) -> None:
+    def __init__(self, gateways: Mapping[int, GroupQueues], leaders: GroupLeaders) -> None:
         self._gateways = gateways
         self._leaders = leaders
         self.timers = Timers()
-        self.to_pump: dict[GroupGateway, None] = {}
+        self.to_pump: dict[GroupQueues, None] = {}
         """Gateways that may be able to send requests on."""
         self.to_collect: dict[Replica, None] = {}
         """Replicas whose core may have output."""
-        self.to_apply: dict[GroupGateway, None] = {}
+        self.to_apply: dict[GroupQueues, None] = {}
         """Gateways whose replica has committed entries that are not applied."""
-        self.to_apply_later: dict[GroupGateway, None] = {}
+        self.to_apply_later: dict[GroupQueues, None] = {}
         """Those of busy followers, which apply several small entries together, after the next tick."""
-        self.to_free: dict[GroupGateway, None] = {}
+        self.to_free: dict[GroupQueues, None] = {}
         """Gateways whose replica has memory to free, a bit in each tick."""
-        self.unanswered: dict[GroupGateway, None] = {}
+        self.unanswered: dict[GroupQueues, None] = {}
         """Gateways with unanswered requests, which may time out."""
 
-    def touch(self, gateway: GroupGateway) -> None:
+    def touch(self, gateway: GroupQueues) -> None:
         """Let the next flush pump a gateway, and collect what its replica has to send."""
         self.to_pump[gateway] = None
 
-    def wake(self, gateway: GroupGateway) -> None:
-        """Let the next flush apply entries and execute reads that have waited, unless the replica is gone."""
+    def wake(self, gateway: GroupQueues) -> None:
+        """Let the next flush apply entries that have waited, unless the replica is gone."""
         if gateway.replica is not None:
             self.to_apply[gateway] = None
 
@@ -72,17 +98,22 @@ class PendingWork:
             self.to_pump[gateway] = None
         if replica.applier.applied_index < raft.commit_index:
             self.committed(gateway, replica)
-            if replica.batches or gateway.writes.proposals.pending:
+            if replica.batches or gateway.proposals.pending:
                 self.to_pump[gateway] = None  # there may be room for another entry
 
-    def committed(self, gateway: GroupGateway, replica: Replica) -> None:
+    def committed(self, gateway: GroupQueues, replica: Replica) -> None:
         """A replica has entries to apply."""
-        if replica.raft.role is FOLLOWER and replica.may_apply_later() and not gateway.reads.waits_for_apply:
+        reads = gateway.read_queue
+        if (
+            replica.raft.role is FOLLOWER
+            and not (reads.unconfirmed or reads.ready or reads.slow)
+            and replica.may_apply_later()
+        ):
             self.to_apply_later[gateway] = None
         else:
             self.to_apply[gateway] = None
 
-    def tick(self) -> None:
+    def apply_delayed(self) -> None:
         """Let the next flush apply what was left for later."""
         self.to_apply |= self.to_apply_later
         self.to_apply_later.clear()
@@ -91,14 +122,13 @@ class PendingWork:
         """A replica has memory to free, although it has applied nothing."""
         self.to_free[self._gateways[replica.group.group_id]] = None
 
-    def discard_replica(self, replica: Replica, gateway: GroupGateway) -> None:
+    def discard_replica(self, replica: Replica, gateway: GroupQueues) -> None:
         """A replica is dropped."""
         self.to_collect.pop(replica, None)
         self.to_apply.pop(gateway, None)
         self.to_apply_later.pop(gateway, None)
 
-    def discard(self, gateway: GroupGateway) -> None:
+    def discard(self, gateway: GroupQueues) -> None:
         """A group is gone, and its gateway with it."""
-        self.to_apply_later.pop(gateway, None)
-        for gateways in (self.to_pump, self.to_apply, self.to_free, self.unanswered):
+        for gateways in (self.to_pump, self.to_apply, self.to_apply_later, self.to_free, self.unanswered):
             gateways.pop(gateway, None)

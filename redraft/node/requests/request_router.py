@@ -27,8 +27,6 @@ LARGE_WRITES_BYTES_MAX: Final = 2 * GIB
 class RequestRouter:
     """Passes each request to the gateway of its group."""
 
-    __slots__ = ("_context", "_gateways", "_large_writes", "_room", "_work", "bytes", "bytes_max", "latches")
-
     def __init__(
         self,
         context: NodeContext,
@@ -43,7 +41,7 @@ class RequestRouter:
         self.bytes = 0
         """The memory of unanswered writes, as of the last count."""
         self._room = 0
-        """So many bytes can be submitted below all limits; after these or a tick, all are counted."""
+        """This many bytes can be submitted below all limits; after these or a tick, all are counted."""
         self.bytes_max = GIB
         """Beyond it sockets are not read; the node's memory budget sets it."""
         self.latches = Latches(gateways, write_window, partial(self.submit, has_waited=True))
@@ -68,9 +66,7 @@ class RequestRouter:
     def withdraw(self, request: Request) -> bool:
         """Take back a write that is in no request batch yet: it is not completed; False: it will be."""
         gateway = self._gateways.get(request.group)
-        return self.latches.withdraw(request) or (
-            gateway is not None and gateway.writes.proposals.withdraw(request)
-        )
+        return self.latches.withdraw(request) or (gateway is not None and gateway.proposals.withdraw(request))
 
     def depends_on(self, peers: set[int]) -> bool:
         """Whether a waiting request may need one of these peers."""
@@ -86,20 +82,16 @@ class RequestRouter:
                 return True
         return False
 
-    def tick(self, now_ms: float) -> None:
-        """See to requests that wait too long."""
+    def time_out(self) -> None:
+        """Fail requests that have waited too long.  A sweep per tick is cheaper than a timer for each."""
         self._room = 0
-        self._large_writes.lazy_free()
         self.latches.tick()
         work = self._work
-        if work.unanswered:
-            work.unanswered = {
-                gateway: None
-                for gateway in work.unanswered
-                if not gateway.idle or gateway.writes.proposals.owes_acknowledgement
-            }
-        for gateway in list(work.unanswered):  # an answer may bring the next request, for another gateway
-            gateway.tick(now_ms)
+        for gateway in list(work.unanswered):  # An answer may bring the next request, for another gateway.
+            if gateway.idle and not gateway.proposals.owes_acknowledgement:
+                del work.unanswered[gateway]
+            else:
+                self._gateways[gateway.group_id].time_out(self._context.request_clock.now_ms())
 
     @property
     def overloaded(self) -> bool:
@@ -110,7 +102,7 @@ class RequestRouter:
             return False
         waiting = sent = 0
         for gateway in self._work.unanswered:
-            proposals = gateway.writes.proposals
+            proposals = gateway.proposals
             waiting += proposals.pending_bytes
             for batch in proposals.inflight.values():
                 sent += len(batch.data)

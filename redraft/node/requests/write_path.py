@@ -10,26 +10,30 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX
-from redraft.base.resp import error
-from redraft.commands.errors import REPLIES_TOO_LARGE
-from redraft.commands.reply import POSTPONED, REFUSED
+from redraft.commands.reply import REFUSED
 from redraft.node.requests.batch_delay import CLIENTS_MIN, BatchDelay, ReturningNodes
+from redraft.node.requests.peer_replies import sendable
 from redraft.node.requests.thrifty import Thrifty
 from redraft.node.transport.node_messages import BatchReply, ForwardBatch, ForwardStatus
-from redraft.replica.proposals import MISCONF, InflightBatch, Proposals
+from redraft.replica.proposals import MISCONF, InflightBatch
 from redraft.replica.replica import SMALL_ENTRY_BYTES
 from redraft.replica.request import count_connections
 from redraft.replica.request_batch import batch_identity
 
 if TYPE_CHECKING:
-    from redraft.node.requests.group_gateway import GatewayServices, GroupGateway, Route
+    from collections.abc import Callable
+
+    from redraft.node.peers.heartbeat import Heartbeat
+    from redraft.node.peers.peer_links import Links
+    from redraft.node.requests.batch_delay import BatchWindow
+    from redraft.node.requests.pending_work import GroupQueues, PendingWork, Route
+    from redraft.node.runtime.context import NodeContext
+    from redraft.node.runtime.health import Health
     from redraft.raft.core import Raft
     from redraft.replica.apply import BatchResult
     from redraft.replica.replica import Replica
+    from redraft.topology.cluster_map import Group
 
-REPLY_TOO_LARGE = error(REPLIES_TOO_LARGE)
-_NOT_EXECUTED: Final = (REFUSED, POSTPONED)
 _DONE: Final = ForwardStatus.DONE
 EAGER_SHARE: Final = 4
 """Requests do not wait for the answer to those before them once they fill an entry divided by this."""
@@ -38,41 +42,29 @@ EAGER_SHARE: Final = 4
 class WritePath:
     """The writes of one gateway; `proposals` has those of this node's clients."""
 
-    __slots__ = (
-        "_context",
-        "_gateway",
-        "_health",
-        "_heartbeat",
-        "_links",
-        "_step_aside",
-        "_thrifty",
-        "_work",
-        "delay",
-        "proposals",
-        "returning",
-        "was_refused",
-    )  # fmt: skip
-
-    def __init__(self, gateway: GroupGateway, services: GatewayServices) -> None:
+    def __init__(
+        self,
+        gateway: GroupQueues,
+        *,
+        context: NodeContext,
+        links: Links,
+        heartbeat: Heartbeat,
+        health: Health,
+        work: PendingWork,
+        window: BatchWindow,
+        step_aside: Callable[[Group], bool],
+    ) -> None:
         self._gateway = gateway
-        self._context = context = services.context
-        self._links = services.links
-        self._work = services.work
-        self._health = services.health
-        self._heartbeat = services.heartbeat
-        self._step_aside = services.step_aside
-        self.proposals = Proposals(
-            context.node_id,
-            context.incarnation,
-            bytes_max=context.config.entry_bytes_max,
-            commands_max=context.config.entry_commands_max,
-            refuse=context.refused,
-        )
-        self.delay = BatchDelay(services.write_window, partial(services.work.touch, gateway))
-        self.returning = ReturningNodes(services.work.timers, partial(services.work.touch, gateway))
-        self._thrifty = Thrifty(context, services.work.timers, _has_all_entries, self._send_to_spare_replicas)
-        self.was_refused = False
-        """Whether the node that batches were sent to does not lead the group, or not yet."""
+        self._context = context
+        self._links = links
+        self._heartbeat = heartbeat
+        self._health = health
+        self._work = work
+        self._step_aside = step_aside
+        self.proposals = gateway.proposals
+        self.delay = BatchDelay(window, partial(work.touch, gateway))
+        self.returning = ReturningNodes(work.timers, partial(work.touch, gateway))
+        self._thrifty = Thrifty(context, work.timers, _has_all_entries, self._send_to_spare_replicas)
 
     # ---- on the way ----
 
@@ -85,8 +77,7 @@ class WritePath:
             if not self._is_gathered(alone=bool(replica.batches)):
                 break
             if replica.wait_queue is not None and proposals.pending_bytes < config.entry_bytes_max:
-                own = [request.data for request in proposals.pending]
-                replica.wait_queue.wake_ahead(replica.batches, own, replica.applier.keyspace)
+                replica.wake_ahead([request.data for request in proposals.pending])
             # One batch gets in line however long that is, or other nodes could keep this one's clients out.
             while proposals.pending and (
                 replica.batches_bytes < config.entry_bytes_max or not proposals.inflight
@@ -122,7 +113,7 @@ class WritePath:
         Measured on two cores, three nodes, 50 clients: one at a time 24k SET/s, four 20k; with pipelines
         of 16 174k against 128k.
         """
-        if replica.holds_writes:
+        if replica.delays_writes:
             return False
         inflight = replica.raft.log.last_index - replica.raft.commit_index
         config = self._context.config
@@ -185,7 +176,7 @@ class WritePath:
         alone = alone or proposals.pending_bytes >= SMALL_ENTRY_BYTES
         return self.delay.is_over(count_connections(proposals.pending), alone=alone)
 
-    def tick(self, now_ms: float) -> None:
+    def time_out(self, now_ms: float) -> None:
         """Answer what waited too long, and let the group forget replies that nobody asks for any more."""
         config, proposals, route = self._context.config, self.proposals, self._gateway.route
         self._retry_postponed()
@@ -258,30 +249,22 @@ class WritePath:
             self._complete(message.sequence, message.replies)
         elif message.status == ForwardStatus.REFUSED:
             self.proposals.refuse(message.sequence, message.replies[0])
-        elif message.sequence in self.proposals.inflight:
-            route = self._gateway.route
-            self.was_refused = route is not None and route[0] == peer
+        elif (
+            message.sequence in self.proposals.inflight
+            and (route := self._gateway.route)
+            and route[0] == peer
+        ):
+            self._context.scheduler.call_later(self._forget_route)  # The peer does not lead, or not yet.
         if self.proposals.pending or message.status != _DONE:
             self._work.touch(self._gateway)
+
+    def _forget_route(self) -> None:
+        """Let the next flush send all unanswered batches again."""
+        self._gateway.route = None
+        self._work.touch(self._gateway)
 
 
 def _has_all_entries(raft: Raft) -> list[int]:
     """Return the followers that have what is committed."""
     progress = raft.progress.items()
     return [peer for peer, each in progress if each.reachable and each.match_index >= raft.commit_index]
-
-
-def sendable(replies: list[bytes]) -> list[bytes]:
-    """Return replies that fit into a frame together: those that would not are answered with an error.
-
-    Only a pipeline of several of the largest values gets there, through a node that has to forward it.
-    What was not executed stays that: its node submits it again.
-    """
-    if sum(map(len, replies)) <= FORWARDED_REPLY_BYTES_MAX:
-        return replies
-    sent: list[bytes] = []
-    left = FORWARDED_REPLY_BYTES_MAX
-    for reply in replies:
-        left -= len(reply)
-        sent.append(reply if left >= 0 or reply in _NOT_EXECUTED else REPLY_TOO_LARGE)
-    return sent

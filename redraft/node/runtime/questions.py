@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
 
@@ -11,7 +11,7 @@ from msgspec import Struct
 from redraft.commands.errors import NOT_EXECUTED
 from redraft.commands.reply import REFUSED
 from redraft.node.runtime.scheduler import Event
-from redraft.replica.request import Request
+from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.topology_applier import topology_request
 from redraft.topology.state import TOPOLOGY_GROUP, Command
 
@@ -36,6 +36,8 @@ class Answer(Struct, gc=False):
     """A group's reply to a `Question`."""
 
     reply: bytes
+    replies: Sequence[bytes] = ()
+    """The replies to all commands that were executed, if the question has several."""
 
     @property
     def is_done(self) -> bool:
@@ -62,7 +64,7 @@ class Answer(Struct, gc=False):
 class Question(Request):
     """One command for one group; `then` gets the answer.  `Request` explains the options."""
 
-    __slots__ = ("_then", "author", "reroutes", "uses_reserve")
+    __slots__ = ("_then", "author", "reroutes", "takes_long_replies", "uses_reserve")
 
     def __init__(
         self,
@@ -79,11 +81,16 @@ class Question(Request):
         # Every step of a transaction comes here, so the call of Request.__init__ is saved.
         self.group, self.data, self.count, self.proto, self.write = group, data, 1, proto, write
         self.submitted_ms, self.author, self.reroutes, self.uses_reserve = 0.0, author, reroutes, uses_reserve
+        self.takes_long_replies = False
         self._then = then
 
     def complete(self, replies: list[bytes]) -> None:
-        """Pass the reply on.  An earlier one would be that of `give_priority`."""
-        self._then(Answer(replies[-1]))
+        """Pass the last reply on.  An earlier one is mostly that of `give_priority`."""
+        self._then(Answer(replies[-1], replies))
+
+    def complete_part(self, replies: list[bytes]) -> None:
+        """Report that the last command was not executed, because earlier replies are large."""
+        self._then(Answer(TRYAGAIN, replies))
 
 
 def topology_question(command: Command, then: Callable[[bytes], object]) -> Question:

@@ -10,8 +10,7 @@ from redraft.node.control import reconciler
 from redraft.node.control.semantics_upgrade import SemanticsUpgrade
 from redraft.node.keys.change_feed import ChangeFeed
 from redraft.node.peers.heartbeat import Heartbeat
-from redraft.node.requests.group_gateway import GroupGateway
-from redraft.node.requests.read_rounds import ReadRounds
+from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.raft import election, replication
 from redraft.raft.state import State
 from redraft.replica import proposals, wait_queue
@@ -69,8 +68,8 @@ def read_index_before_noop() -> Iterator[None]:
 
 @mutation("each request for a read index has a new id (thesis §6.4)")
 def read_index_id_reused() -> Iterator[None]:
-    def join(rounds: ReadRounds, gateway: GroupGateway, _peers: object) -> int:
-        rounds._waiting[gateway] = None
+    def join(rounds: ReadRounds, path: ReadPath, _peers: object) -> int:
+        rounds._waiting[path] = None
         if not rounds.open_round:
             rounds.open_round = max(1, rounds._heartbeat._liveness._round)
             rounds._heartbeat.open_round()

@@ -1,0 +1,334 @@
+"""Executes the reads whose read index is applied, and looks after those that can't be answered at once.
+
+A read changes nothing, so it can be tried any number of times.  Each try sees the state of that moment, which
+is at least as new as the read index, but keeps the clock of the read index: at a later time other keys would
+have expired, and so on for ever.  The connection has no other request for the group, so nothing overtakes it.
+
+A read that meets an *obstacle* leaves its batch and becomes a task (`_overcome`).  The obstacle is data on
+disk, an expired key, or a reply that has to be made in slices.
+
+Replies are made only as fast as they can be sent.  A connection gets about REPLIES_BYTES_MAX of them, and
+submits its other commands again when its client has read those.  Reads that only wait for their turn may be
+very many, so they stand in line without a task.  A *trial* with a low limit lets the small ones go first.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Iterable
+from functools import partial
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from redraft.base.errors import CorruptionError
+from redraft.base.limits import (
+    BATCH_REPLIES_BYTES_MAX,
+    LARGE_REPLY_BYTES,
+    LONG_READ_TRIES,
+    REPLIES_BYTES_MAX,
+    REPLIES_BYTES_PER_TURN,
+    SLICES_MS,
+    SLICES_PER_TURN,
+)
+from redraft.base.resp import error
+from redraft.commands.collections.long_read import LongRead
+from redraft.commands.collections.member_reader import MembersGoneError
+from redraft.commands.errors import INTERNAL_ERROR
+from redraft.commands.reply import POSTPONED
+from redraft.node.requests.peer_replies import ForwardedRead, postpone_backed_up
+from redraft.node.runtime.scheduler import Event, Task, current_task, defer, wait
+from redraft.replica.proposals import CLUSTERDOWN
+from redraft.replica.request import (
+    Request,
+    count_connections,
+    deliver,
+    deliver_any,
+    split_all,
+)
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
+
+if TYPE_CHECKING:
+    from redraft.node.requests.expiry import Expiry
+    from redraft.node.requests.key_usage import KeyUsage
+    from redraft.node.requests.pending_work import GroupQueues
+    from redraft.node.runtime.context import NodeContext
+    from redraft.node.runtime.health import Health
+    from redraft.replica.replica import Replica
+
+TASKS_MAX: Final = 1024
+"""Further reads that meet an obstacle stand in line until a task ends."""
+TRIAL_TURNS_MAX: Final = 32
+"""While reads wait for their trial, those that are known to be large get one turn in this many."""
+
+Obstacle = NotCachedError | ExpiredKeyError | LongRead
+
+log = logging.getLogger("redraft.node")
+
+
+class Read(Struct, eq=False):
+    """Requests that are executed together.  In a task or in line there is only one."""
+
+    group: GroupQueues
+    replica: Replica
+    expiry: Expiry
+    requests: list[Request]
+    clock_ms: int
+    is_large: bool = False
+    restarts: int = 0
+    """How often the collection of a long read was replaced while its slices were made."""
+
+
+class ReadExecutor:
+    """Executes the reads of all groups of a node.  Call `take_turn` once in each flush while it `is_due`."""
+
+    def __init__(self, context: NodeContext, health: Health, usage: KeyUsage) -> None:
+        self._context = context
+        self._health = health
+        self._usage = usage
+        self._tasks: dict[Task, Read] = {}
+        self._untried: deque[Read] = deque()
+        """Reads whose replies may be large."""
+        self._large: deque[Read] = deque()
+        """Reads whose replies are large.  They also wait for memory."""
+        self._long: deque[Read] = deque()
+        """Long reads that wait for the one whose slices are being made."""
+        self._is_slicing = False
+        self._turn: Event[None] = Event()
+        self._turns = 0
+        self._made_bytes = 0
+        self.is_due = False
+
+    def execute(self, read: Read) -> None:
+        """Answer a batch of reads now, as far as that is possible, and the rest later."""
+        if self._large or self._context.clients.over_memory:
+            self._line_up(self._untried, read, read.requests)
+        elif (obstacle := self._try(read, is_trial=False)) is not None:
+            self._set_apart(read, obstacle, is_trial=False)
+
+    def take_back(self, group: GroupQueues) -> list[Request]:
+        """Return and forget the reads of a group whose state here is dropped or replaced."""
+        requests: list[Request] = []
+        for task, read in list(self._tasks.items()):
+            if read.group is group:
+                task.cancel()
+                requests += read.requests
+        for line in (self._untried, self._large, self._long):
+            for read in [read for read in line if read.group is group]:
+                line.remove(read)
+                requests += read.requests
+        group.read_queue.slow = 0
+        return requests
+
+    # ---- one try ----
+
+    def _try(self, read: Read, *, is_trial: bool, may_wait: bool = False) -> Obstacle | None:
+        """Answer requests or put them in line.  After an obstacle, `read.requests` has the rest."""
+        group, applier = read.group, read.replica.applier
+        if group.read_queue.from_peers:
+            read.requests = postpone_backed_up(read.requests)
+        if not read.requests:
+            return None
+        marks, pieces, limit = [], [], 0
+        for request in read.requests:
+            marks.append((request.count, request.proto))
+            pieces.append(request.data)
+            limit += REPLIES_BYTES_MAX * request.connections
+        if is_trial:
+            limit = LARGE_REPLY_BYTES
+        elif limit > BATCH_REPLIES_BYTES_MAX or group.read_queue.from_peers:
+            limit = BATCH_REPLIES_BYTES_MAX  # A peer forwards many connections as one.
+        data, in_pieces = b"".join(pieces), read.restarts < LONG_READ_TRIES
+        applier.usage, applier.cluster_semantics = self._usage, self._context.semantics
+        applier.read_memory = self._health.request_memory
+        execute = partial(
+            applier.read, data, marks, read.clock_ms, reply_bytes_max=limit, in_pieces=in_pieces
+        )
+        try:
+            if group.prefetch is None:
+                replies = execute()
+            else:
+                replies = group.prefetch.read(execute, data, limit, may_wait=may_wait or not in_pieces)
+        except (ExpiredKeyError, NotCachedError) as obstacle:
+            return obstacle.with_traceback(None)
+        self._made_bytes += limit - applier.reply_bytes_left
+        if is_trial and applier.reply_bytes_left < 0:
+            self._drop_large(read, replies)
+        elif applier.has_long_replies:
+            return self._deliver_long(read, replies)
+        elif untouched := deliver(read.requests, replies, self._context.refused):
+            self._line_up(self._untried, read, untouched)
+        return None
+
+    def _drop_large(self, read: Read, replies: list[bytes]) -> None:
+        """Drop the replies of a trial that has passed its limit."""
+        if (long_read := _long_read_in(replies)) is not None:
+            long_read.slices.close()
+        if len(read.requests) > 1 or read.requests[0].is_bundle:
+            self._line_up(self._untried, read, split_all(read.requests))
+        else:
+            read.is_large = True
+            self._line_up(self._large, read, read.requests)
+
+    def _deliver_long(self, read: Read, replies: list[bytes]) -> LongRead | None:
+        """Deliver replies that may be in pieces.  Return a long read if it is the first command of a request.
+
+        If it is a later command, its connection submits it again.
+        """
+        requests = split_all(read.requests)
+        starts = accumulate([request.count for request in requests[:-1]], initial=0)
+        first = _long_read_in(replies[at] for at in starts)
+        untouched = deliver_any(requests, replies, self._context.refused)
+        if first is not None:
+            read.requests = [untouched.pop(0)]
+        elif (later := _long_read_in(replies)) is not None:
+            later.slices.close()
+        self._line_up(self._untried, read, untouched)
+        return first
+
+    # ---- obstacles ----
+
+    def _set_apart(self, read: Read, obstacle: Obstacle, *, is_trial: bool) -> None:
+        """Find out which connections have met an obstacle, so that only they wait."""
+        if isinstance(obstacle, NotCachedError) and count_connections(read.requests) > 1:
+            assert read.group.prefetch is not None
+            read.requests, cold = read.group.prefetch.set_apart(read.requests)
+            for request, missed in cold:
+                self._spawn(replace(read, requests=[request]), missed)
+            if (another := self._try(read, is_trial=is_trial)) is not None:
+                self._spawn(read, another)
+        else:
+            self._spawn(read, obstacle)
+
+    def _spawn(self, read: Read, obstacle: Obstacle) -> None:
+        if count_connections(read.requests) > 1:
+            self._line_up(self._untried, read, split_all(read.requests))
+        elif len(self._tasks) < TASKS_MAX or isinstance(obstacle, LongRead):  # Only one long read waits.
+            self._context.scheduler.spawn(self._overcome, read, obstacle)
+        else:
+            self._line_up(self._untried, read, read.requests)
+
+    def _overcome(self, read: Read, obstacle: Obstacle | None) -> None:
+        """Wait out each obstacle, until the read of one connection is answered or stands in line."""
+        self._tasks[current_task()] = read
+        read.group.read_queue.slow += 1
+        defer(partial(self._forget, current_task()))
+        prefetch = None if read.group.prefetch is None else read.group.prefetch.new()
+        if prefetch is not None:
+            defer(prefetch.release)
+        has_met_expired = False
+        while obstacle is not None:
+            (request,) = read.requests
+            try:
+                if isinstance(obstacle, LongRead):
+                    self._make_slices(read, obstacle)
+                    return
+            except MembersGoneError:
+                read.restarts += 1
+            except ExpiredKeyError as expired:
+                obstacle, has_met_expired = expired.with_traceback(None), False
+            if isinstance(obstacle, NotCachedError):
+                assert prefetch is not None
+                prefetch.fetch(obstacle)
+            elif isinstance(obstacle, ExpiredKeyError):
+                if not has_met_expired:  # Until now it has not waited for a leader.
+                    request.submitted_ms, has_met_expired = self._context.request_clock.now_ms(), True
+                if not read.expiry.wait_for_removal(read.replica, request, read.clock_ms):
+                    request.fail(CLUSTERDOWN)
+                    return
+            self._wait_for_turn()
+            is_trial = not self._has_memory_for(read) or (bool(self._large) and not read.is_large)
+            obstacle = self._try(
+                read, is_trial=is_trial, may_wait=prefetch is not None and prefetch.has_given_up
+            )
+
+    def _forget(self, task: Task) -> None:
+        self._tasks.pop(task).group.read_queue.slow -= 1
+
+    def _make_slices(self, read: Read, long_read: LongRead) -> None:
+        """Answer a long read, with a few milliseconds of work in each turn, or put it in line behind another.
+
+        Entries are applied meanwhile, but the reply shows the state at its start.  The connection submits the
+        commands behind it again.
+        """
+        read.is_large = True
+        if self._is_slicing or not self._has_memory_for(read):
+            long_read.slices.close()
+            self._line_up(self._long, read, read.requests)
+            return
+        prefetch, now_ms = read.group.prefetch, self._context.now_ms
+        slices = long_read.slices if prefetch is None else prefetch.fetching(long_read.slices)
+        self._is_slicing = True
+        try:
+            while True:
+                self._wait_for_turn()
+                end_ms = now_ms() + SLICES_MS
+                for _ in range(SLICES_PER_TURN):
+                    next(slices)
+                    if now_ms() >= end_ms:
+                        break
+        except StopIteration as end:
+            reply = end.value
+        except (ExpiredKeyError, MembersGoneError, MemoryError, CorruptionError, OSError):
+            raise
+        except Exception:  # As in any command, a bug must not end the node.
+            log.exception("internal error in a long read:")
+            reply = error(INTERNAL_ERROR)
+        finally:
+            slices.close()
+            long_read.slices.close()
+            self._is_slicing, self.is_due = False, True
+        deliver_any(
+            read.requests, [reply] + [POSTPONED] * (read.requests[0].count - 1), self._context.refused
+        )
+
+    # ---- turns ----
+
+    def take_turn(self) -> None:
+        """Let the tasks go on, and then the reads in line, each within a limit on the bytes of replies."""
+        self.is_due = False
+        self._made_bytes = 0
+        self._turns += 1
+        self._turn.notify()
+        self._serve(self._untried, BATCH_REPLIES_BYTES_MAX, is_trial=True)
+        if not self._untried or self._turns % TRIAL_TURNS_MAX == 0:
+            self._serve(self._large, REPLIES_BYTES_PER_TURN, is_trial=False)
+        if not self._is_slicing:
+            self._serve(self._long, REPLIES_BYTES_PER_TURN, is_trial=False)
+
+    def _serve(self, line: deque[Read], bytes_max: int, *, is_trial: bool) -> None:
+        self._made_bytes = 0
+        while line and self._made_bytes < bytes_max and len(self._tasks) < TASKS_MAX:
+            read = line[0] if is_trial else next(filter(self._has_memory_for, line), None)
+            if read is None:
+                return
+            line.remove(read)
+            read.group.read_queue.slow -= 1
+            self.is_due = True
+            if (obstacle := self._try(read, is_trial=is_trial)) is not None:
+                self._set_apart(read, obstacle, is_trial=is_trial)
+
+    def _line_up(self, line: deque[Read], read: Read, requests: list[Request]) -> None:
+        line.extend(replace(read, requests=[request]) for request in requests)
+        read.group.read_queue.slow += len(requests)
+        self.is_due = True
+
+    def _wait_for_turn(self) -> None:
+        """Wait for the next turn in which other tasks have not made too many replies."""
+        while True:
+            self.is_due = True
+            wait(self._turn)
+            if self._made_bytes < REPLIES_BYTES_PER_TURN:
+                return
+
+    def _has_memory_for(self, read: Read) -> bool:
+        """Whether a large reply may be made now.  Replies to peers do not count as the memory of clients."""
+        return isinstance(read.requests[0], ForwardedRead) or not self._context.clients.over_memory
+
+
+def _long_read_in(replies: Iterable[bytes]) -> LongRead | None:
+    return next((reply for reply in replies if type(reply) is LongRead), None)

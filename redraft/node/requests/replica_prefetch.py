@@ -1,0 +1,251 @@
+"""Finds out what the reads, writes and entries of a replica on disk lack, and has it fetched (`prefetcher`).
+
+A replica in memory has no `ReplicaPrefetch`, and no other part of the request paths knows about disks.
+Prefetching only changes when something is executed, never its result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from redraft.base.limits import MIB, REPLIES_BYTES_MAX
+from redraft.node.requests.prefetcher import JOBS_MAX, Prefetch, Prefetcher
+from redraft.node.runtime.scheduler import Action, Event, Task, defer, wait
+from redraft.raft.entry import Entry, EntryKind
+from redraft.replica.state.preload import ALL_KEYS
+from redraft.storage.engine.store_reader import NotCachedError
+
+if TYPE_CHECKING:
+    from redraft.commands.collections.long_read import Slices
+    from redraft.node.runtime.questions import Submit
+    from redraft.replica.apply import BatchResult
+    from redraft.replica.replica import Replica
+    from redraft.replica.request import Request
+    from redraft.storage.engine.interface import DurableEngine
+
+SHORT_READ_BYTES_MAX: Final = 128
+"""A shorter read has too few keys to gain by loading them together."""
+DELAYED_WRITE_BYTES_MIN: Final = 256
+"""A shorter write has too few keys to be kept out of the log."""
+DELAYED_WRITES_MAX: Final = 256
+"""Each delayed write has a task.  Further writes enter the log at once."""
+SAMPLE_KEYS: Final = 2
+"""This many keys of a write are read to find out whether the store has become cold."""
+AHEAD_ENTRIES_MAX: Final = 16
+"""Fetches begin this far beyond the applied entries."""
+AHEAD_BYTES_MAX: Final = 1 * MIB
+"""One turn looks at this much of the log."""
+
+
+def prefetch_for(replica: Replica, prefetcher: Prefetcher, wake: Action) -> ReplicaPrefetch | None:
+    """Return the prefetch for a replica's present state.  `wake` is called when apply can go on."""
+    return None if replica.disk is None else ReplicaPrefetch(replica, replica.disk, prefetcher, wake)
+
+
+class ReplicaPrefetch:
+    """Prefetches for one state of a replica; `close` it when that state is dropped or replaced."""
+
+    def __init__(self, replica: Replica, engine: DurableEngine, prefetcher: Prefetcher, wake: Action) -> None:
+        self._replica = replica
+        self._engine = engine
+        self._reader = engine.reader
+        self._prefetcher = engine.reader.fetcher = prefetcher
+        self._wake = wake
+        self.new = partial(Prefetch, prefetcher, engine.reader)
+        """Returns a `Prefetch` for this replica's store."""
+        self.delayed_writes: dict[Request, Task] = {}
+        self._by_index: dict[int, Prefetch] = {}
+        self._seen_index = 0
+        self._ends_slice = False
+        """Whether the last entry has removed expired keys: it is small, but takes long."""
+        self.delays_apply = False
+        """Whether the next entry waits for threads."""
+
+    def close(self) -> None:
+        """Submit the delayed writes."""
+        for task in list(self.delayed_writes.values()):
+            task.cancel()
+
+    def _missed_by(
+        self, requests: bytes, seed: int | None, keys_max: int = ALL_KEYS
+    ) -> NotCachedError | None:
+        try:
+            self._reader.read_now(partial(self._replica.preload, requests, seed, keys_max))
+        except NotCachedError as missed:
+            return missed.with_traceback(None)
+        return None
+
+    # ---- reads ----
+
+    def read(
+        self, execute: Callable[[], list[bytes]], requests: bytes, bytes_max: int, *, may_wait: bool
+    ) -> list[bytes]:
+        """Execute reads with up to `bytes_max` of replies.  Unless they `may_wait`, raise NotCachedError."""
+        self._reader.refuses_waits = not may_wait
+        is_short = len(requests) <= SHORT_READ_BYTES_MAX
+        try:
+            if not (is_short or may_wait):
+                self._replica.preload(requests, None, self._keys_for(bytes_max))
+            return execute()
+        except NotCachedError:
+            if is_short:  # This raises an error that names more than the first missing thing.
+                self._replica.preload(requests, None, ALL_KEYS)
+            raise
+        finally:
+            self._reader.refuses_waits = False
+            self._engine.trim_cache()  # Handlers load keys too.
+
+    def _keys_for(self, reply_bytes: int) -> int:
+        """Return how many keys are worth loading: commands beyond the limit of replies are not executed."""
+        return 2 * reply_bytes // self._reader.value_bytes + 1
+
+    def set_apart(
+        self, requests: list[Request]
+    ) -> tuple[list[Request], list[tuple[Request, NotCachedError]]]:
+        """Return the reads that lack nothing, and the read of each other connection with what it lacks."""
+        keys_max = self._keys_for(REPLIES_BYTES_MAX)
+        misses: list[NotCachedError] = []
+
+        def is_cold(data: bytes) -> bool:
+            if (missed := self._missed_by(data, None, keys_max)) is not None:
+                misses.append(missed)
+            return missed is not None
+
+        parts = [request.partition(is_cold) for request in requests]
+        cold = [each for _warm, cold in parts for each in cold]
+        return [each for warm, _cold in parts for each in warm], list(zip(cold, misses, strict=True))
+
+    def fetching(self, slices: Slices) -> Slices:
+        """Return the slices of a long read.  The task that makes them waits while threads fetch for one."""
+        reader, has_advanced = self._reader, False
+        current, previous = self.new(), self.new()  # The last page of a slice may reach into the next one.
+        try:
+            while True:
+                reader.may_postpone = has_advanced or not current.has_given_up
+                try:
+                    next(slices)
+                finally:
+                    missed, reader.may_postpone, reader.postponed = reader.postponed, False, None
+                    self._engine.trim_cache()
+                if missed is not None:
+                    if has_advanced:
+                        previous.release()
+                        previous, current = current, self.new()
+                    current.fetch(missed)
+                has_advanced = missed is None
+                yield
+        except StopIteration as end:
+            reply: bytes = end.value
+            return reply
+        finally:
+            previous.release()
+            current.release()
+
+    # ---- writes ----
+
+    def submit_write(self, request: Request, submit: Submit) -> None:
+        """Submit clients' writes, but keep those that lack many keys out of the log until they have them.
+
+        In the log, such a write would delay all later requests of its group.  Its connection has no other
+        request for the group meanwhile, so nothing overtakes it.
+        """
+        if not self._reader.is_cold and (request.count == 1 or request.count > request.connections):
+            self._many_missed_by(request, SAMPLE_KEYS)
+        missed = self._many_missed_by(request) if self._reader.is_cold else None
+        if missed is None or len(self.delayed_writes) >= DELAYED_WRITES_MAX:
+            submit(request)
+        elif request.connections == 1:
+            task = self._prefetcher.scheduler.spawn(self._load_write, request, missed, submit)
+            self.delayed_writes[request] = task
+        else:
+            for each in request.split():
+                self.submit_write(each, submit)
+
+    def _load_write(self, request: Request, missed: NotCachedError | None, submit: Submit) -> None:
+        prefetch = self.new()
+        defer(partial(submit, request))
+        defer(partial(self.delayed_writes.pop, request))
+        defer(prefetch.release)
+        while missed is not None:
+            prefetch.fetch(missed)
+            missed = None if prefetch.has_given_up else self._many_missed_by(request)
+
+    def _many_missed_by(self, write: Request, keys_max: int = ALL_KEYS) -> NotCachedError | None:
+        """Return what a write lacks, unless one round of the threads can fetch it while the log is synced."""
+        missed = self._missed_by(write.data, 0, keys_max)
+        self._engine.trim_cache()
+        if missed is None or len(missed.keys) + len(missed.pages) < JOBS_MAX + write.connections:
+            return None
+        return missed
+
+    def load_expiring(self, clock_ms: int) -> bool:
+        """Load, in a task, what the next removal of expired keys reads.  False: it takes another step."""
+        prefetch = self.new()
+        while not prefetch.has_given_up:
+            try:
+                return self._reader.read_now(partial(self._replica.preload_expiry, clock_ms))
+            except NotCachedError as missed:
+                fetched: Event[None] = Event()  # The data outlives this step, as later entries need it too.
+                prefetch.fetch_in_background(missed, fetched.notify)
+            finally:
+                self._engine.trim_cache()
+            wait(fetched)
+        return True
+
+    # ---- entries ----
+
+    def apply(self, bytes_max: int) -> list[BatchResult]:
+        """Do what `Replica.apply` does, up to the first entry that has to wait."""
+        self._ends_slice = False
+        results = self._replica.apply(bytes_max, self._may_apply)
+        self._engine.trim_cache()
+        for index in [index for index in self._by_index if index <= self._replica.applier.applied_index]:
+            self._by_index.pop(index).release()
+        self.look_ahead()
+        return results
+
+    def look_ahead(self) -> None:
+        """On a cold store, fetch for entries as soon as they are in the log, while it is being synced.
+
+        Each entry is looked at again before it is applied, because the state may have changed.
+        """
+        log, applier = self._replica.raft.log, self._replica.applier
+        if not self._reader.is_cold or applier.guard.set_aside:
+            return
+        first = max(min(self._seen_index, log.last_index), applier.applied_index, log.first_index - 1) + 1
+        last = min(log.last_index, applier.applied_index + AHEAD_ENTRIES_MAX)
+        if first <= last and 2 * self._prefetcher.bytes < self._prefetcher.bytes_max:
+            for entry in log.slice(first, last + 1, AHEAD_BYTES_MAX):
+                self._load(entry)
+                self._seen_index = entry.index
+            self._engine.trim_cache()
+
+    def _may_apply(self, entry: Entry) -> bool:
+        if self._ends_slice:
+            return False
+        is_loaded = self._load(entry)
+        self.delays_apply = not is_loaded and entry.index in self._by_index
+        self._ends_slice = entry.kind == EntryKind.EXPIRE
+        return is_loaded
+
+    def _load(self, entry: Entry) -> bool:
+        """Return whether an entry may be applied now.  Otherwise threads fetch for it, or it needs a turn."""
+        prefetch = self._by_index.get(entry.index)
+        if prefetch is not None and (prefetch.jobs or prefetch.has_given_up):
+            return not prefetch.jobs
+        try:
+            is_loaded = self._reader.read_now(partial(self._replica.preload_entry, entry))
+        except NotCachedError as missed:
+            prefetch = self._by_index[entry.index] = prefetch or self.new()
+            prefetch.fetch_in_background(missed, self._resume_apply)
+            return False
+        if not is_loaded and prefetch is not None:  # One step of an expiry is done.
+            self._by_index.pop(entry.index).release()
+        return is_loaded
+
+    def _resume_apply(self) -> None:
+        if self.delays_apply:
+            self.delays_apply = False
+            self._wake()
