@@ -27,7 +27,6 @@ def chores_of(node: Node) -> Periodic:
     return Periodic([
         # Requests
         (EVERY_TICK, node.requests.time_out),
-        (EVERY_TICK, node.work.apply_delayed),
         (EVERY_TICK, node.free_memory),
         # Health and clocks
         (OFTEN_MS, node.health.measure),

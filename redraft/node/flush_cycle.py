@@ -158,9 +158,7 @@ class FlushCycle:
                 outputs.append((replica, output))
                 wrote = wrote or output.wrote
             if replica.applier.applied_index < replica.raft.commit_index:
-                gateway = self._gateways[group]
-                if gateway not in work.to_apply_later:
-                    work.committed(gateway, replica)
+                work.to_apply[self._gateways[group]] = None
         if outputs:
             if links.due:
                 links.flush()  # first, as the log's thread may take this core when it wakes up
@@ -186,11 +184,9 @@ class FlushCycle:
             if output.wrote:
                 raft, (index, term, saved_term) = replica.raft, output.stable
                 replica.synced = index, term
-                if raft.role is not FOLLOWER:  # only leaders and candidates count themselves
-                    if raft.durable(index, term, saved_term):
-                        self._work.stepped(replica)
-                elif replica.large_index > replica.applier.applied_index < raft.commit_index:
-                    self._work.committed(self._gateways[group], replica)
+                # Only leaders and candidates count themselves.
+                if raft.role is not FOLLOWER and raft.durable(index, term, saved_term):
+                    self._work.stepped(replica)
 
     def _announce_slow_entries(self, gateways: Iterable[GroupQueues]) -> None:
         """Tell followers that a slow entry is committed: they should apply it together with the leader."""

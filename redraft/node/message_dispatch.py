@@ -171,10 +171,7 @@ class RaftMessages:
             is_vote = type(message) is RequestVote and self._divisions.may_vote_blank(group)
             if is_vote or type(message) is AppendEntries:
                 replica = self._add_missing(group)
-        if type(message) is AppendEntries:
-            if replica is not None and message.entries:
-                replica.received(message.entries)
-        elif type(message) is TimeoutNow and self._context.request_clock.is_late():
+        if type(message) is TimeoutNow and self._context.request_clock.is_late():
             return  # it waited here for long: the leader has given the transfer up
         if replica is not None:
             replica.raft.step(peer, message, self._context.now_ms())

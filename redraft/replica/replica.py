@@ -22,7 +22,7 @@ from redraft.base.entry_settings import EntrySettings
 from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK
 from redraft.commands import semantics
 from redraft.commands.table.all_commands import COMMANDS
-from redraft.raft.core import FOLLOWER, LEADER, Raft
+from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult
 from redraft.replica.group_clock import STEP_MS, GroupClock
@@ -53,17 +53,12 @@ from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.cluster_map import Group
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import slots_in
-from redraft.topology.state import TOPOLOGY_GROUP
 
 SMALL_ENTRY_BYTES: Final = 16 * 1024
 """Below this size, the fixed cost of an entry is more than that of its commands."""
-LATER_ENTRIES_MAX: Final = 16
-"""A busy follower applies up to so many small entries together."""
 EXPIRY_HORIZONS_MS: Final = tuple(1000 * 4**power for power in range(6, 0, -1))
 """An engine on disk only says whether a key may expire by a given time; it is asked about these."""
 _BATCHES: Final = EntryKind.BATCHES
-_INTERNAL: Final = b"\nREDRAFT\r"
-"""In the steps of transactions and migrations, which commands may wait for on any node."""
 SLOW_BYTES_MIN: Final = 1024 * 1024
 """An entry of this size takes a while to apply."""
 SEARCHED_BYTES_MAX: Final = 4096
@@ -87,7 +82,6 @@ class Replica:
         "_random_seed",
         "_semantics",
         "_started_index",
-        "_urgent_index",
         "applier",
         "await_unlock",
         "batches",
@@ -97,7 +91,6 @@ class Replica:
         "delays_writes",
         "group",
         "known_leadership",
-        "large_index",
         "opened_log",
         "proposed",
         "quiet_periods",
@@ -150,10 +143,6 @@ class Replica:
         self._known_time: tuple[int, float] | None = None
         """A time of the group, and this node's monotonic time then."""
         self._started_index = 0
-        self._urgent_index = 0
-        """The last received entry that is applied as soon as it is committed."""
-        self.large_index = 0
-        """The last received entry that is not small."""
 
     @property
     def leads(self) -> bool:
@@ -502,35 +491,11 @@ class Replica:
                 return True
         return False
 
-    def received(self, entries: Sequence[Entry]) -> None:
-        """A leader has sent entries."""
-        for entry in entries:
-            if entry.kind != _BATCHES or len(entry.data) >= SLOW_BYTES_MIN or _INTERNAL in entry.data:
-                self._urgent_index = entry.index
-            elif len(entry.data) >= SMALL_ENTRY_BYTES:
-                self.large_index = entry.index
-
     @property
     def is_current(self) -> bool:
         """Whether its state is probably the group's: it leads, or has applied all that it has got."""
         raft = self.raft
         return self.leads or (bool(raft.leader_id) and self.applier.applied_index == raft.log.last_index)
-
-    def may_apply_later(self) -> bool:
-        """Whether this follower has a few entries of plain commands to apply, and more to come.
-
-        Small ones are applied together.  Large ones wait only for the sync of the next, so that the leader's
-        acknowledgement does not wait for them.
-        """
-        raft, applied_index = self.raft, self.applier.applied_index
-        return (
-            raft.role is FOLLOWER
-            and raft.commit_index < raft.log.last_index
-            and raft.commit_index - applied_index < LATER_ENTRIES_MAX
-            and self._urgent_index <= applied_index
-            and (self.large_index <= applied_index or self.synced[0] <= raft.commit_index)
-            and self.group.group_id != TOPOLOGY_GROUP
-        )
 
     def applied_entries(self, first: int, end: int, bytes_max: int) -> list[Entry]:
         """Return a slice of the log for replay elsewhere, which must leave out skipped requests too."""

@@ -11,8 +11,6 @@ import pytest
 
 from redraft.base.limits import CLIENT_READ_BYTES, FAST_PATH_REPLY_BYTES_MAX
 from redraft.commands.reply import OK, POSTPONED, REFUSED, bulk
-from redraft.node.requests.batch_delay import CLIENTS_MIN
-from redraft.node.transport import reactor
 from redraft.replica.request import Request, deliver, refuse_all
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.execution import planner
@@ -62,26 +60,6 @@ def test_fast_path_joins_clients_into_one_request(site: Site) -> None:
     for number, client in enumerate(clients):
         client.expect(b":%d\r\n:%d\r\n" % (2 * number, 2 * number + 1))
         assert client.connection.state is FAST_PATH
-
-
-def test_fast_path_gathers_the_clients_that_it_has_answered(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Those that come back one by one share a request; the first other event ends that, and is not lost."""
-    clients = attached(site, CLIENTS_MIN + 4)
-    site.node.execute(held_bundle(site, clients))
-    other = site.client()
-    site.cycle()
-    coming = [(client, request("GET", "a")) for client in clients[:3]] + [(other, request("SELECT", "0"))]
-
-    def send_next(_seconds: float = 0.0) -> None:
-        client, data = coming.pop(0)
-        client.sock.send(data)
-
-    monkeypatch.setattr(reactor, "sleep", send_next)
-    send_next()
-    other.expect(OK)
-    assert [each.connections for each in site.node.waiting] == [3]
 
 
 @pytest.mark.parametrize("placeholder", [REFUSED, POSTPONED])

@@ -1,4 +1,4 @@
-"""The one rule for gathering batches: a small batch waits for the node's other clients, but only briefly.
+"""The rule for gathering batches: a small batch waits for the node's other clients, but only briefly.
 
 A batch costs about as much as fifty of its commands, mostly for waking up processes and threads.  Clients
 that wait for each reply fall into sets that take turns, and each set would pay for batches of its own.  So a
@@ -30,7 +30,7 @@ CLIENTS_MIN: Final = 4
 """Fewer clients are not worth more than their `RETURN_MS_PER_CLIENT`."""
 WRITE_CLIENTS_MAX: Final = 128
 READ_CLIENTS_MAX: Final = 20
-"""A batch of so many clients is full.  A read round is cheap, and passes while the last one is answered."""
+"""A batch of this many clients is full.  A read round is cheap, and passes while the last one is answered."""
 ANSWER_MS_MAX: Final = 8.0
 """A queue whose last batch took longer is slow."""
 RETURN_MS_PER_CLIENT: Final = 0.02
@@ -39,43 +39,9 @@ RETURN_MS_MAX: Final = 2.0
 COMMIT_MS_MIN: Final = 1.0
 """Quicker entries do not wait for nodes: timers are no more exact than this."""
 EXPECTED_MS: Final = 50.0
-"""For so long after its last answers a leader expects the nodes back."""
+"""A leader expects the nodes back for this long after its last answers."""
 SKIPS_MAX: Final = 256
 """Each wait for nodes that fails doubles the number of entries that go without one, up to this."""
-
-
-class ReturningClients:
-    """The clients that were just answered, and are probably about to send again: step 2 of the rule."""
-
-    __slots__ = ("_are_many", "_count", "_due_ms", "_keep_coming", "_until_ms")
-
-    def __init__(self) -> None:
-        self._count = 0
-        self._are_many = self._keep_coming = False
-        self._due_ms = 0.0
-        self._until_ms = math.inf
-
-    def answered(self, clients: int, now_ms: float) -> None:
-        """So many clients have got their replies."""
-        self._count = count = self._count + clients if self._count > 0 else clients
-        self._are_many = count >= CLIENTS_MIN
-        wait_ms = count * RETURN_MS_PER_CLIENT
-        self._due_ms = now_ms + (wait_ms if wait_ms < RETURN_MS_MAX else RETURN_MS_MAX)
-
-    def arrived(self, clients: int) -> None:
-        """So many clients have sent requests."""
-        self._count -= clients
-        self._keep_coming = self._are_many
-
-    def are_expected(self, now_ms: float) -> bool:
-        """Whether to wait on: some are missing, and they are not late or more came since the last call."""
-        keep_coming, self._keep_coming = self._keep_coming, False
-        if self._count > 0 and (keep_coming or now_ms < self._due_ms):
-            self._until_ms = min(self._until_ms, now_ms + RETURN_MS_MAX)
-            if now_ms < self._until_ms:
-                return True
-        self._count, self._until_ms = 0, math.inf
-        return False
 
 
 class _WaitsFor(Enum):
@@ -87,16 +53,10 @@ class _WaitsFor(Enum):
 _ANSWERS, _CLIENTS, _NOTHING = _WaitsFor
 
 
-class BatchWindow(ReturningClients):
+class BatchWindow:
     """What the queues of one kind share, such as those of a node's writes: their batches leave together."""
 
-    __slots__ = (
-        "_answers_due_ms", "_sent_clients", "_timers", "_unanswered", "clients_max", "now_ms",
-        "waiting", "waits_for",
-    )  # fmt: skip
-
     def __init__(self, timers: Timers, now_ms: Callable[[], float], clients_max: int) -> None:
-        super().__init__()
         self._timers = timers
         self.now_ms = now_ms
         self.clients_max = clients_max
@@ -108,18 +68,43 @@ class BatchWindow(ReturningClients):
         """Those whose batches left together last, except slow ones."""
         self._sent_clients = 0
         self._answers_due_ms = 0.0
+        self._returning = 0
+        """The number of clients that were just answered, and will probably send again."""
+        self._are_many = self._keep_coming = False
+        self._clients_due_ms = 0.0
+        self._until_ms = math.inf
 
     def arrived(self, clients: int) -> None:
-        """So many clients have added requests to one of the queues."""
-        self._count -= clients
+        """Count clients that have added requests to one of the queues."""
+        self._returning -= clients
         self._keep_coming = self._are_many
         self.waits_for = None
+
+    def answered(self, queue: BatchDelay, clients: int, now_ms: float) -> None:
+        """Count the clients of a queue that have got their replies."""
+        self._returning = max(self._returning, 0) + clients
+        self._are_many = self._returning >= CLIENTS_MIN
+        self._clients_due_ms = now_ms + min(self._returning * RETURN_MS_PER_CLIENT, RETURN_MS_MAX)
+        self.waits_for = None
+        self._unanswered.discard(queue)
+        if self.waiting and not self._unanswered:
+            self.retry_soon()
+
+    def _expects_clients(self, now_ms: float) -> bool:
+        """Whether some clients are missing, and they are not late or more have come since the last call."""
+        keep_coming, self._keep_coming = self._keep_coming, False
+        if self._returning > 0 and (keep_coming or now_ms < self._clients_due_ms):
+            self._until_ms = min(self._until_ms, now_ms + RETURN_MS_MAX)
+            if now_ms < self._until_ms:
+                return True
+        self._returning, self._until_ms = 0, math.inf
+        return False
 
     def decide(self, now_ms: float) -> None:
         """Set `waits_for`, and see that the waiting queues ask again in time."""
         if self._unanswered and self._sent_clients >= CLIENTS_MIN and now_ms < self._answers_due_ms:
             self.waits_for = _ANSWERS
-        elif self.are_expected(now_ms):
+        elif self._expects_clients(now_ms):
             self.waits_for = _CLIENTS
             self.retry_soon()
         else:
@@ -138,13 +123,6 @@ class BatchWindow(ReturningClients):
         """A batch has left for whose answer the next ones wait."""
         self._unanswered.add(queue)
         self._sent_clients += clients
-
-    def ended(self, queue: BatchDelay) -> None:
-        """A queue's batch is answered, or will never be."""
-        self.waits_for = None
-        self._unanswered.discard(queue)
-        if self.waiting and not self._unanswered:
-            self.retry_soon()
 
     def retry_soon(self) -> None:
         """Let the waiting queues ask again in the next flush."""
@@ -177,7 +155,7 @@ class BatchDelay:
         self._window.retry_soon()
 
     def is_over(self, clients: int, *, alone: bool = False) -> bool:
-        """Whether the batch of so many clients goes now; if not, `retry` follows.
+        """Whether a batch with this number of clients goes now; if not, `retry` follows.
 
         A batch that goes `alone` waits for no answers, and no other batch waits for its answer.
         """
@@ -199,17 +177,16 @@ class BatchDelay:
         return True
 
     def answered(self, clients: int) -> None:
-        """A batch of so many clients is answered."""
+        """Note that a batch with this number of clients is answered."""
         window = self._window
         now_ms = window.now_ms()
         self._is_slow, self._sent_ms = now_ms - self._sent_ms > ANSWER_MS_MAX, math.inf
-        window.answered(clients, now_ms)
-        window.ended(self)
+        window.answered(self, clients, now_ms)
 
     def close(self) -> None:
         """The queue is gone."""
         self._window.waiting.pop(self, None)
-        self._window.ended(self)
+        self.answered(0)
 
 
 class ReturningNodes:

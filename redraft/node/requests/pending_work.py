@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from redraft.node.runtime.timers import Timers
-from redraft.raft.core import FOLLOWER
 
 if TYPE_CHECKING:
     from redraft.node.peers.group_leaders import GroupLeaders
@@ -72,8 +71,6 @@ class PendingWork:
         """Replicas whose core may have output."""
         self.to_apply: dict[GroupQueues, None] = {}
         """Gateways whose replica has committed entries that are not applied."""
-        self.to_apply_later: dict[GroupQueues, None] = {}
-        """Those of busy followers, which apply several small entries together, after the next tick."""
         self.to_free: dict[GroupQueues, None] = {}
         """Gateways whose replica has memory to free, a bit in each tick."""
         self.unanswered: dict[GroupQueues, None] = {}
@@ -97,26 +94,9 @@ class PendingWork:
             self._leaders.changed(replica)
             self.to_pump[gateway] = None
         if replica.applier.applied_index < raft.commit_index:
-            self.committed(gateway, replica)
+            self.to_apply[gateway] = None
             if replica.batches or gateway.proposals.pending:
                 self.to_pump[gateway] = None  # there may be room for another entry
-
-    def committed(self, gateway: GroupQueues, replica: Replica) -> None:
-        """A replica has entries to apply."""
-        reads = gateway.read_queue
-        if (
-            replica.raft.role is FOLLOWER
-            and not (reads.unconfirmed or reads.ready or reads.slow)
-            and replica.may_apply_later()
-        ):
-            self.to_apply_later[gateway] = None
-        else:
-            self.to_apply[gateway] = None
-
-    def apply_delayed(self) -> None:
-        """Let the next flush apply what was left for later."""
-        self.to_apply |= self.to_apply_later
-        self.to_apply_later.clear()
 
     def has_garbage(self, replica: Replica) -> None:
         """A replica has memory to free, although it has applied nothing."""
@@ -126,9 +106,8 @@ class PendingWork:
         """A replica is dropped."""
         self.to_collect.pop(replica, None)
         self.to_apply.pop(gateway, None)
-        self.to_apply_later.pop(gateway, None)
 
     def discard(self, gateway: GroupQueues) -> None:
         """A group is gone, and its gateway with it."""
-        for gateways in (self.to_pump, self.to_apply, self.to_apply_later, self.to_free, self.unanswered):
+        for gateways in (self.to_pump, self.to_apply, self.to_free, self.unanswered):
             gateways.pop(gateway, None)

@@ -212,8 +212,6 @@ class ReadPath:
             if self.delay.is_over(count_connections(queue.pending)):
                 queue.begin(self._request_id, 0, 0, now_ms())
                 self._links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
-                if replica.applier.applied_index < replica.raft.commit_index:
-                    self._work.to_apply[gateway] = None  # while the request is under way
         elif queue.pending and self._context.clients.over_memory:
             _restart_wait(queue.pending, now_ms())  # it is not for a leader
         elif queue.pending and self.delay.is_over(count_connections(queue.pending)):

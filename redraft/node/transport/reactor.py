@@ -177,18 +177,14 @@ class Reactor:
         self._napping = True
         self.wake()
 
-    def poll_after_nap(self) -> list[tuple[int, int]]:
-        """Return the events after NAP_S.  A filter that has handled all of its own may ask for more."""
-        sleep(NAP_S)
-        return self._epoll.poll(0, EVENTS_MAX)
-
     def cycle(self, timeout_s: float = 0.0) -> bool:
         """Run one cycle, waiting up to `timeout_s` for an event.  Returns False if nothing was to do."""
         events = self._epoll.poll(0 if self._woken else timeout_s, EVENTS_MAX)
         if self._napping:
             self._napping = False
             if not events:
-                events = self.poll_after_nap()
+                sleep(NAP_S)
+                events = self._epoll.poll(0, EVENTS_MAX)
         if not events and not self._woken:
             return False
         self._woken = False

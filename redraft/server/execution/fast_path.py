@@ -32,7 +32,6 @@ from redraft.base.limits import (
 )
 from redraft.commands.table.all_commands import scan_table
 from redraft.commands.table.version_gate import screen
-from redraft.node.requests.batch_delay import ReturningClients
 from redraft.replica.request import Request
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.clients.pipeline import Part, Pipeline
@@ -52,7 +51,7 @@ from redraft.transactions.outcomes import Outcome
 class FastPath:
     """Attaches connections to the multiplexer, and submits their bundles."""
 
-    __slots__ = ("_continued", "_front", "_is_over_memory", "_multiplexer", "_returning")
+    __slots__ = ("_continued", "_front", "_is_over_memory", "_multiplexer")
 
     def __init__(self, front: Services) -> None:
         self._front = front
@@ -67,7 +66,6 @@ class FastPath:
             front.config.entry_commands_max,
             front.config.ordered_pipelines,
         )
-        self._returning = ReturningClients()
         self._continued: dict[tuple[int, int], Part] = {}
         """By connection number and group: who takes the replies that a bundle owes a detached connection."""
 
@@ -112,36 +110,23 @@ class FastPath:
     # ---- the way in ----
 
     def receive(self, events: Events) -> Events:
-        """Submit what attached clients have sent; return the other events.
-
-        It goes on receiving while returning clients keep coming and nothing else happens.  Their batch would
-        wait for them anyway, with a flush cycle for every few.
-        """
-        front, returning, has_bundles = self._front, self._returning, False
+        """Submit what attached clients have sent; return the other events."""
+        front = self._front
         clients = front.clients
-        if clients.paused:
+        if clients.paused or not events:
             return events
         roles = OBSERVED_ROLES if front.monitors or not clients.config.slowlog_log_slower_than else ROLES
-        has_newer_names = screen(front.node.semantics)
-        while events:
-            events, taken_bytes, arrived, answered, local, unwatched = self._multiplexer.receive(
-                events, clients.now_ms, roles, self._is_over_memory, has_newer_names
-            )
-            front.counters.bytes_in += taken_bytes
-            for number in unwatched:
-                front.connections[number].unwatch()
-            if answered:
-                self.reply(Bundle(self, (ANSWERED, b"", 0, 2, False, answered, False, [])), [])
-            if local:
-                self._begin(local, self._execute_local, events)
-            if not (arrived or has_bundles):
-                break
-            has_bundles = True
-            returning.arrived(arrived)
-            if events or not returning.are_expected(front.node.now_ms()):
-                break
-            events = front.reactor.poll_after_nap()
-        if has_bundles:
+        events, taken_bytes, arrived, answered, local, unwatched = self._multiplexer.receive(
+            events, clients.now_ms, roles, self._is_over_memory, screen(front.node.semantics)
+        )
+        front.counters.bytes_in += taken_bytes
+        for number in unwatched:
+            front.connections[number].unwatch()
+        if answered:
+            self.reply(Bundle(self, (ANSWERED, b"", 0, 2, False, answered, False, [])), [])
+        if local:
+            self._begin(local, self._execute_local, events)
+        if arrived:
             self._begin(self._multiplexer.take(), self._submit, events)
         return events
 
@@ -267,9 +252,7 @@ class FastPath:
     def reply(self, bundle: Bundle, replies: list[bytes]) -> None:
         """Send the clients of a bundle their replies."""
         front = self._front
-        answered, sent, left, readable = self._multiplexer.reply(bundle.group, bundle.members, replies)
-        if bundle.write or bundle.group == SCRIPTS:  # a read round costs less than the naps
-            self._returning.answered(answered, front.node.now_ms())
+        _answered, sent, left, readable = self._multiplexer.reply(bundle.group, bundle.members, replies)
         front.counters.bytes_out += sent
         for fd in readable:
             front.reactor.modify(fd, EVENTS)

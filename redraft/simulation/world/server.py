@@ -56,9 +56,6 @@ class _Reactor(Reactor):
     def is_woken(self) -> bool:
         return self._woken
 
-    def poll_after_nap(self) -> list[tuple[int, int]]:
-        return []
-
 
 class Server:
     """The front end of one process."""
