@@ -101,6 +101,7 @@ class ReadExecutor:
         self._turn: Event[None] = Event()
         self._turns = 0
         self._made_bytes = 0
+        """The size of the replies since the last step of `take_turn` began."""
         self.is_due = False
 
     def execute(self, read: Read) -> None:
@@ -155,8 +156,9 @@ class ReadExecutor:
                 replies = group.prefetch.read(execute, data, limit, may_wait=may_wait or not in_pieces)
         except (ExpiredKeyError, NotCachedError) as obstacle:
             return obstacle.with_traceback(None)
-        self._made_bytes += limit - applier.reply_bytes_left
-        if is_trial and applier.reply_bytes_left < 0:
+        made_bytes = limit - applier.reply_bytes_left
+        self._made_bytes += made_bytes
+        if is_trial and made_bytes > limit:
             self._drop_large(read, replies)
         elif applier.has_long_replies:
             return self._deliver_long(read, replies)
@@ -199,24 +201,26 @@ class ReadExecutor:
             read.requests, cold = read.group.prefetch.set_apart(read.requests)
             for request, missed in cold:
                 self._spawn(replace(read, requests=[request]), missed)
-            if (another := self._try(read, is_trial=is_trial)) is not None:
-                self._spawn(read, another)
+            if (another := self._try(read, is_trial=is_trial)) is None:
+                return
+            obstacle = another
+        if count_connections(read.requests) > 1:
+            self._line_up(self._untried, read, split_all(read.requests))
         else:
             self._spawn(read, obstacle)
 
     def _spawn(self, read: Read, obstacle: Obstacle) -> None:
-        if count_connections(read.requests) > 1:
-            self._line_up(self._untried, read, split_all(read.requests))
-        elif len(self._tasks) < TASKS_MAX or isinstance(obstacle, LongRead):  # Only one long read waits.
+        if len(self._tasks) < TASKS_MAX or isinstance(obstacle, LongRead):  # Only one long read waits.
             self._context.scheduler.spawn(self._overcome, read, obstacle)
         else:
             self._line_up(self._untried, read, read.requests)
 
     def _overcome(self, read: Read, obstacle: Obstacle | None) -> None:
         """Wait out each obstacle, until the read of one connection is answered or stands in line."""
-        self._tasks[current_task()] = read
+        task = current_task()
+        self._tasks[task] = read
         read.group.read_queue.slow += 1
-        defer(partial(self._forget, current_task()))
+        defer(partial(self._forget, task))
         prefetch = None if read.group.prefetch is None else read.group.prefetch.new()
         if prefetch is not None:
             defer(prefetch.release)
@@ -240,7 +244,8 @@ class ReadExecutor:
                 if not read.expiry.wait_for_removal(read.replica, request, read.clock_ms):
                     request.fail(CLUSTERDOWN)
                     return
-            self._wait_for_turn()
+            while self._made_bytes >= REPLIES_BYTES_PER_TURN:
+                self._wait_for_turn()
             is_trial = not self._has_memory_for(read) or (bool(self._large) and not read.is_large)
             obstacle = self._try(
                 read, is_trial=is_trial, may_wait=prefetch is not None and prefetch.has_given_up
@@ -318,12 +323,8 @@ class ReadExecutor:
         self.is_due = True
 
     def _wait_for_turn(self) -> None:
-        """Wait for the next turn in which other tasks have not made too many replies."""
-        while True:
-            self.is_due = True
-            wait(self._turn)
-            if self._made_bytes < REPLIES_BYTES_PER_TURN:
-                return
+        self.is_due = True
+        wait(self._turn)
 
     def _has_memory_for(self, read: Read) -> bool:
         """Whether a large reply may be made now.  Replies to peers do not count as the memory of clients."""
