@@ -27,8 +27,8 @@ from greenlet import getcurrent, greenlet
 
 from redraft.base.limits import SCRIPT_SLICE_MS
 
-SPARE_STACKS_MAX: Final = 16
-"""Stacks are reused, because making one takes as long as a short script."""
+SPARE_STACKS_MAX: Final = 256
+"""Stacks are reused, because making one takes as long as a short script or a read from disk."""
 NEAR_MS: Final = 100.0
 """The node ticks at its full rate while a deadline is this near."""
 
