@@ -17,7 +17,7 @@ from redraft.cli.client.tls_options import has_tls_options, tls_options
 
 
 def _choose_address(context: click.Context, _option: click.Parameter, at: str) -> Address:
-    is_given = context.get_parameter_source("at") is not click.core.ParameterSource.DEFAULT
+    is_given = context.get_parameter_source("address") is not click.core.ParameterSource.DEFAULT
     return parse_address(choose_node(context, at if is_given else None, tls=has_tls_options()) or at)
 
 
