@@ -153,7 +153,7 @@ class FlushCycle:
             for peer, message in output.messages:
                 links.send(peer, group, message)
             for peer in output.needs_snapshot:
-                self._snapshots.send(replica, peer)
+                self._snapshots.sender.begin(replica, peer)
             if output.wrote or output.messages_after_sync:
                 outputs.append((replica, output))
                 wrote = wrote or output.wrote

@@ -61,7 +61,6 @@ from redraft.node.runtime.health import Health
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.steady_wall_clock import SteadyWallClock
 from redraft.node.snapshots.log_archiver import LogArchiver
-from redraft.node.snapshots.reloads import Reloads
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport.node_messages import NO_GROUP, LoadReport
@@ -157,7 +156,6 @@ class Node:
         )
         self.hosted.before_release = self.snapshots.cancel
         self.hosted.before_log_loss = self.archiver.before_log_loss
-        self.reloads = Reloads(self.hosted, self.snapshots)
         self.weigher = Weigher(context, self.snapshots.checkpoints)
         self.steady_wall_clock = SteadyWallClock(
             startup.metadata, context.now_ms, heartbeat.wall_ms, lambda: self.ready

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.snapshots.reloads import reload_all
 from redraft.node.status import info_of, status_in_parts, status_of
 from redraft.replica import local_reads
 from redraft.storage.keyspace.group_votes import Phase
@@ -57,7 +59,7 @@ class NodeApi:
         self.progress = node.progress
         self.defrag = node.snapshots.defrag
         self.saves = node.snapshots.saves
-        self.reloads = node.reloads
+        self.reload_all = partial(reload_all, node.hosted, node.snapshots)
         self.backups = node.snapshots.backups
         self.controller = node.controller
         self.crash_loops = node.crash_loops

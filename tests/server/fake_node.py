@@ -232,7 +232,7 @@ class FakeNode:
         alone = NodeContext(self.config, node_id, 1, FakeClock(self)), Links(self.now_ms)
         self.reservations = Reservations(*alone)
         self.change_feed = ChangeFeed(alone[0], {}, alone[1], self)
-        self.saves = Saves(alone[0])
+        self.saves = Saves(alone[0], lambda: True)
         self.quorum_size = 2
 
     def is_group_over_memory(self, _group: int) -> bool:

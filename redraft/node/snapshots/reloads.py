@@ -16,19 +16,6 @@ if TYPE_CHECKING:
     from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 
 
-class Reloads:
-    """Runs `reload_all` for DEBUG."""
-
-    left, failure = False, ""
-
-    def __init__(self, hosted: HostedReplicas, snapshots: SnapshotScheduler) -> None:
-        self._parts = hosted, snapshots
-
-    def begin(self) -> None:
-        """Reload all replicas, from a task."""
-        self.failure = reload_all(*self._parts)
-
-
 def reload_all(hosted: HostedReplicas, snapshots: SnapshotScheduler) -> str:
     """Reload each replica as soon as nothing reads its state, from a task.  Return the last failure."""
     failure = ""

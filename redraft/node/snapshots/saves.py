@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class Saves:
     """Runs one save at a time, and keeps the figures of the last one."""
 
-    def __init__(self, context: NodeContext, write_all: Callable[[], bool] = lambda: True) -> None:
+    def __init__(self, context: NodeContext, write_all: Callable[[], bool]) -> None:
         """`write_all` waits until all states are on disk, and returns False if that fails."""
         self._context = context
         self._write_all = write_all

@@ -88,7 +88,6 @@ class SnapshotScheduler:
         )
         self.sources = SnapshotSources(context, loader.storage, self.checkpoints, self._is_read)
         self.sender = SnapshotSender(context, hosted.replicas, sources=self.sources, links=links, work=work)
-        self.send = self.sender.begin
         self.defrag = Defrag(context, hosted.replicas, self.checkpoints)
         self.saves = Saves(context, self._write_all)
         self.digests = Digests(context, self.checkpoints, self.sources.ask_for_view)

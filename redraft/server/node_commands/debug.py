@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -11,7 +12,6 @@ from redraft.commands import arguments
 from redraft.commands.errors import NOT_FLOAT, unknown_subcommand
 from redraft.commands.reply import bulk, help_text
 from redraft.node.runtime.scheduler import wait_until
-from redraft.node.snapshots.reloads import Reloads
 from redraft.server.node_commands import config
 from redraft.server.node_commands.debug_keys import KeyInspector
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Push, Text, Value, encode
@@ -87,17 +87,15 @@ def _with_waits(connection: Session, args: list[bytes]) -> Value:
             wait_until(lambda: node.saves.began_ms is None)
             if node.saves.has_failed:
                 raise CommandError("ERR The save has failed: see the node's log")
-            return _reload(node.reloads)
+            return _reload(node.reload_all)
         case [b"loadaof"] | [b"reload", b"nosave"]:
-            return _reload(node.reloads)
+            return _reload(node.reload_all)
     raise CommandError(unknown_subcommand(b"debug", args[1]))
 
 
-def _reload(reloads: Reloads) -> Value:
-    reloads.begin()
-    wait_until(lambda: not reloads.left)
-    if reloads.failure:
-        raise CommandError(f"ERR A replica keeps its state in memory: {reloads.failure}")
+def _reload(reload_all: Callable[[], str]) -> Value:
+    if failure := reload_all():
+        raise CommandError(f"ERR A replica keeps its state in memory: {failure}")
     return OK
 
 
