@@ -68,7 +68,7 @@ def test_c_only_reads_a_hash_with_deadlines(value: str) -> None:
     def declined(requests) -> list[bool]:
         data, handlers = b"".join(map(encode_request, requests)), [lambda *_: b"declined"] * 2
         runs = [(len(requests), 2)]
-        replies, _ = execute_native(ctx, ctx.keyspace.engine, data, runs, *handlers, checks_slots=False)
+        replies, _ = execute_native(ctx, ctx.keyspace.engine.table, data, runs, *handlers, checks_slots=False)
         return [reply == b"declined" for reply in replies]
 
     executed(ctx, requests_of(f"HSET a f {value} | HEXPIRE a 9 FIELDS 1 f"), 2)

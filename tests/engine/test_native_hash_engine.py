@@ -36,7 +36,9 @@ COMMANDS_IN_C = Path(__file__).parents[2] / "native" / "engine" / "commands.h"
 def in_c(ctx, data, count):
     """Return the replies to some requests, with b"declined" for those that need Python."""
     handlers = [lambda *_: b"declined"] * 2
-    return execute_native(ctx, ctx.keyspace.engine, data, [(count, 2)], *handlers, checks_slots=False)[0]
+    return execute_native(ctx, ctx.keyspace.engine.table, data, [(count, 2)], *handlers, checks_slots=False)[
+        0
+    ]
 
 
 def test_commands_in_c_do_what_their_handlers_do():
@@ -147,7 +149,7 @@ def test_randomkey_does_not_list_a_large_slot(monkeypatch):
         ctx.begin(now_ms=1, write=True)
         ctx.keyspace.slots = [key_slot(b"a")]
         executed(ctx, [[b"SET", b"{a}%d" % number, b"v"] for number in range(600)], 2)
-        monkeypatch.delattr(type(ctx.keyspace.engine), "items")
+        monkeypatch.setattr(ctx.keyspace.engine, "items", None)
         replies.append(executed(ctx, [[b"RANDOMKEY"]] * 300, 2))
     assert replies[0] == replies[1]
     assert len(set(replies[0])) > 200

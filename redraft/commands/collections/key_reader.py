@@ -14,7 +14,6 @@ from redraft.base.limits import LONG_READ_KEYS, SLICE_BYTES, SLICE_KEYS
 from redraft.commands.collections.long_read import LongRead, Slices, long_read
 from redraft.commands.collections.member_reader import MembersGoneError, SlicedReader
 from redraft.commands.context import Context
-from redraft.storage.engine.interface import is_durable
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import EXPIRING, next_expiry_of
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
@@ -37,7 +36,7 @@ def read_many_keys(
     Its first slice must read nothing: it is made within the batch, where a wait would repeat the command.
     """
     try:
-        ctx.keyspace.load_keys(keys)
+        ctx.keyspace.engine.expect_keys(keys)
     except NotCachedError:
         if not ctx.allows_long_reads:
             raise
@@ -79,7 +78,7 @@ class KeyReader(SlicedReader):
         """Return the next keys; perhaps none although there are more.  Raises MembersGoneError."""
         keyspace = self._keyspace
         self._check_slots()
-        rows = keyspace.read_slice(self._load) or []
+        rows = keyspace.engine.read_slice(self._load) or []
         self._at += len(rows)
         for _slot, key, record in rows:
             if record is None:
@@ -90,10 +89,9 @@ class KeyReader(SlicedReader):
 
     def _load(self) -> list[Row]:
         engine, old = self._keyspace.engine, self._old
-        assert is_durable(engine)
-        end = self._at + max(1, min(SLICE_KEYS, SLICE_BYTES // engine.reader.value_bytes))
+        end = self._at + max(1, min(SLICE_KEYS, SLICE_BYTES // engine.record_bytes))
         slots, keys = self._slots[self._at : end], self.keys[self._at : end]
-        self._keyspace.load_keys(keys)
+        self._keyspace.engine.expect_keys(keys)
         return [
             (slot, key, old[key] if key in old else engine.get(slot, key))
             for slot, key in zip(slots, keys, strict=True)

@@ -18,7 +18,7 @@ from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
 from redraft.commands.reply import POSTPONED, encode_pieces
-from redraft.storage.engine.interface import Bounds, is_durable
+from redraft.storage.engine.interface import Bounds
 
 Slices = Generator[None, None, bytes]
 """Makes a slice in each step, and returns the reply."""
@@ -55,13 +55,14 @@ def long_read(ctx: Context, slices: Slices) -> bytes:
 
 
 def is_long_range(
-    ctx: Context, collection: Collection, bounds: Bounds, *, offset: int = 0, limit: int | None = None
+    collection: Collection, bounds: Bounds, *, offset: int = 0, limit: int | None = None
 ) -> bool:
     """Whether it may take long to read what is between two names."""
-    on_disk = ctx.keyspace.engine.on_disk
-    if limit is not None and not collection.is_long(limit + offset * on_disk):
+    if not collection.is_long():
         return False
-    return collection.is_long(None if on_disk else collection.members.count(*bounds))
+    if not collection.members.has_ranks():
+        return limit is None or collection.is_long(offset + limit)
+    return collection.is_long(limit) and collection.is_long(collection.members.count(*bounds))
 
 
 def read_slices(
@@ -101,10 +102,7 @@ def count_range(
 
     A store on disk has to read the names to count them.
     """
-    engine = ctx.keyspace.engine
-    if not (ctx.allows_long_reads and is_durable(engine) and collection.is_long()):
-        return None
-    if engine.is_cached(ctx.slot_of(key), collection.members.id):
+    if not (ctx.allows_long_reads and collection.is_long()) or collection.members.has_ranks():
         return None
     reader = MemberReader(ctx, key, collection, bounds, with_values=False)
     return long_read(ctx, read_slices(reader, lambda _names, _values: (), reply))

@@ -113,7 +113,7 @@ class MemberReader(SlicedReader):
         """Skip up to `count` members; return how many are left to be skipped."""
         if self._rest is None:
             return 0
-        if self._keyspace.engine.on_disk or self._old:
+        if self._old or not self._members.has_ranks():
             return count - len(self.read(count)[0])
         (low, high), reverse = self._rest, self._reverse
         following = self._members.names(low, high, offset=count, limit=1, reverse=reverse)
@@ -125,7 +125,7 @@ class MemberReader(SlicedReader):
 
         Raises MembersGoneError.
         """
-        return self._keyspace.read_slice(partial(self._read, limit)) or ([], [])
+        return self._keyspace.engine.read_slice(partial(self._read, limit)) or ([], [])
 
     def _read(self, limit: int) -> Rows:
         bounds = self._rest

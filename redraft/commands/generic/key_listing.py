@@ -17,7 +17,7 @@ from redraft.commands.collections.long_read import Slices, reply_of
 from redraft.commands.collections.member_reader import SlicedReader
 from redraft.commands.generic.database_commands import keys_in
 from redraft.commands.reply import array_head, encode_pieces
-from redraft.storage.engine.interface import POSITION_END, is_durable
+from redraft.storage.engine.interface import POSITION_END
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 from redraft.topology.slots import SLOTS
@@ -70,7 +70,7 @@ class _Listing(SlicedReader):
         keyspace = self._keyspace
         self._check_slots()
         found: list[bytes] = []
-        for slot, keys, position in keyspace.read_slice(self._scan) or ():
+        for slot, keys, position in keyspace.engine.read_slice(self._scan) or ():
             existed = self._existed.get(slot, {})
             found += [key for key in keys if key not in existed] if existed else keys
             self._position = position
@@ -84,11 +84,10 @@ class _Listing(SlicedReader):
         """Return the slots of the next slice, each with its keys and the position after them."""
         keyspace, engine = self._keyspace, self._keyspace.engine
         left = SLICE_MEMBERS
-        if is_durable(engine):  # it reads the records too
+        if engine.on_disk:  # it reads the records too
             left = max(1, min(left, SLICE_BYTES * keyspace.key_count // (keyspace.data_bytes + 1)))
         starts = list(self._starts(left))
-        if is_durable(engine):
-            engine.load_slots(starts, left + 1)
+        engine.load_slots(starts, left + 1)
         scanned = []
         for slot, position in starts:
             keys, following = engine.scan(slot, position, max(left, 1))

@@ -39,7 +39,7 @@ from redraft.commands.generic.database_commands import (
 )
 from redraft.commands.generic.key_listing import list_keys
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
-from redraft.storage.engine.interface import POSITION_END, is_durable
+from redraft.storage.engine.interface import POSITION_END
 from redraft.storage.keyspace.expiry import expire_all, is_alive
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_slots
@@ -70,8 +70,7 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
     slot, position = parse_cursor(args[1], ctx.semantics)
     pattern, limit, type_wanted, _ = scan_options(ctx, args[2:], b"type")
     keyspace, engine = ctx.keyspace, ctx.keyspace.engine
-    if is_durable(engine):
-        engine.load_slots(_scan_starts(keyspace, slot, position, limit), limit + 1)
+    engine.load_slots(_scan_starts(keyspace, slot, position, limit), limit + 1)
     stored: list[bytes] = []
     owned = keyspace.slots
     first = index = bisect_left(owned, slot)
@@ -88,7 +87,7 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
     keyspace.budget.spend(len(stored) * SCANNED_STEPS + index - first)
     found = [key for key in keys_in(database, stored) if pattern is None or pattern.match(name_of(key))]
     if type_wanted is not None or keyspace.expiring_count:
-        keyspace.load_keys(found)
+        keyspace.engine.expect_keys(found)
         located = zip(slots_of_keys(found), found, strict=True)
         found = [key for each, key in located if _is_wanted(ctx, each, key, type_wanted)]
     return array([bulk(format_cursor(slot, position)), array([bulk(name_of(key)) for key in found])])

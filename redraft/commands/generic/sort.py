@@ -239,8 +239,11 @@ def _resolve_pattern(
     if is_field:
         suffix = suffix[:at]
     prefix = prefix_of(database) + prefix
-    if ctx.prefetch is not None or ctx.keyspace.engine.on_disk:
-        (ctx.prefetch or ctx.keyspace.load_keys)([prefix + element + suffix for element in elements])
+    keys = (prefix + element + suffix for element in elements)
+    if ctx.prefetch is not None:
+        ctx.prefetch(list(keys))
+    else:
+        ctx.keyspace.engine.expect_keys(keys)
     keyspace, slots = ctx.keyspace, ctx.keyspace.slots
     served: set[int] = set()
     values: list[bytes | None] = []

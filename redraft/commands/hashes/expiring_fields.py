@@ -425,7 +425,7 @@ class _ShownFields(MemberReader):
     def read(self, limit: int = SLICE_MEMBERS) -> Rows:
         """See `MemberReader.read`."""
         names, values = self._unchecked = self._unchecked if self._unchecked[0] else super().read(limit)
-        stamps = self._keyspace.read_slice(lambda: self.values([_BY_FIELD + name for name in names]))
+        stamps = self._keyspace.engine.read_slice(lambda: self.values([_BY_FIELD + name for name in names]))
         if stamps is None:
             return [], []
         self._unchecked = [], []

@@ -88,7 +88,7 @@ def mget(ctx: Context, args: list[bytes], work: Work) -> bytes:
     """JSON.MGET key [key ...] path."""
     replies, size = [], 0
     path, keys = parse_path(args[-1], work), args[1:-1]
-    ctx.keyspace.load_keys(keys)
+    ctx.keyspace.engine.expect_keys(keys)
     for key in keys:
         try:
             document = Document.find(ctx, key, work)

@@ -231,7 +231,7 @@ def zrange(ctx: Context, args: list[bytes], by: RangeType | None = None, *, reve
 def _slices_between(ctx: Context, key: bytes, zset: SortedSet, request: RangeRequest) -> Slices | None:
     """Return the slices that make the reply, None if it does not take long."""
     names, offset, limit = _locate(zset, request)
-    if names is None or names == _EMPTY or not is_long_range(ctx, zset, names, offset=offset, limit=limit):
+    if names is None or names == _EMPTY or not is_long_range(zset, names, offset=offset, limit=limit):
         return None
     reader = MemberReader(ctx, key, zset, names, reverse=request.reverse, with_values=request.with_scores)
     if not request.with_scores:

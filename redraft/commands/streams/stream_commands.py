@@ -169,7 +169,7 @@ def _range(ctx: Context, args: list[bytes], start_text: bytes, end_text: bytes, 
     if limit == 0:
         return NULL_ARRAY[ctx.proto]
     bounds, entries = entry_names(start, end), stream.collection
-    if ctx.allows_long_reads and entries.is_long() and is_long_range(ctx, entries, bounds, limit=limit):
+    if ctx.allows_long_reads and entries.is_long() and is_long_range(entries, bounds, limit=limit):
         reader = MemberReader(ctx, args[1], entries, bounds, reverse=reverse)
         return long_read(ctx, read_slices(reader, entry_pieces, array_head, limit=limit))
     return entries_reply(stream.entries(start, end, limit, reverse=reverse))

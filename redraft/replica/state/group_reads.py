@@ -63,7 +63,7 @@ def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
     unsettled = _unsettled(ctx, keys, int(words[2]))
     for at in reversed(unsettled):
         del keys[at]
-    ctx.keyspace.load_keys(keys)
+    ctx.keyspace.engine.expect_keys(keys)
     replies = _execute_for_each(ctx, words[3], keys, execute) if keys else []
     for at in unsettled:
         if at <= len(replies):

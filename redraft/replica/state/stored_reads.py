@@ -84,7 +84,7 @@ class Records(Query):
 
     def read(self, keyspace: Keyspace, index: int) -> list[bytes | None]:
         check_keys(keyspace, slots_of_keys(self.checked), self.checked, index)
-        keyspace.load_keys(self.keys)
+        keyspace.engine.expect_keys(self.keys)
         records, size = [], 0
         for record in map(keyspace.engine.get, slots_of_keys(self.keys), self.keys):
             records.append(record)

@@ -273,9 +273,14 @@ class DiskEngine(LayeredStore, Engine):
         """Cache keys with one batch of reads, so that NotCachedError names all that are missing."""
         self._fill(*self.table.uncached(slots, keys))
 
-    def expect_keys(self, keys: Sequence[bytes]) -> None:
+    @property
+    def record_bytes(self) -> int:
+        return self.reader.value_bytes
+
+    def expect_keys(self, keys: Iterable[bytes]) -> None:
         if self.reader.refuses_waits:
-            self.load_keys(slots_of_keys(keys), list(keys))
+            listed = list(keys)
+            self.load_keys(slots_of_keys(listed), listed)
 
     def read_slice(self, read: Callable[[], T]) -> T | None:
         return self.reader.read_or_postpone(read)

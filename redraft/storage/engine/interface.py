@@ -288,7 +288,12 @@ class Engine(ABC):
         """About how many bytes of writes are not being written to disk yet."""
         return 0
 
-    def expect_keys(self, keys: Sequence[bytes]) -> None:  # noqa: B027 - only a disk needs it
+    @property
+    def record_bytes(self) -> int:
+        """About how many bytes have to be fetched to look up a key; at least 1."""
+        return 1
+
+    def expect_keys(self, keys: Iterable[bytes]) -> None:  # noqa: B027 - only a disk needs it
         """Prepare for a read of these keys, so that one NotCachedError names all that are missing."""
 
     def load_slots(self, starts: Iterable[tuple[int, int]], keys_max: int) -> None:  # noqa: B027 - likewise

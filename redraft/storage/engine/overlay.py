@@ -8,7 +8,7 @@ It has only the part of `redraft.storage.engine.interface` that commands on name
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
 from typing import Final, Protocol
@@ -137,7 +137,7 @@ class OverlayEngine:
     def read_slice(self, read: Callable[[], object]) -> object:
         return read()
 
-    def expect_keys(self, keys: Sequence[bytes]) -> None:
+    def expect_keys(self, keys: Iterable[bytes]) -> None:
         """The source reads each key when it is needed."""
 
 

@@ -16,7 +16,6 @@ from redraft.replica.apply import Applier
 from redraft.replica.request_batch import decode_clock_offset, decode_header
 from redraft.replica.snapshot_conversion import SnapshotLoader
 from redraft.replica.state.execute import execute_batch
-from redraft.storage.engine.interface import is_durable
 from redraft.storage.engine.value_record import STRINGS, body_of, deadline_of, payload
 from redraft.storage.keyspace.budget import Budget
 from redraft.storage.snapshot.format import Item
@@ -63,13 +62,7 @@ class GroupReplay:
             return False
         self.applier.apply_entries((self._next,))
         self._next = next(self._entries, None)
-        self.keyspace.lazy_free()
-        if is_durable(engine := self.keyspace.engine) and engine.checkpoint_due:
-            engine.begin_checkpoint(b"")
-            engine.recover()
-            engine.write_checkpoint()
-            engine.finish_checkpoint()
-            self.keyspace.open_collections.clear()
+        self.keyspace.engine.make_room()
         return True
 
     @property
