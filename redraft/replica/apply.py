@@ -45,7 +45,7 @@ from redraft.replica.state.eviction import evict
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.splits import Action, apply_step
 from redraft.replica.witness import ENTRY, GROUP_BITS, Suspect
-from redraft.storage.engine.interface import is_durable
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.expiry import expire_due
@@ -97,7 +97,7 @@ class Applier:
     def __init__(self, keyspace: Keyspace, log: LogView | None) -> None:
         self._log = log
         self.keyspace = keyspace
-        self.disk = keyspace.engine if is_durable(keyspace.engine) else None
+        self.disk = keyspace.engine if isinstance(keyspace.engine, DiskEngine) else None
         """The engine, if it keeps the state on disk."""
         self.sessions = Sessions()
         keyspace.transactions.has_ended = self.sessions.has_ended

@@ -16,7 +16,6 @@ from typing import Any, TypeGuard
 from redraft.accel.scan import key_slot
 from redraft.replica.replica import Replica
 from redraft.replica.state.stored_reads import Query, check_key, check_reserved_key
-from redraft.storage.engine.interface import is_durable
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.group_votes import TransactionId
 
@@ -32,10 +31,9 @@ def can_read(
     """Whether there is a replica that has reached an index, and can read the records of some keys now."""
     if replica is None or replica.applier.keyspace.index < index:
         return False
-    keyspace = replica.applier.keyspace
-    if keys and not has_priority and is_durable(engine := keyspace.engine):
+    if keys and not has_priority and (engine := replica.applier.disk) is not None:
         try:
-            engine.reader.read_now(partial(keyspace.load_keys, keys))
+            engine.reader.read_now(partial(engine.expect_keys, keys))
         except NotCachedError:
             return False
         finally:
@@ -63,7 +61,7 @@ def members(replica: Replica, index: int, key: bytes, query: Query, is_own: bool
     keyspace = replica.applier.keyspace
     if not is_own:
         (check_reserved_key if has_priority else check_key)(keyspace, key_slot(key), key, index)
-    if has_priority or not is_durable(engine := keyspace.engine):
+    if has_priority or (engine := replica.applier.disk) is None:
         return query.read(keyspace, index)
     return engine.reader.read_now(partial(query.read, keyspace, index))
 

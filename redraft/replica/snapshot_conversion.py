@@ -16,7 +16,8 @@ from typing import Final
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
-from redraft.storage.engine.interface import Chunk, DurableEngine, Engine, is_durable
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.interface import Chunk, Engine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.snapshot.format import (
@@ -52,13 +53,13 @@ class SnapshotBuilder:
         With an engine on disk it is of the newest checkpoint, which has to be written just before.
         """
         engine = applier.keyspace.engine
-        if is_durable(engine):
-            self._begin(engine, _checkpoint_items(engine))
+        if applier.disk is not None:
+            self._begin(engine, _checkpoint_items(applier.disk))
         else:
             self._begin(engine, _state_without_keys(applier, group, term, configuration))
 
     @classmethod
-    def of_checkpoint(cls, engine: DurableEngine) -> SnapshotBuilder:
+    def of_checkpoint(cls, engine: DiskEngine) -> SnapshotBuilder:
         """Begin a snapshot of an engine's newest checkpoint."""
         builder = cls.__new__(cls)
         builder._begin(engine, _checkpoint_items(engine))
@@ -235,7 +236,7 @@ def _decode(checkpoint: bytes) -> list[Item]:
     return list(Decoder().feed(_parts(checkpoint)[1][_COUNTS.size :]))
 
 
-def _checkpoint_items(engine: DurableEngine) -> list[Item]:
+def _checkpoint_items(engine: DiskEngine) -> list[Item]:
     checkpoint = engine.checkpoint
     assert checkpoint is not None
     return _decode(checkpoint)
@@ -274,7 +275,7 @@ def encode_checkpoint(applier: Applier, group: int, term: int, configuration: by
     return b"".join(parts)
 
 
-def open_checkpoint(engine: DurableEngine, slots: list[int], view: LogView | None) -> tuple[Applier, Header]:
+def open_checkpoint(engine: DiskEngine, slots: list[int], view: LogView | None) -> tuple[Applier, Header]:
     """Return the state that an engine on disk has, as of its newest checkpoint."""
     checkpoint = engine.checkpoint
     assert checkpoint is not None

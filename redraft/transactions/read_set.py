@@ -45,7 +45,7 @@ from redraft.replica.state.stored_reads import (
     decode_answer,
     encode_fetch,
 )
-from redraft.storage.engine.interface import is_durable
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import shifted
 from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
@@ -264,7 +264,7 @@ class ReadSet:
             if not is_own:
                 self._check_key(keyspace, slot, key, view.index)
             query, engine = kind(key, view.records[key], True, *arguments), keyspace.engine
-            if self._has_priority or not is_durable(engine):
+            if self._has_priority or not isinstance(engine, DiskEngine):
                 return query.read(keyspace, view.index)
             with suppress(NotCachedError):
                 return engine.reader.read_now(partial(query.read, keyspace, view.index))
@@ -273,9 +273,9 @@ class ReadSet:
     def _is_on_disk(self, keyspace: Keyspace, keys: Sequence[bytes]) -> bool:
         """Whether to ask the group, which waits for the disk in threads, but refuses reserved keys."""
         engine = keyspace.engine
-        if not self._has_priority and is_durable(engine):
+        if not self._has_priority and isinstance(engine, DiskEngine):
             try:
-                engine.reader.read_now(partial(keyspace.load_keys, keys))
+                engine.reader.read_now(partial(keyspace.engine.expect_keys, keys))
             except NotCachedError:
                 return True
             finally:

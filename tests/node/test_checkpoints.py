@@ -9,7 +9,7 @@ import pytest
 
 from redraft.node.hosting.replica_storage import DiskStorage, ReplicaStorage
 from redraft.storage.engine.btree import BTreeStore
-from redraft.storage.engine.interface import is_durable
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.snapshot.worker import Worker
 from tests.campaign import first_then_slow
 from tests.node.cluster_in_memory import Cluster
@@ -45,7 +45,7 @@ def test_log_is_compacted_after_checkpoints(tmp_path: Path, memory: str) -> None
     for node in cluster.nodes.values():
         replica = node.replicas[1]
         engine = replica.applier.keyspace.engine
-        assert is_durable(engine)
+        assert isinstance(engine, DiskEngine)
         assert engine.durable_index > 100
         assert replica.raft.log.bytes < 1024 * 1024, "the log is never cut"
         assert replica.raft.log.first_index > 100

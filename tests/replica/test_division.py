@@ -21,7 +21,7 @@ from redraft.replica.state.splits import Action, SplitStep
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.interface import Engine, is_durable
+from redraft.storage.engine.interface import Engine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import ranges_of
 from tests.campaign import seeds
@@ -67,7 +67,7 @@ def write(applier: Applier, rng: Random, count: int) -> None:
 
 
 def save(applier: Applier) -> None:
-    if is_durable(engine := applier.keyspace.engine):
+    if isinstance(engine := applier.keyspace.engine, DiskEngine):
         engine.begin_checkpoint(encode_checkpoint(applier, 1, 1, VOTERS))
         engine.write_checkpoint()
         engine.finish_checkpoint()

@@ -19,7 +19,7 @@ from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.hosting.memtables import Memtables
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.scheduler import Action, Event, sleep, wait_until
-from redraft.storage.engine.interface import DurableEngine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.snapshot.worker import ignore
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class Checkpoints:
         """Whether there is nothing to do."""
         return self.may_begin() and not (self._collecting.is_running or self._due or self.memtables.due())
 
-    def is_current(self, replica: Replica, engine: DurableEngine) -> bool:
+    def is_current(self, replica: Replica, engine: DiskEngine) -> bool:
         """Whether a replica is still on this node, with the same engine."""
         return self._replicas.get(replica.group.group_id) is replica and replica.disk is engine
 
@@ -89,7 +89,7 @@ class Checkpoints:
         if dirty_bytes > self._context.config.engine_memory_bytes > 0:
             self._due.add(group)
 
-    def log_bytes_allowed(self, engine: DurableEngine) -> int:
+    def log_bytes_allowed(self, engine: DiskEngine) -> int:
         """Return how far a log may grow beyond `snapshot_log_bytes`: while its memtable grows with it.
 
         Fewer and larger checkpoints write less.  Those of a few keys that change often are cheap anyway.
@@ -150,7 +150,7 @@ class Checkpoints:
         while self._turns:
             self._turns.popleft()()
 
-    def _write(self, replica: Replica, engine: DurableEngine, then: Callable[[bool], None]) -> None:
+    def _write(self, replica: Replica, engine: DiskEngine, then: Callable[[bool], None]) -> None:
         self._try_until_written(replica, engine)
         self._context.checkpoints_fail = False
         if not self.is_current(replica, engine):
@@ -166,7 +166,7 @@ class Checkpoints:
         if engine.has_garbage:
             self._collecting.start()
 
-    def _try_until_written(self, replica: Replica, engine: DurableEngine) -> None:
+    def _try_until_written(self, replica: Replica, engine: DiskEngine) -> None:
         failure = ""
         while self.is_current(replica, engine):
             engine.recover()  # An earlier write may have failed, or this one needs more room.
@@ -200,7 +200,7 @@ class Checkpoints:
                 self._due.add(replica.group.group_id)
         self._collecting.start()
 
-    def _awake_engines(self) -> list[tuple[Replica, DurableEngine]]:
+    def _awake_engines(self) -> list[tuple[Replica, DiskEngine]]:
         replicas = self._context.awake.replicas.values()
         return [
             (each, each.disk) for each in replicas if each.disk is not None and not each.raft.is_uninitialized

@@ -12,7 +12,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.base.limits import KIB, MIB
-from redraft.storage.engine.interface import Cached, DurableEngine
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.interface import Cached
 
 if TYPE_CHECKING:
     from redraft.node.hosting.checkpoints import Checkpoints
@@ -62,7 +63,7 @@ class EngineCaches:
                 self._evict(engines, kind, target)
             self.is_shrinking = target >= sum(self.bytes) > bytes_max
 
-    def _evict(self, engines: list[tuple[int, DurableEngine]], kind: Cached, target: int) -> None:
+    def _evict(self, engines: list[tuple[int, DiskEngine]], kind: Cached, target: int) -> None:
         """Evict of one kind until all caches are within the target, or a whole round has freed nothing."""
         fruitless = 0
         pinned: list[tuple[int, int]] = []
@@ -83,7 +84,7 @@ class EngineCaches:
             self._checkpoints.request(max(pinned)[1])
 
 
-def _engines(replicas: Mapping[int, Replica]) -> list[tuple[int, DurableEngine]]:
+def _engines(replicas: Mapping[int, Replica]) -> list[tuple[int, DiskEngine]]:
     return [(group, engine) for group, each in replicas.items() if (engine := each.disk) is not None]
 
 

@@ -15,6 +15,7 @@ from redraft.node.requests.prefetcher import JOBS_MAX, Prefetch, Prefetcher
 from redraft.node.runtime.scheduler import Action, Event, Task, defer, wait
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.state.preload import ALL_KEYS
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
 
 if TYPE_CHECKING:
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from redraft.replica.apply import BatchResult
     from redraft.replica.replica import Replica
     from redraft.replica.request import Request
-    from redraft.storage.engine.interface import DurableEngine
 
 SHORT_READ_BYTES_MAX: Final = 128
 """A shorter read has too few keys to gain by loading them together."""
@@ -47,7 +47,7 @@ def prefetch_for(replica: Replica, prefetcher: Prefetcher, wake: Action) -> Repl
 class ReplicaPrefetch:
     """Prefetches for one state of a replica; `close` it when that state is dropped or replaced."""
 
-    def __init__(self, replica: Replica, engine: DurableEngine, prefetcher: Prefetcher, wake: Action) -> None:
+    def __init__(self, replica: Replica, engine: DiskEngine, prefetcher: Prefetcher, wake: Action) -> None:
         self._replica = replica
         self._engine = engine
         self._reader = engine.reader

@@ -39,7 +39,7 @@ from redraft.raft.messages import InstallSnapshot
 from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import SnapshotLoader, encode_checkpoint
-from redraft.storage.engine.interface import DurableEngine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.snapshot.format import Decoder, Header, SnapshotCorruptionError
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -193,7 +193,7 @@ class SnapshotReceiver:
                 self._write_checkpoint(applier.disk)
         self._install(incoming, applier, header)
 
-    def _write_checkpoint(self, engine: DurableEngine) -> None:
+    def _write_checkpoint(self, engine: DiskEngine) -> None:
         engine.recover()
         run_job(self._store.worker.submit, engine.write_checkpoint)
         engine.finish_checkpoint()

@@ -27,13 +27,14 @@ from redraft.replica.state.migration.imported_keys import replaced_keys
 from redraft.replica.state.rehearsal import StoredKeys, overlay_context
 from redraft.replica.state.request_slots import has_patterns
 from redraft.replica.state.slot_guard import requests_of
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.overlay import Member, OverlayEngine
 from redraft.storage.engine.store_reader import AT_ONCE_KEYS_MAX, AT_ONCE_WRITTEN_KEYS_MAX, NotCachedError
 from redraft.storage.engine.value_record import HASH, collection_id, due_of, has_expiring_fields
 from redraft.storage.keyspace.keyspace import Keyspace
 
 if TYPE_CHECKING:
-    from redraft.storage.engine.interface import Bounds, DurableEngine
+    from redraft.storage.engine.interface import Bounds
 
 ALL_KEYS: Final = 1 << 62
 UNTRIED_MAX: Final = 8
@@ -53,7 +54,7 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
     `seed` is that of their entry; None for reads.  It stops after the request that has `keys_max` uncached
     keys reached.  The engine's reader must refuse waits, and `trim_cache` must follow their execution.
     """
-    engine = cast("DurableEngine", keyspace.engine)
+    engine = cast("DiskEngine", keyspace.engine)
     if seed is not None:
         engine.reader.at_once_keys_max = AT_ONCE_WRITTEN_KEYS_MAX
     try:
@@ -74,7 +75,7 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
 
 def preload_expiry(keyspace: Keyspace, cutoff_ms: int, limit: int) -> bool:
     """Do what `preload` does for an entry that removes expired keys and fields; False: call it again."""
-    engine = cast("DurableEngine", keyspace.engine)
+    engine = cast("DiskEngine", keyspace.engine)
     loaded = engine.load_expiring(cutoff_ms, limit)
     if loaded is None or not keyspace.databases.with_fields:
         return loaded is not None
@@ -105,7 +106,7 @@ class _Survey:
 
     __slots__ = ("_commands", "_engine", "_keys", "_keyspace", "_written", "missed")
 
-    def __init__(self, keyspace: Keyspace, engine: DurableEngine) -> None:
+    def __init__(self, keyspace: Keyspace, engine: DiskEngine) -> None:
         self._keyspace = keyspace
         self._engine = engine
         self._keys: list[bytes] = []
@@ -200,7 +201,7 @@ class _Source(StoredKeys):
     the command, and so does a long one.
     """
 
-    def __init__(self, engine: DurableEngine, missed: NotCachedError) -> None:
+    def __init__(self, engine: DiskEngine, missed: NotCachedError) -> None:
         super().__init__(engine)
         self._missed = missed
 

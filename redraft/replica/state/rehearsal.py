@@ -172,7 +172,6 @@ def _rehearse(ctx: Context, requests: bytes, execute: Execute) -> None:
     finally:
         real.shorten_batch(real.steps_left - budget.steps_left)
         overlay.clear()  # its collections refer to it, so they would wait for the garbage collector
-        stage.keyspace.open_collections.clear()
 
 
 class _Databases:

@@ -116,5 +116,4 @@ def _write_collection(keyspace: Keyspace, slot: int, write: KeyWrite, record: by
             if value != old:
                 members.write(name, value)
                 keyspace.journal.append((members, name, old))
-    keyspace.open_collections.pop(write.key, None)
     keyspace.put(slot, write.key, record)

@@ -11,7 +11,7 @@ from redraft.simulation.workloads.long_operations import LongOperations
 from redraft.simulation.world.cold_reads import empty_caches
 from redraft.simulation.world.disk import FailingCalls
 from redraft.simulation.world.violations import Checker
-from redraft.storage.engine.interface import is_durable
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.topology.state import Place
 
 
@@ -94,7 +94,7 @@ def fetch_overtaken_by_checkpoint(stage: Stage) -> None:
     def write_to_store() -> None:
         stage.write(1)
         index, engine = stage.replica(1).applier.applied_index, stage.replica(1).applier.keyspace.engine
-        assert is_durable(engine)
+        assert isinstance(engine, DiskEngine)
         process.run_in_turn(partial(process.node.snapshots.checkpoints.request, 1))
         stage.until(lambda: engine.durable_index >= index, "a checkpoint")
         process.run_in_turn(partial(empty_caches, process.node))

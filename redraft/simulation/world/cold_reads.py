@@ -12,7 +12,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from redraft.simulation.world.event_queue import MS, EventQueue
-from redraft.storage.engine.interface import Cached, is_durable
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.interface import Cached
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
@@ -30,7 +31,7 @@ CHECKPOINT_PROBABILITY: Final = 0.2
 def empty_caches(node: Node) -> None:
     """Let a node's next reads of its stores go to threads."""
     for replica in node.replicas.values():
-        if is_durable(engine := replica.applier.keyspace.engine):
+        if isinstance(engine := replica.applier.keyspace.engine, DiskEngine):
             for kind in Cached:
                 engine.evict(kind, 0)
             engine.reader.note_wait()

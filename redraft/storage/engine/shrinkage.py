@@ -11,14 +11,14 @@ from typing import Final
 
 GRADUAL_SHARE: Final = 4
 GRADUAL_BYTES_MIN: Final = 4 << 20
-"""Due when the data has shrunk by one of so many parts, and by so many bytes."""
+"""Due when the data has shrunk by a quarter, and by at least 4 MiB."""
 SUDDEN_SHARE: Final = 32
 SUDDEN_BYTES_MIN: Final = 16 << 20
 """The same between two calls of `note`: a huge collection, or slots, whose keys are next to each other."""
 
 
 class Shrinkage:
-    """One engine's."""
+    """Follows the size of one engine's data."""
 
     __slots__ = ("_bytes", "_dropped_keys", "_stored_bytes", "is_due")
 
@@ -38,11 +38,11 @@ class Shrinkage:
         self.is_due |= sudden >= max(stored // SUDDEN_SHARE, SUDDEN_BYTES_MIN)
 
     def slots_dropped(self, keys: int) -> None:
-        """Slots with so many keys were deleted.  That counts even if nobody notes the size, as in a split."""
+        """Count the keys of deleted slots.  They matter even if nobody notes the size, as in a split."""
         self._dropped_keys += keys
 
     def checkpoint_begins(self, keys: int) -> bool:
-        """Return whether to reclaim space after a checkpoint that has so many keys."""
+        """Return whether to reclaim space after a checkpoint with this number of keys."""
         reclaims = self.is_due or self._dropped_keys * SUDDEN_SHARE > keys
         self._stored_bytes = self._bytes if reclaims else max(self._stored_bytes, self._bytes)
         self._dropped_keys, self.is_due = 0, False

@@ -35,11 +35,11 @@ PAGE_ROWS_MIN: Final = 16
 AT_ONCE_ROWS_MAX: Final = 256
 PAGE_ROWS_MAX: Final = 4096
 PAGE_GROWTH: Final = 4
-"""A range is read in pages, each with so many times the rows of the one before."""
+"""A range is read in pages, each with four times the rows of the one before."""
 SLOW_MS: Final = 0.2
 KEY_MS: Final = 0.03
 ROW_MS: Final = 0.005
-"""A read is slow if it takes SLOW_MS, and so much more for each key, or for each row of a page."""
+"""A read is slow if it takes SLOW_MS, plus KEY_MS for each key or ROW_MS for each row of a page."""
 COLD_FACTOR: Final = 200
 COLD_MS_MIN: Final = 250.0
 COLD_MS_MAX: Final = 5000.0
@@ -107,7 +107,7 @@ class Interval(NamedTuple):
 
 
 class StoreReader:
-    """One engine's.  Until it has a `fetcher`, all reads wait."""
+    """Reads the store of one engine.  Until it has a `fetcher`, all reads wait."""
 
     __slots__ = (
         "_cold_until_ms", "_intervals", "_values", "_was_slow", "at_once_keys_max", "epoch", "fetcher",

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
 from redraft.base.databases import MARK
@@ -74,7 +74,6 @@ NO_SINGLE_SLOT: Final = (-1, -2)
 
 NO_SLOTS: Final = SlotSet()
 
-T = TypeVar("T")
 Counts = tuple[int, int, int]
 """(key_count, expiring_count, data_bytes)"""
 
@@ -338,7 +337,6 @@ class Keyspace:
         self.engine.delete_slots(nonempty)
         self.emptied += bool(nonempty)
         self.databases.drop_slots(nonempty)
-        self.open_collections.clear()
         self.key_count -= keys
         self.expiring_count -= known[1]
         self.data_bytes -= known[2]
@@ -396,14 +394,6 @@ class Keyspace:
             return None
         self.expire_fields(slot, key, record, EXPIRE_FIELDS_PER_COMMAND)
         return self.engine.get(slot, key)
-
-    def load_keys(self, keys: Sequence[bytes]) -> None:
-        """Prepare for a read of these keys: on disk, that is one batch, and one NotCachedError."""
-        self.engine.expect_keys(keys)
-
-    def read_slice(self, read: Callable[[], T]) -> T | None:
-        """Make the reads for a slice of a long read; None: they wait for the disk, and the slice is empty."""
-        return self.engine.read_slice(read)
 
     def is_expired(self, slot: int, key: bytes, now_ms: int) -> bool:
         """Whether a read of a key at that time needs an entry first, as it or a field has expired."""
@@ -530,7 +520,6 @@ class Keyspace:
         if self.changes is not None:
             self.changes.noted.clear()
         self.dropped.clear()
-        self.open_collections.clear()
         for target, name, old in reversed(self.journal):
             if type(name) is list:
                 if old is None:

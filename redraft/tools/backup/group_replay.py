@@ -95,7 +95,6 @@ class GroupReplay:
                     value = add_footer(b"\0" + encode_string(payload(body)))
                 else:
                     value = payload_of(context, key, body)
-                    keyspace.open_collections.clear()
                 yield KeyRecord(database_of(key), name_of(key), deadline_ms, value)
 
     def _context(self, now_ms: int, *, write: bool) -> Context:

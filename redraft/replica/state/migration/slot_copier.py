@@ -23,7 +23,8 @@ import msgspec
 
 from redraft.replica.state.migration.imported_keys import Operation
 from redraft.replica.state.migration.write_tracker import Budget, WriteTracker, copy_members
-from redraft.storage.engine.interface import DurableEngine, is_durable, scan_name
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.interface import scan_name
 from redraft.storage.engine.store_reader import PAGE_ROWS_MAX, NotCachedError
 from redraft.storage.engine.value_record import STRINGS, collection_id
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -167,7 +168,7 @@ class SlotCopier:
     def _try(self, read: Callable[[], T], budget: Budget) -> T | None:
         """Make a read; None, and the end of the step, if it would have to wait."""
         engine = self._keyspace.engine
-        if not is_durable(engine):
+        if not isinstance(engine, DiskEngine):
             return read()
         engine.reader.in_bulk = True
         try:
@@ -180,7 +181,7 @@ class SlotCopier:
         finally:
             engine.reader.in_bulk = False
 
-    def _read_ahead(self, engine: DurableEngine, missed: NotCachedError) -> None:
+    def _read_ahead(self, engine: DiskEngine, missed: NotCachedError) -> None:
         missed.pages = [page._replace(rows_max=PAGE_ROWS_MAX) for page in missed.pages]
         if self.cursor.collection is not None:
             return
