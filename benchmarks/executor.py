@@ -27,11 +27,11 @@ from benchmarks.results import write_json
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
 
 BATCH: Final = 100

@@ -27,7 +27,7 @@ from benchmarks.cgroups import MemoryLimits
 from benchmarks.fill import fill_at_once
 from benchmarks.paced import start_writer, summary
 from benchmarks.results import write_json
-from redraft.storage.engine.registry import STORES
+from redraft.storage.stores.registry import STORES
 from tests.cluster.harness import HOST, ROOT, Cluster, Node, connect, redraft_command
 from tests.cluster.wait import wait_until
 

@@ -22,7 +22,7 @@ from benchmarks.fill import fill_redis, key
 from benchmarks.first_write import COMMANDS, FirstWrite, first_write
 from benchmarks.results import write_json
 from benchmarks.systems import Redis, Redraft
-from redraft.storage.engine.registry import STORES
+from redraft.storage.stores.registry import STORES
 from tests.cluster.harness import connect
 
 AOF = ("--appendonly", "yes", "--appendfsync", "no", "--auto-aof-rewrite-percentage", "0")

@@ -18,7 +18,7 @@ from benchmarks.compare import before_option
 from benchmarks.load import Case, suite_load
 from benchmarks.results import Results, write_json
 from benchmarks.systems import Redraft, System, make, rotated
-from redraft.storage.engine.registry import STORES
+from redraft.storage.stores.registry import STORES
 
 BASE = "redis-server"
 SIZE = 3

@@ -19,7 +19,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, is_hypothesis_test, settings
 
 from redraft.accel.native import OUTDATED, PURE_REASON
-from redraft.storage.engine import registry
+from redraft.storage.stores import registry
 from redraft.testing._plugin import pytest_runtest_logreport  # noqa: F401 - shows the logs of nodes
 from tests import campaign, redis_server
 from tests.commands.executors import Executor, executors

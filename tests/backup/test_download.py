@@ -10,9 +10,9 @@ import pytest
 
 from redraft.base.errors import CorruptionError
 from redraft.node.snapshots import backup_pins, snapshot_sources
-from redraft.storage.engine import btree
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.snapshot.format import Decoder
+from redraft.storage.stores import btree
 from redraft.tools.backup import download, state
 from redraft.tools.backup.export import export
 from redraft.tools.backup.manifest import MANIFEST, BackupError, read_manifest

@@ -10,7 +10,7 @@ import pytest
 from redraft.node.hosting.replica_storage import DiskStorage
 from redraft.node.runtime.scheduler import sleep
 from redraft.server.node_commands import backup as backup_commands
-from redraft.storage.engine.rocksdb import RocksDBStore
+from redraft.storage.stores.rocksdb import RocksDBStore
 from redraft.tools.backup import state
 from redraft.tools.backup.state import open_backup
 from tests import campaign

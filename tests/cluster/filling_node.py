@@ -29,11 +29,11 @@ from redraft.node.snapshots import (
     snapshot_receiver,
     snapshot_sender,
 )
-from redraft.storage.engine.btree import BTreeStore
-from redraft.storage.engine.rocksdb import RocksDBStore
-from redraft.storage.engine.rocksdb_compaction import Compactions
 from redraft.storage.snapshot.file_tree import OsFileTree
 from redraft.storage.snapshot.file_writer import FileWriter
+from redraft.storage.stores.btree import BTreeStore
+from redraft.storage.stores.rocksdb import RocksDBStore
+from redraft.storage.stores.rocksdb_compaction import Compactions
 from tests.cluster.small_disk import BYTES_MAX, SmallDisk
 
 STORE_CALLS = ("__init__", "write", "copy_to", "delete_ranges", "bulk_load", "finish_bulk_load")

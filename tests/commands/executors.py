@@ -26,11 +26,11 @@ from redraft.commands.collections import collection
 from redraft.commands.context import Context
 from redraft.replica.state import execute_native
 from redraft.replica.state.execute import execute_batch
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace.keyspace import Counts, Keyspace
+from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
 from tests.engine.python_engines import PythonHashEngine
 

@@ -19,7 +19,6 @@ from redraft.replica.snapshot_conversion import (
     encode_checkpoint,
     open_checkpoint,
 )
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
@@ -27,6 +26,7 @@ from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Decoder
+from redraft.storage.stores import registry
 from tests.commands.executors import check_counts
 from tests.raft.memory_log import MemoryLog
 

@@ -18,10 +18,10 @@ from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.hashes.expiring_fields import INDEX
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_member_map import DiskMemberMap
 from redraft.storage.engine.layered_store import LayeredStore
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
+from redraft.storage.stores import registry
 from tests.campaign import runs, seeds
 from tests.commands.replicated import ReplicatedGroup, check_consistent, contents
 

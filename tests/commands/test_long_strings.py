@@ -15,10 +15,10 @@ from redraft.commands.context import Context
 from redraft.commands.reply import ONE
 from redraft.commands.strings import long_string, string_value
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import BODY_AT, LONG_STRING
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
 from tests.commands import test_oracle_bitmaps, test_oracle_scripts
 from tests.commands.executors import check_counts, set_native_limits

@@ -13,7 +13,6 @@ from redraft.commands.reply import OK, REFUSED
 from redraft.replica.state.group_transactions import ALL, YES, encode_branches, encode_step
 from redraft.replica.state.migration.imported_keys import Operation, encode_operations
 from redraft.replica.state.migration.migration_commands import LOCKED, MigrationStatus
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
@@ -26,6 +25,7 @@ from redraft.storage.keyspace.slot_ownership import (
     SlotOwnership,
     SplitPoint,
 )
+from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts
 from tests.commands.migrations import NOW_MS, Group, encode_slots

@@ -13,7 +13,6 @@ from redraft.replica.state.migration.slot_copier import READ_KEYS_MAX, STEP_SLOT
 from redraft.replica.state.migration.slot_copy import Progress, SlotCopy
 from redraft.replica.state.migration.write_history import WriteHistory, observe
 from redraft.replica.state.migration.write_tracker import MEMBER_BATCH_MAX, WriteTracker
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
@@ -23,6 +22,7 @@ from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.recent_writes import Precision
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
+from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS, ranges_of
 from tests.commands.executors import without_packing
 from tests.commands.migrations import Group

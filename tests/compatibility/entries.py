@@ -19,10 +19,10 @@ from redraft.replica.apply import Applier
 from redraft.replica.digest import DigestBuilder
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
 from redraft.topology.records import decode_topology, encode_topology
 from redraft.topology.slots import SLOTS
 from tests.raft.memory_log import MemoryLog

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.disk_store import DiskStore, damage_note
-from redraft.storage.engine.rocksdb import RocksDBStore
 from redraft.storage.engine.value_record import string_body
+from redraft.storage.stores.disk_store import DiskStore, damage_note
+from redraft.storage.stores.rocksdb import RocksDBStore
 from tests.cluster.small_disk import UNITS, SmallDisk, small_disk
 from tests.compatibility import release
 from tests.engine.test_engines import write_checkpoint

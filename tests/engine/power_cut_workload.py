@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 from redraft.base.files import fsync_path
-from redraft.storage.engine import registry, rocksdb, rocksdb_compaction
+from redraft.storage.stores import registry, rocksdb, rocksdb_compaction
 from tests.engine.syscall_recorder import mark
 
 NUMBER = b"batch"

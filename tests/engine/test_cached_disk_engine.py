@@ -15,14 +15,15 @@ from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
-from redraft.storage.engine import member_loader, registry
-from redraft.storage.engine.btree import BTreeStore
+from redraft.storage.engine import member_loader
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.disk_store import StoreCorruptionError
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Cached
 from redraft.storage.engine.memtable import ITEM_OVERHEAD_BYTES
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
+from redraft.storage.stores.btree import BTreeStore
+from redraft.storage.stores.disk_store import StoreCorruptionError
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.commands.executors import NOTHING, executed

@@ -10,9 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.disk_store import DiskStore
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.memtable import READ_NAMES_MAX
 from redraft.storage.engine.python_table import PythonTable
@@ -20,6 +18,8 @@ from redraft.storage.engine.store_format import CHECKPOINT_KEY, RECLAIM_KEY, SLO
 from redraft.storage.engine.value_record import CollectionHeader, collection_body, string_body, with_deadline
 from redraft.storage.keyspace.expiry import expire_all, expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
+from redraft.storage.stores.disk_store import DiskStore
 from tests.campaign import seeds
 from tests.engine.python_engines import PythonDiskEngine
 
@@ -239,7 +239,7 @@ def test_garbage_collection_of_btree_removes_a_large_slot_in_steps(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each step has a limit, and the next one continues after a restart."""
-    monkeypatch.setattr("redraft.storage.engine.btree.DELETED_KEYS_MAX", 40)
+    monkeypatch.setattr("redraft.storage.stores.btree.DELETED_KEYS_MAX", 40)
     open_store = partial(STORES["btree"], tmp_path)
     engine = DiskEngine(open_store())
     for number in range(500):

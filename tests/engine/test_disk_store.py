@@ -20,10 +20,10 @@ import pytest
 
 from redraft.base.errors import StorageFailedError
 from redraft.base.settings import SETTING_BY_NAME
-from redraft.storage.engine import btree, registry, rocksdb
-from redraft.storage.engine.btree import DATA, PLAIN_BYTES_MAX, BTreeStore
-from redraft.storage.engine.disk_store import PARTIAL_SUFFIX, DiskStore, StoreCorruptionError, damage_note
-from redraft.storage.engine.rocksdb import RocksDBStore
+from redraft.storage.stores import btree, registry, rocksdb
+from redraft.storage.stores.btree import DATA, PLAIN_BYTES_MAX, BTreeStore
+from redraft.storage.stores.disk_store import PARTIAL_SUFFIX, DiskStore, StoreCorruptionError, damage_note
+from redraft.storage.stores.rocksdb import RocksDBStore
 from tests.campaign import seeds
 
 STORES: dict[str, Callable[[Path], DiskStore]] = {kind: registry.opener(kind) for kind in registry.STORES}

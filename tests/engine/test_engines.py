@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import POSITION_END, Engine, scan_position
 from redraft.storage.engine.value_record import string_body, with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
 from tests.campaign import seeds
 from tests.engine.python_engines import PythonDiskEngine, PythonHashEngine
 

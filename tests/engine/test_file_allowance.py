@@ -6,7 +6,7 @@ import resource
 
 import pytest
 
-from redraft.storage.engine.file_allowance import STORE_FILES_MIN, FileAllowance
+from redraft.storage.stores.file_allowance import STORE_FILES_MIN, FileAllowance
 
 
 def allowance(monkeypatch: pytest.MonkeyPatch, limit: int, stores: int) -> FileAllowance:

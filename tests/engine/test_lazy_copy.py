@@ -11,11 +11,12 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.commands import semantics
 from redraft.commands.context import Context
-from redraft.storage.engine import disk_engine, member_loader, registry
-from redraft.storage.engine.btree import BTreeStore
+from redraft.storage.engine import disk_engine, member_loader
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
+from redraft.storage.stores.btree import BTreeStore
 from tests.campaign import seeds
 from tests.engine import twins
 from tests.engine.python_engines import PythonDiskEngine

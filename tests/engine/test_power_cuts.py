@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.storage.engine import registry
-from redraft.storage.engine.disk_store import damage_note
+from redraft.storage.stores import registry
+from redraft.storage.stores.disk_store import damage_note
 from tests.engine.lossy_disk import Disk
 from tests.engine.power_cut_workload import (
     BATCHES,

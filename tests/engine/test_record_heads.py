@@ -17,12 +17,12 @@ from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.preload import preload
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.disk_store import prefix_end
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.store_format import HEADED_BYTES_MIN, HEADS, EngineState, head_of
 from redraft.storage.engine.value_record import string_body, with_deadline
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores.disk_store import prefix_end
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.engine.python_engines import PythonDiskEngine

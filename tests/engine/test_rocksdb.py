@@ -12,7 +12,7 @@ from threading import Thread
 import pytest
 
 from redraft.accel.native import NATIVE
-from redraft.storage.engine.rocksdb import CACHE_BYTES, RocksDBStore
+from redraft.storage.stores.rocksdb import CACHE_BYTES, RocksDBStore
 from tests.engine.syscall_recorder import TREE, compiled
 
 
@@ -49,7 +49,7 @@ def test_rocksdb_has_its_filter_and_its_cache_after_a_restart(tmp_path: Path) ->
 READING_DURING_SYNCS = """
 import ctypes, os, sys, threading
 from pathlib import Path
-from redraft.storage.engine.rocksdb import RocksDBStore
+from redraft.storage.stores.rocksdb import RocksDBStore
 
 (told, tell), (wait, go_on) = os.pipe(), os.pipe()
 

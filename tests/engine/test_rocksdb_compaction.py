@@ -12,9 +12,9 @@ from unittest.mock import Mock
 import pytest
 from rocksdict import Options, Rdict
 
-from redraft.storage.engine import rocksdb_compaction
-from redraft.storage.engine.rocksdb import RocksDBStore
-from redraft.storage.engine.rocksdb_compaction import LEVEL_0_FILES_MAX, PAUSED_WRITES_MAX, Compactions, Space
+from redraft.storage.stores import rocksdb_compaction
+from redraft.storage.stores.rocksdb import RocksDBStore
+from redraft.storage.stores.rocksdb_compaction import LEVEL_0_FILES_MAX, PAUSED_WRITES_MAX, Compactions, Space
 
 END = b"\xff"
 KEYS = 400

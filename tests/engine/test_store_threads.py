@@ -15,8 +15,8 @@ import pytest
 
 from redraft.accel.library_reads import tells_waits
 from redraft.accel.native import NATIVE
-from redraft.storage.engine import registry
-from redraft.storage.engine.disk_store import DiskStore, PageRequest, damage_note
+from redraft.storage.stores import registry
+from redraft.storage.stores.disk_store import DiskStore, PageRequest, damage_note
 
 ITEMS = {b"%06d" % number: random.Random(number).randbytes(300) for number in range(0, 6000, 2)}
 

@@ -21,10 +21,10 @@ from redraft.node.runtime.scheduler import Scheduler
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import encode_checkpoint
-from redraft.storage.engine import btree, registry, rocksdb
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.snapshot.worker import Worker
+from redraft.storage.stores import btree, registry, rocksdb
 from redraft.topology.cluster_map import Group
 from tests.engine.syscall_recorder import mark
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from redraft.node.hosting.replica_storage import DiskStorage, ReplicaStorage
-from redraft.storage.engine.btree import BTreeStore
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.snapshot.worker import Worker
+from redraft.storage.stores.btree import BTreeStore
 from tests.campaign import first_then_slow
 from tests.node.cluster_in_memory import Cluster
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from redraft.node.hosting.replica_storage import DiskStorage, ReplicaStorage
-from redraft.storage.engine import btree
 from redraft.storage.snapshot.worker import Worker
+from redraft.storage.stores import btree
 from tests.node.test_engines import SETTINGS, Mixed, contents, in_step
 
 

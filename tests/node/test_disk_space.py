@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
-from redraft.storage.engine import rocksdb_compaction, shrinkage
+from redraft.storage.engine import shrinkage
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.rocksdb_compaction import Compactions
 from redraft.storage.engine.shrinkage import GRADUAL_BYTES_MIN, SUDDEN_BYTES_MIN, Shrinkage
+from redraft.storage.stores import rocksdb_compaction
+from redraft.storage.stores.rocksdb_compaction import Compactions
 from tests.node.test_engines import Mixed
 
 KEYS = [b"{k}%d" % number for number in range(300)]

@@ -22,12 +22,12 @@ from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import reason_of
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.disk_store import DiskStore, Write
 from redraft.storage.engine.value_record import collection_id
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
+from redraft.storage.stores import registry
+from redraft.storage.stores.disk_store import DiskStore, Write
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import Place
 from tests.campaign import first_then_slow, seeds

@@ -26,10 +26,10 @@ from redraft.node.snapshots import (
 from redraft.node.snapshots.received_files import check_file_list
 from redraft.node.transport.snapshot_messages import SnapshotOffer, StoreFileList
 from redraft.raft.messages import InstallSnapshot
-from redraft.storage.engine.disk_store import StoreCorruptionError, damage_note
-from redraft.storage.engine.rocksdb import RocksDBStore
-from redraft.storage.engine.rocksdb_compaction import BLOB_BYTES_MIN
 from redraft.storage.snapshot.file_tree import OsFileTree
+from redraft.storage.stores.disk_store import StoreCorruptionError, damage_note
+from redraft.storage.stores.rocksdb import RocksDBStore
+from redraft.storage.stores.rocksdb_compaction import BLOB_BYTES_MIN
 from redraft.topology.state import Place
 from tests.engine.test_rocksdb_compaction import is_paused
 from tests.node.cluster_in_memory import Link

@@ -15,8 +15,9 @@ from redraft.node.runtime.measurements import LongOperation
 from redraft.node.snapshots import snapshot_sender, snapshot_sources
 from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot
 from redraft.replica.state.migration import slot_copier, write_history
-from redraft.storage.engine import btree, disk_engine
+from redraft.storage.engine import disk_engine
 from redraft.storage.engine.store_reader import StoreReader
+from redraft.storage.stores import btree
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import Place
@@ -267,7 +268,7 @@ def test_distant_learner_becomes_a_voter(filled: Make) -> None:
 
 
 def test_defrag_ends_although_garbage_keeps_coming(filled: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.storage.engine.btree.DELETED_KEYS_MAX", 4)
+    monkeypatch.setattr("redraft.storage.stores.btree.DELETED_KEYS_MAX", 4)
     cluster = filled("btree", Trees)
     defrag, fields = cluster.nodes[1].snapshots.defrag, [b"%d" % number * 70 for number in range(100)]
 

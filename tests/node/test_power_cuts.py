@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.stores import registry
 from tests.engine.lossy_disk import Disk
 from tests.engine.power_cuts import CUTS, SEED, check_recording, cut_everywhere
 from tests.engine.syscall_recorder import compiled, record

@@ -28,10 +28,10 @@ from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier, topology_request
 from redraft.replica.witness import Incident
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.registry import opener
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.snapshot.format import Header
+from redraft.storage.stores.registry import opener
 from redraft.storage.wal.group_log import GroupLog
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
 from redraft.topology.group_changes import SplitGroup

@@ -18,9 +18,9 @@ from redraft.replica import snapshot_conversion
 from redraft.replica.digest import DigestBuilder
 from redraft.replica.state.splits import is_over, outgoing_of
 from redraft.storage.engine import disk_engine
-from redraft.storage.engine.disk_store import prefix_end
 from redraft.storage.engine.store_format import HEADED_BYTES_MIN, HEADS, WITH_HEADS
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores.disk_store import prefix_end
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.state import Place

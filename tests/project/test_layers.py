@@ -36,6 +36,7 @@ PURE = (
     "commands/",
     "storage/keyspace/",
     "storage/engine/",
+    "storage/stores/",
     "raft/",
     "topology/",
 )
@@ -44,7 +45,7 @@ IMPURE_MODULES = {
     "asyncio", "datetime", "multiprocessing", "os", "random", "secrets", "select",
     "socket", "ssl", "subprocess", "threading", "time", "trio",
 }  # fmt: skip
-ON_DISK = {"storage/engine/disk_store.py": {"os"}, "storage/engine/rocksdb_compaction.py": {"threading"}}
+ON_DISK = {"storage/stores/disk_store.py": {"os"}, "storage/stores/rocksdb_compaction.py": {"threading"}}
 """Where a layer that decides has its files."""
 FILES = sorted(PACKAGE.rglob("*.py"))
 OTHERS = [path for name in ("tests", "benchmarks") for path in sorted((ROOT / name).rglob("*.py"))]

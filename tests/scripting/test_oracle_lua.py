@@ -11,11 +11,11 @@ from random import Random
 import pytest
 
 from redraft.commands.reply import bulk
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import payload
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
 from tests.campaign import seeds
 from tests.commands.executors import NOTHING
 from tests.commands.oracle import Oracle

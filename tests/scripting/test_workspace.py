@@ -14,10 +14,11 @@ from redraft.base.databases import prefix_of
 from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
-from redraft.storage.engine import native_overlay, registry
+from redraft.storage.engine import native_overlay
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
 from redraft.transactions import workspace
 from tests.campaign import seeds
 from tests.commands.executors import new_context, without_packing

@@ -11,11 +11,11 @@ from redraft.base.keyspace_settings import POLICIES
 from redraft.base.limits import TICK_MS
 from redraft.node.keys.eviction import Eviction
 from redraft.replica.state.eviction import Sampler, evict
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster

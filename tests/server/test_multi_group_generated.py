@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from redraft.commands.command import CommandKind
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table.all_commands import COMMANDS, MOVABLE_KEY_COMMANDS
-from redraft.storage.engine import registry
+from redraft.storage.stores import registry
 from tests.campaign import first_then_slow, runs
 from tests.commands import test_oracle_bitmaps as bitmaps
 from tests.commands import test_oracle_consumer_groups as consumer_groups

@@ -11,11 +11,11 @@ from pathlib import Path
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.reply import NULL_ARRAY
-from redraft.storage.engine import registry
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores import registry
 from redraft.topology.cluster_map import initial_map
 from tests.commands.executors import NOTHING
 from tests.commands.oracle import items_of

@@ -57,10 +57,10 @@ from redraft.server.frontend import FrontEnd
 from redraft.server.monitoring.observer import Observer
 from redraft.server.node_commands.config import take_changes
 from redraft.storage.archive.writer import ArchiveWriter
-from redraft.storage.engine.file_allowance import OPEN_FILES
-from redraft.storage.engine.registry import opener
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
+from redraft.storage.stores.file_allowance import OPEN_FILES
+from redraft.storage.stores.registry import opener
 from redraft.storage.wal.file_system import OsFileSystem
 from redraft.storage.wal.options import WalOptions
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
@@ -359,7 +359,7 @@ def _replica_storage(config: Config, path: Path, worker: Worker) -> ReplicaStora
 def _block_cache(config: Config) -> SharedCache:
     if config.engine != "rocksdb":
         return NoCache()
-    from redraft.storage.engine.rocksdb import BLOCK_CACHE  # noqa: PLC0415 - other engines start sooner without it
+    from redraft.storage.stores.rocksdb import BLOCK_CACHE  # noqa: PLC0415 - other engines start sooner without it
 
     return BLOCK_CACHE
 

@@ -17,8 +17,8 @@ import msgspec
 from redraft.node.hosting.jobs import run_job
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.scheduler import sleep, wait_until
-from redraft.storage.engine.btree import BTreeStore
 from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.stores.btree import BTreeStore
 
 if TYPE_CHECKING:
     from redraft.node.hosting.checkpoints import Checkpoints

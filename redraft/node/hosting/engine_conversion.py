@@ -20,10 +20,10 @@ from redraft.node.hosting.replica_storage import generations, remove_directory, 
 from redraft.node.hosting.transfer_directories import INCOMING, OUTGOING
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.disk_store import damage_note
-from redraft.storage.engine.registry import STORES, opener
 from redraft.storage.engine.store_format import CHECKPOINT_KEY
 from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.stores.disk_store import damage_note
+from redraft.storage.stores.registry import STORES, opener
 
 STEP_KEYS: Final = 5000
 STEP_BYTES: Final = 4 << 20

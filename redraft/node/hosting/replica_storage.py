@@ -28,12 +28,12 @@ from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoint
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.disk_store import DiskStore, SentStore, damage_note
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.file_tree import FileTree, OsFileTree
 from redraft.storage.snapshot.format import Header
 from redraft.storage.snapshot.worker import Job, Lane, Worker
+from redraft.storage.stores.disk_store import DiskStore, SentStore, damage_note
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
 

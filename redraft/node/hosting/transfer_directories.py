@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from redraft.node.runtime.scheduler import Action, Scheduler
-from redraft.storage.engine.disk_store import PARTIAL_SUFFIX
 from redraft.storage.snapshot.worker import Job, Submit
+from redraft.storage.stores.disk_store import PARTIAL_SUFFIX
 
 if TYPE_CHECKING:
     from redraft.storage.snapshot.file_tree import FileTree

@@ -26,8 +26,8 @@ from redraft.storage.engine.memtable import ENTRY_OVERHEAD_BYTES
 from redraft.storage.engine.store_reader import SLOW_MS, Interval, NotCachedError, StoreReader
 
 if TYPE_CHECKING:
-    from redraft.storage.engine.disk_store import DiskStore, PageRequest
     from redraft.storage.snapshot.worker import Done, Job
+    from redraft.storage.stores.disk_store import DiskStore, PageRequest
 
 JOBS_MAX: Final = 16
 """One fetch uses at most this many threads, so that some are left for other requests."""

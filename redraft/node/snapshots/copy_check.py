@@ -15,9 +15,9 @@ from redraft.base.limits import MIB
 from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.transfer_directories import TransferDirectories
 from redraft.node.runtime.scheduler import defer
-from redraft.storage.engine.disk_store import SentStore
 from redraft.storage.snapshot.file_tree import FileTree, opened
 from redraft.storage.snapshot.worker import ignore
+from redraft.storage.stores.disk_store import SentStore
 
 CACHED_BYTES: Final = 64 * MIB
 """The files leave the page cache after this much was read, or after 1 MiB per file if that is more."""

@@ -17,9 +17,9 @@ from redraft.node.hosting.transfer_directories import TransferDirectories
 from redraft.node.runtime.scheduler import defer
 from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot
 from redraft.node.transport.snapshot_messages import StoreFileList
-from redraft.storage.engine.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
 from redraft.storage.snapshot.file_tree import FileTree, size_of
 from redraft.storage.snapshot.file_writer import SUFFIX_NEW, FileWriter
+from redraft.storage.stores.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
 
 WRITE_BYTES: Final = 1 * MIB
 """The bytes that one job of the worker writes."""

@@ -34,8 +34,8 @@ from redraft.storage.snapshot.worker import ignore
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
-    from redraft.storage.engine.disk_store import SentStore
     from redraft.storage.snapshot.format import Header
+    from redraft.storage.stores.disk_store import SentStore
 
 STEP_KEYS: Final = 250
 STEP_BYTES: Final = 128 * KIB

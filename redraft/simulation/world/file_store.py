@@ -14,7 +14,7 @@ import msgspec
 
 from redraft.simulation.world.disk_tree import SimulatedFileTree
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.storage.engine.disk_store import PARTIAL_SUFFIX, StoreCorruptionError, Write
+from redraft.storage.stores.disk_store import PARTIAL_SUFFIX, StoreCorruptionError, Write
 
 MANIFEST = "MANIFEST"
 TABLES_MAX = 6
@@ -25,7 +25,7 @@ _Tables = dict[str, int]
 
 
 class FileStore(MemoryStore):
-    """Implements `redraft.storage.engine.disk_store.DiskStore`."""
+    """Implements `redraft.storage.stores.disk_store.DiskStore`."""
 
     __slots__ = ("_files", "_number", "_open", "_path", "_tables", "file_format")
 

@@ -57,11 +57,11 @@ from redraft.simulation.world.small_chunk_engine import SmallChunkEngine
 from redraft.simulation.world.timed_applier import TimedApplier
 from redraft.simulation.world.trace import Trace, format_message
 from redraft.simulation.world.violations import Checker
-from redraft.storage.engine.disk_store import StoreCorruptionError
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.store import SUFFIX_DAMAGED, SnapshotStore
 from redraft.storage.snapshot.worker import Done, Job, Lane, Worker
+from redraft.storage.stores.disk_store import StoreCorruptionError
 from redraft.storage.wal import WalOptions, WriteAheadLog
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import NodeRecord, Topology

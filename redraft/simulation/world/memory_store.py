@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from redraft.storage.engine.disk_store import KeyRange, Page, PageRequest, Write, take_page
+from redraft.storage.stores.disk_store import KeyRange, Page, PageRequest, Write, take_page
 
 
 class MemoryStore:

@@ -14,10 +14,10 @@ from itertools import chain
 import msgspec
 
 from redraft.accel.table import Table
-from redraft.storage.engine.disk_store import DiskStore, StoreView, Write, prefix_end
 from redraft.storage.engine.lazy_copy import LazyCopy, newest_of
 from redraft.storage.engine.memtable import MemtableLayer
 from redraft.storage.engine.store_format import STATE_KEY, TOMBSTONE, EngineState
+from redraft.storage.stores.disk_store import DiskStore, StoreView, Write, prefix_end
 
 Maps = dict[bytes, Iterable[Write]]
 """Sorted names with their values, by their prefix in the store."""

@@ -1,4 +1,4 @@
-"""The disk engine: a key-value store (`redraft.storage.engine.disk_store`) below a memtable and a cache.
+"""The disk engine: a key-value store (`redraft.storage.stores.disk_store`) below a memtable and a cache.
 
 The cache is a table like that of the engine in memory (`native/engine/cache.h`), so commands run in C here
 too.  It has some of the keys, and a collection either whole or not at all.  A new collection is cached, and
@@ -28,7 +28,6 @@ from redraft.accel.words import slots_of_keys
 from redraft.storage.engine.checkpoint_batch import CheckpointBatch
 from redraft.storage.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.storage.engine.disk_member_map import DiskMemberMap
-from redraft.storage.engine.disk_store import DiskStore, KeyRange, PageRequest, StoreView, prefix_end
 from redraft.storage.engine.hash_engine import LAZY_FREE_MAX
 from redraft.storage.engine.interface import (
     KEYS,
@@ -60,6 +59,7 @@ from redraft.storage.engine.store_format import (
     tombstones_in,
 )
 from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.stores.disk_store import DiskStore, KeyRange, PageRequest, StoreView, prefix_end
 from redraft.topology.slots import SLOTS
 
 MEMTABLE_BYTES_MAX: Final = 32 << 20

@@ -12,12 +12,12 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Final
 
-from redraft.storage.engine.disk_store import prefix_end
 from redraft.storage.engine.interface import ExpiryQueue
 from redraft.storage.engine.layered_store import LayeredStore
 from redraft.storage.engine.store_format import DEADLINES
 from redraft.storage.engine.store_reader import PAGE_ROWS_MIN
 from redraft.storage.engine.value_record import due_of
+from redraft.storage.stores.disk_store import prefix_end
 
 _DEADLINE: Final = struct.Struct(">Q")
 STALE_HEADS_MAX: Final = 1024

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import ClassVar, Final
 
 from redraft.accel.table import Table
-from redraft.storage.engine.disk_store import DiskStore, StoreView, Write
 from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.lazy_copy import Layer, LazyCopy, StoredLayer, newest_of
 from redraft.storage.engine.member_cache import MemberCache
@@ -22,6 +21,7 @@ from redraft.storage.engine.memtable import MISSING, MemtableLayer
 from redraft.storage.engine.python_table import PythonCache, PythonTable
 from redraft.storage.engine.store_format import STATE_KEY, EngineState
 from redraft.storage.engine.store_reader import StoreReader
+from redraft.storage.stores.disk_store import DiskStore, StoreView, Write
 
 SCAN_NAMES_MAX: Final = 2000
 """Names read by one `slice`: about 2 ms."""

@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from redraft.storage.engine.disk_store import StoreView, Write, prefix_end
 from redraft.storage.engine.memtable import MemtableLayer
 from redraft.storage.engine.store_reader import StoreReader
+from redraft.storage.stores.disk_store import StoreView, Write, prefix_end
 
 
 def newest_of(layers: Iterable[Iterable[Write]], *, reverse: bool = False) -> Iterator[Write]:

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from redraft.accel.table import Table
-from redraft.storage.engine.disk_store import Write
 from redraft.storage.engine.interface import KEYS, POSITION_BYTES, UNLIMITED, scan_name
+from redraft.storage.stores.disk_store import Write
 
 MISSING: Final[Any] = object()
 """Stands for the value of a name that a memtable or a cache knows nothing about."""

@@ -31,9 +31,9 @@ from typing import Final
 
 import msgspec
 
-from redraft.storage.engine.disk_store import StoreView, prefix_end
 from redraft.storage.engine.interface import KEYS, POSITION_BYTES, Chunk
 from redraft.storage.engine.value_record import BODY_AT, EXPIRING, SELF_CONTAINED
+from redraft.storage.stores.disk_store import StoreView, prefix_end
 
 DEADLINES: Final = (1 << 64) - 2
 """In place of a collection's id: the deadlines of the slot."""

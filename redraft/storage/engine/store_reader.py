@@ -19,9 +19,9 @@ from operator import itemgetter
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 from redraft.base.errors import StorageFailedError
-from redraft.storage.engine.disk_store import DiskStore, Page, PageRequest
 from redraft.storage.engine.memtable import MISSING
 from redraft.storage.engine.store_format import HEADS, SLOT_BYTES
+from redraft.storage.stores.disk_store import DiskStore, Page, PageRequest
 
 AT_ONCE_KEYS_MAX: Final = 512
 """More keys are left to threads even if the page cache has them: about 4 ms."""

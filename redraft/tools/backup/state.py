@@ -27,8 +27,8 @@ from redraft.storage.archive.frames import decode_entries, frames_of
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
-from redraft.storage.engine.registry import opener
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.stores.registry import opener
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.manifest import log_path

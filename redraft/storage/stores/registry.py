@@ -1,6 +1,6 @@
 """The engines on disk, by the name that the setting `engine` has for them.
 
-To add one: implement `redraft.storage.engine.disk_store.DiskStore` in a module beside `btree`, add a row
+To add one: implement `redraft.storage.stores.disk_store.DiskStore` in a module beside `btree`, add a row
 here, and add the name to the choices of the setting.
 """
 
@@ -10,8 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from redraft.storage.engine.btree import BTreeStore
-from redraft.storage.engine.disk_store import DiskStore
+from redraft.storage.stores.btree import BTreeStore
+from redraft.storage.stores.disk_store import DiskStore
 
 Pause = Callable[[], None]
 """Releases the interpreter's lock for a moment.
@@ -29,7 +29,7 @@ def _btree(_pause: Pause) -> Callable[[Path], DiskStore]:
 
 
 def _rocksdb(pause: Pause) -> Callable[[Path], DiskStore]:
-    from redraft.storage.engine.rocksdb import RocksDBStore  # noqa: PLC0415 - other engines start sooner without it
+    from redraft.storage.stores.rocksdb import RocksDBStore  # noqa: PLC0415 - other engines start sooner without it
 
     return lambda path: RocksDBStore(path, pause)
 

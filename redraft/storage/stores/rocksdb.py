@@ -40,7 +40,7 @@ from redraft.accel import library_reads
 from redraft.accel.library_syncs import redirect_syncs, unlocked_syncs
 from redraft.base.files import fsync_path
 from redraft.base.read_gate import ReadGate
-from redraft.storage.engine.disk_store import (
+from redraft.storage.stores.disk_store import (
     PAGE_BYTES_MAX,
     KeyRange,
     Page,
@@ -52,8 +52,8 @@ from redraft.storage.engine.disk_store import (
     read_failure,
     take_page,
 )
-from redraft.storage.engine.file_allowance import OPEN_FILES, STORE_FILES_MIN
-from redraft.storage.engine.rocksdb_compaction import Compactions, set_compaction_options
+from redraft.storage.stores.file_allowance import OPEN_FILES, STORE_FILES_MIN
+from redraft.storage.stores.rocksdb_compaction import Compactions, set_compaction_options
 
 SLICE: Final = 500
 """Keys written at once: about half a millisecond, during which rocksdict holds the interpreter's lock."""
@@ -158,7 +158,7 @@ def _options(files_max: int = STORE_FILES_MIN, cache: Cache = BLOCK_CACHE.cache)
 
 
 class RocksDBStore:
-    """Implements `redraft.storage.engine.disk_store.DiskStore`."""
+    """Implements `redraft.storage.stores.disk_store.DiskStore`."""
 
     __slots__ = (
         "_compactions",
@@ -394,7 +394,7 @@ class RocksDBStore:
 
 
 class RocksDBView:
-    """Implements `redraft.storage.engine.disk_store.StoreView` with an iterator, which shows the state at its
+    """Implements `redraft.storage.stores.disk_store.StoreView` with an iterator, which shows the state at its
     creation.
 
     rocksdict's snapshots do not help: iterators made from them show the newest state.

@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from rocksdict import BottommostLevelCompaction, CompactOptions, DBCompressionType, Options
 
 from redraft.accel.library_syncs import unlocked_syncs
-from redraft.storage.engine.disk_store import KeyRange
+from redraft.storage.stores.disk_store import KeyRange
 
 BLOB_BYTES_MIN: Final = 1000
 """Smaller values stay with their keys: they compress better there, and a read costs one access less."""

@@ -29,7 +29,7 @@ import lmdb
 from redraft.base.errors import StorageFailedError
 from redraft.base.files import fsync_path
 from redraft.base.read_gate import ReadGate
-from redraft.storage.engine.disk_store import (
+from redraft.storage.stores.disk_store import (
     KeyRange,
     Page,
     PageRequest,
@@ -69,7 +69,7 @@ UNSYNCED: Final = "unsynced"
 
 
 class BTreeStore:
-    """Implements `redraft.storage.engine.disk_store.DiskStore`."""
+    """Implements `redraft.storage.stores.disk_store.DiskStore`."""
 
     __slots__ = ("_env", "_gate", "_is_full", "_path", "_read", "_synced")
 
@@ -318,7 +318,7 @@ class BTreeStore:
 
 
 class BTreeView:
-    """Implements `redraft.storage.engine.disk_store.StoreView` with a read transaction."""
+    """Implements `redraft.storage.stores.disk_store.StoreView` with a read transaction."""
 
     __slots__ = ("_checked", "_path", "_txn")
 
