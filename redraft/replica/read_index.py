@@ -23,15 +23,6 @@ from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import Request
 
 
-class FollowerRead(msgspec.Struct, frozen=True, gc=False):
-    """A follower's request for the read index, with the answer."""
-
-    peer: int
-    request_id: int
-    read_index: int
-    clock_ms: int
-
-
 class ReadBatch(msgspec.Struct):
     """Reads that share one read index; `batch_id` is the liveness round, or the id of the request."""
 
@@ -72,17 +63,16 @@ class ReadIndexQueue:
         self.unconfirmed.append(batch)
         return batch
 
-    def confirm(self, round_id: int) -> list[FollowerRead]:
-        """Leadership is confirmed up to a round; returns the answers for followers."""
-        answers: list[FollowerRead] = []
-        unconfirmed = self.unconfirmed
-        while unconfirmed and unconfirmed[0].batch_id <= round_id:
-            batch = unconfirmed.popleft()
-            for peer, request_id in batch.followers:
-                answers.append(FollowerRead(peer, request_id, batch.read_index, batch.clock_ms))
+    def confirm(self, round_id: int) -> list[ReadBatch]:
+        """Note that leadership is confirmed up to a round.  Return the batches that followers wait for."""
+        with_followers = []
+        while self.unconfirmed and self.unconfirmed[0].batch_id <= round_id:
+            batch = self.unconfirmed.popleft()
+            if batch.followers:
+                with_followers.append(batch)
             if batch.requests:
                 self.ready.append(batch)
-        return answers
+        return with_followers
 
     def set_read_index(self, batch_id: int, read_index: int, clock_ms: int) -> None:
         """The leader answered a follower's batch; an answer to an older request is ignored."""

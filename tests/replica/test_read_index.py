@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from redraft.replica.proposals import CLUSTERDOWN
-from redraft.replica.read_index import FollowerRead, ReadIndexQueue
+from redraft.replica.read_index import ReadIndexQueue
 from redraft.replica.request import Request
 
 
@@ -71,7 +71,8 @@ def test_followers_get_the_read_index_of_when_they_asked() -> None:
     queue = ReadIndexQueue(unconfirmed_max=2)
     queue.followers.append((3, 44))
     queue.begin(1, 12, 99, 0.0)
-    assert queue.confirm(1) == [FollowerRead(3, 44, 12, 99)]
+    (batch,) = queue.confirm(1)
+    assert (batch.followers, batch.read_index, batch.clock_ms) == ([(3, 44)], 12, 99)
 
 
 def test_read_fails_with_clusterdown_when_no_leader_confirms_it_in_time() -> None:

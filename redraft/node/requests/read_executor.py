@@ -227,14 +227,15 @@ class ReadExecutor:
         has_met_expired = False
         while obstacle is not None:
             (request,) = read.requests
-            try:
-                if isinstance(obstacle, LongRead):
+            if isinstance(obstacle, LongRead):
+                try:
                     self._make_slices(read, obstacle)
+                except MembersGoneError:
+                    read.restarts += 1
+                except ExpiredKeyError as expired:
+                    obstacle, has_met_expired = expired.with_traceback(None), False
+                else:
                     return
-            except MembersGoneError:
-                read.restarts += 1
-            except ExpiredKeyError as expired:
-                obstacle, has_met_expired = expired.with_traceback(None), False
             if isinstance(obstacle, NotCachedError):
                 assert prefetch is not None
                 prefetch.fetch(obstacle)

@@ -19,7 +19,7 @@ from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.node.requests.thrifty import Thrifty
 from redraft.node.transport.node_messages import ForwardRead, ReadIndexReply, ReadIndexRequest, ReadReply
 from redraft.raft.core import LEADER
-from redraft.replica.read_index import FollowerRead, ReadBatch
+from redraft.replica.read_index import ReadBatch
 from redraft.replica.request import Request, count_connections, deliver_any
 
 if TYPE_CHECKING:
@@ -167,11 +167,12 @@ class ReadPath:
                 self._work.touch(self._gateway)
         return bool(queue.unconfirmed)
 
-    def _answer_followers(self, replica: Replica, answers: list[FollowerRead]) -> None:
-        for answer in answers:
-            replica.raft.send_commit_index(answer.peer)  # it waits for that, not for the next tick
-            reply = ReadIndexReply(answer.request_id, True, answer.read_index, answer.clock_ms)
-            self._links.send(answer.peer, self._gateway.group_id, reply)
+    def _answer_followers(self, replica: Replica, batches: list[ReadBatch]) -> None:
+        for batch in batches:
+            for peer, request_id in batch.followers:
+                replica.raft.send_commit_index(peer)  # Otherwise its reads would wait for the next tick.
+                reply = ReadIndexReply(request_id, True, batch.read_index, batch.clock_ms)
+                self._links.send(peer, self._gateway.group_id, reply)
 
     def on_read_index_request(self, peer: int, message: ReadIndexRequest) -> None:
         """A follower asks for the read index: answer once leadership is confirmed, or refuse at once.
@@ -191,7 +192,7 @@ class ReadPath:
         if raft.committed_in_term and raft.configuration.is_quorum({raft.node_id, peer}):
             clock_ms = self._heartbeat.group_clock_ms(replica)
             self._answer_followers(
-                replica, [FollowerRead(peer, message.request_id, raft.commit_index, clock_ms)]
+                replica, [ReadBatch(0, [], [(peer, message.request_id)], raft.commit_index, clock_ms)]
             )
             if raft.messages or raft.needs_snapshot:
                 self._work.to_collect[replica] = None

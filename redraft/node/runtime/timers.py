@@ -11,9 +11,7 @@ SOON: Final = -math.inf
 
 
 class Timers:
-    """One node's; an action has one timer at most."""
-
-    __slots__ = ("_at_ms", "due_ms")
+    """The short timers of a node.  An action has at most one timer."""
 
     def __init__(self) -> None:
         self._at_ms: dict[Action, float] = {}
@@ -37,8 +35,6 @@ class Timers:
 
     def run(self, now_ms: float) -> None:
         """Run the actions that are due."""
-        if now_ms < self.due_ms:
-            return
         due = [action for action, at_ms in self._at_ms.items() if at_ms <= now_ms]
         for action in due:
             del self._at_ms[action]
