@@ -1,7 +1,7 @@
 """Reads of large collections, made in slices.
 
 A handler that finds that its reply would take long returns a `LongRead` instead.  The node makes the reply in
-several turns of its event loop (`redraft.node.requests.long_read_scheduler`); commands behind it on the same
+several turns of its event loop (`redraft.node.requests.read_executor`); commands behind it on the same
 connection wait.  All slices show the state in which the handler was called.
 
 Only reads of clients are made so (`Context.allows_long_reads`), not those in entries and transactions.
