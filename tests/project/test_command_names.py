@@ -22,9 +22,9 @@ EXCEPTIONS = {
     ("commands/strings/bitfield.py", "_WORDS"): "options of BITFIELD",
     ("server/cluster/sentinel.py", "OWN_COMMANDS"): "a Sentinel's commands, which only have the same names",
     ("server/node_commands/migrate.py", "migrate"): "options of MIGRATE",
-    ("state/keyspace_events.py", "_REPLACING"): "names of events",
-    ("transfer/replicated_commands.py", "_TRANSLATIONS"): "rules for what other servers replicate",
-    ("transfer/replicated_commands.py", "_WITHOUT_EFFECT"): "the same; the table lacks some of these",
+    ("replica/state/keyspace_events.py", "_REPLACING"): "names of events",
+    ("tools/transfer/replicated_commands.py", "_TRANSLATIONS"): "rules for what other servers replicate",
+    ("tools/transfer/replicated_commands.py", "_WITHOUT_EFFECT"): "the same; the table lacks some of these",
 }
 """By file, and by the name that the list is assigned to or the function that it is in."""
 
