@@ -159,10 +159,4 @@ static inline PyObject *end_reply(const batch *b) { return new_bytes(contents(&b
 
 static inline slice nil_of(const batch *b) { return b->proto == 2 ? LITERAL("$-1\r\n") : LITERAL("_\r\n"); }
 
-/* Takes over the reference. */
-static inline void append_object(PyObject *list, PyObject *object) {
-    if (PyList_Append(list, object) < 0) allocated(NULL);
-    Py_DECREF(object);
-}
-
 #endif

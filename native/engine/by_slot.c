@@ -174,10 +174,7 @@ static PyObject *complement(PyObject *self, PyObject *Py_UNUSED(args)) {
 static PyObject *iterate(PyObject *self) {
     PyObject *slots = allocated(PyList_New(0));
     for (long bit = 0; bit < BITS; bit++) {
-        if (!has_bit((slot_set *)self, bit)) continue;
-        PyObject *slot = allocated(PyLong_FromLong(bit + LOWEST));
-        if (PyList_Append(slots, slot) < 0) allocated(NULL);
-        Py_DECREF(slot);
+        if (has_bit((slot_set *)self, bit)) append_object(slots, allocated(PyLong_FromLong(bit + LOWEST)));
     }
     PyObject *iterator = PyObject_GetIter(slots);
     Py_DECREF(slots);

@@ -48,6 +48,19 @@ static inline PyObject *new_bytes(slice bytes) {
     return allocated(PyBytes_FromStringAndSize(bytes.data, (Py_ssize_t)bytes.size));
 }
 
+/* Returns false after an exception, if the object is no `bytes`. */
+static inline bool view_bytes(PyObject *object, slice *bytes) {
+    if (!(bytes->data = PyBytes_AsString(object))) return false;
+    bytes->size = (size_t)Py_SIZE(object);
+    return true;
+}
+
+/* Takes over the reference. */
+static inline void append_object(PyObject *list, PyObject *object) {
+    if (PyList_Append(list, object) < 0) allocated(NULL);
+    Py_DECREF(object);
+}
+
 static inline bool equal(slice a, slice b) { return a.size == b.size && !memcmp(a.data, b.data, a.size); }
 
 static inline int compare(slice a, slice b) {
@@ -72,6 +85,13 @@ static inline void write_u64(char *at, uint64_t number) {
 }
 
 static inline slice contents(const buffer *out) { return (slice){out->data, out->size}; }
+
+/* Free a buffer and return its contents, or NULL if an exception has been raised. */
+static inline PyObject *finish_bytes(buffer *out) {
+    PyObject *bytes = PyErr_Occurred() ? NULL : new_bytes(contents(out));
+    PyMem_Free(out->data);
+    return bytes;
+}
 
 static inline buffer *emptied(buffer *out) {
     out->size = 0;

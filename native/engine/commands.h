@@ -115,8 +115,6 @@ enum key_layout { ONE, TWO, ALL, PAIRS, BEFORE_TIMEOUT, AFTER_STREAMS };
     ROW(xadd, WRITES, ONE, 3, MANY, STREAMS)                    \
     ROW(xtrim, WRITES, ONE, 2, 5, STREAMS)                      \
     ROW(xlen, READS, ONE, 0, 0, STREAMS)                        \
-    ROW(xrange, READS, ONE, 2, 4, STREAMS)                      \
-    ROW(xrevrange, READS, ONE, 2, 4, STREAMS)                   \
     ROW(xread, READS, AFTER_STREAMS, 2, 6, STREAMS)             \
     ROW(xreadgroup, HEAVY, AFTER_STREAMS, 5, 10, STREAMS)      \
     ROW(xautoclaim, WRITES, ONE, 4, 7, STREAMS)                 \

@@ -168,7 +168,7 @@ COMMAND(xreadgroup) {
     cursor again = pending_from(&g, next_id(g.last_id)); /* if the group was set back */
     if (is_same(g.last_id, MAX_ID) || next_pending(&g, &again)) return DECLINED;
     bool is_new = !open_consumer(&g, args[2], &c);
-    entries found = find_entries(&g.stream, next_id(g.last_id), MAX_ID, options.limit, false);
+    entries found = find_entries(&g.stream, next_id(g.last_id), options.limit);
     if ((is_new && b->writes) || !make_read_reply(&g.stream, found)) return DECLINED; /* a new one has an event */
 
     g.consumers += is_new;
@@ -216,7 +216,7 @@ COMMAND(xautoclaim) {
         if (!IS_WORD(args[i], "count") || ++i == count || !parse_count(args[i], &wanted)) return DECLINED;
         if (!wanted || wanted > INT32_MAX) return DECLINED;
     }
-    if (!parse_count(args[2], &idle_ms) || !parse_start(args[3], &start) || !open_group(b, v, args[0], &g)) {
+    if (!parse_count(args[2], &idle_ms) || !parse_id(args[3], 0, &start) || !open_group(b, v, args[0], &g)) {
         return DECLINED;
     }
     if (!open_consumer(&g, args[1], &c)) return DECLINED;

@@ -98,17 +98,11 @@ bool check_key_indexes(PyObject *object) {
 
 /* ---- the class ---- */
 
-static bool as_key(PyObject *object, slice *key) {
-    key->data = PyBytes_AsString(object);
-    key->size = key->data ? (size_t)Py_SIZE(object) : 0;
-    return key->data;
-}
-
 static PyObject *put_method(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     slice key;
     if (count != 2) return PyErr_Format(PyExc_TypeError, "put() takes a key and an index");
     long long index = PyLong_AsLongLong(args[1]);
-    if ((index == -1 && PyErr_Occurred()) || !as_key(args[0], &key)) return NULL;
+    if ((index == -1 && PyErr_Occurred()) || !view_bytes(args[0], &key)) return NULL;
     key_indexes_put(self, key, index);
     Py_RETURN_NONE;
 }
@@ -116,7 +110,7 @@ static PyObject *put_method(PyObject *self, PyObject *const *args, Py_ssize_t co
 static PyObject *get_method(PyObject *self, PyObject *name) {
     const key_indexes *t = settled(self);
     slice key;
-    if (!as_key(name, &key)) return NULL;
+    if (!view_bytes(name, &key)) return NULL;
     uint64_t hash = hash_of(t, key);
     const cell *at = find(t, hash);
     return PyLong_FromLongLong(at->hash == hash ? at->index : 0);

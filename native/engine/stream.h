@@ -27,8 +27,6 @@ static inline void append_id(buffer *out, stream_id id) {
 /* Accepts plain numbers below 2^63; `sequence` is for a text without one. */
 bool parse_id(slice text, uint64_t sequence, stream_id *id);
 
-/* The first ID of a range, which may be "-" or exclusive. */
-bool parse_start(slice text, stream_id *id);
 /* As a bulk string. */
 void append_id_text(buffer *out, stream_id id);
 
@@ -69,10 +67,8 @@ typedef struct {
     uint64_t first, count;
 } entries;
 
-/* Return up to `limit` entries from one ID to another, both included: the last ones if `is_reverse`. */
-entries find_entries(const stream *s, stream_id start, stream_id end, uint64_t limit, bool is_reverse);
-/* Add an array of entries to the reply, and count them as visited; false to decline. */
-bool add_entries(const stream *s, entries found, bool is_reverse);
+/* Return up to `limit` entries from an ID on. */
+entries find_entries(const stream *s, stream_id start, uint64_t limit);
 
 /* What XREAD and XREADGROUP of one stream have before STREAMS. */
 typedef struct {
@@ -81,7 +77,7 @@ typedef struct {
 } read_options;
 
 bool parse_read_options(const batch *b, const slice *words, int count, read_options *options);
-/* Make the reply of XREAD or XREADGROUP for entries of one stream; false to decline. */
+/* Make the reply of XREAD or XREADGROUP for entries of one stream, which count as visited; false to decline. */
 bool make_read_reply(const stream *s, entries found);
 
 #endif

@@ -62,8 +62,7 @@ PyObject *execute_transaction(batch *b, const request *r) {
         rest = skip(rest, (size_t)(end_of(each) - rest.data));
     }
     b->proto = outer_proto;
-    PyObject *reply = PyErr_Occurred() ? NULL : new_bytes(contents(&out));
-    PyMem_Free(out.data);
+    PyObject *reply = finish_bytes(&out);
     if (!reply || done == count) return reply;
     if (!save_context(b)) Py_CLEAR(reply);
     return reply ? PyObject_CallFunction(b->resume, "ONL(LLN)", b->context, reply, (long long)counted_bytes,

@@ -74,12 +74,6 @@ static void end_run(run *r, PyObject *counts) {
     Py_DECREF(r->name);
 }
 
-static PyObject *take_bytes(buffer *out) {
-    PyObject *bytes = new_bytes(contents(out));
-    PyMem_Free(out->data);
-    return bytes;
-}
-
 static PyObject *unless_failed(PyObject *result) {
     if (PyErr_Occurred()) Py_CLEAR(result);
     return result;
@@ -133,21 +127,15 @@ static PyObject *count_commands(PyObject *Py_UNUSED(module), PyObject *args) {
     count_requests(&t, (slice){data.buf, (size_t)data.len}, is_folded);
     end_run(&t.r, t.counts);
     PyBuffer_Release(&data);
-    return unless_failed(Py_BuildValue("NN", t.counts, take_bytes(&t.uses)));
-}
-
-static bool item_at(PyObject *list, Py_ssize_t at, slice *bytes) {
-    PyObject *object = PyList_GetItem(list, at);
-    if (!(bytes->data = PyBytes_AsString(object))) return false;
-    bytes->size = (size_t)Py_SIZE(object);
-    return true;
+    return Py_BuildValue("NN", t.counts, finish_bytes(&t.uses));
 }
 
 static PyObject *uses_of(PyObject *Py_UNUSED(module), PyObject *keys) {
     buffer uses = {0};
     slice key;
-    for (Py_ssize_t i = 0; i < PyList_Size(keys) && item_at(keys, i, &key); i++) append_use(&uses, key);
-    return unless_failed(take_bytes(&uses));
+    for (Py_ssize_t i = 0; i < PyList_Size(keys) && view_bytes(PyList_GetItem(keys, i), &key); i++)
+        append_use(&uses, key);
+    return finish_bytes(&uses);
 }
 
 static bool append_to_group(PyObject *found, PyObject *group, const char *uses, Py_ssize_t size) {
@@ -181,12 +169,6 @@ static PyObject *uses_by_group(PyObject *Py_UNUSED(module), PyObject *args) {
     return unless_failed(found);
 }
 
-static void append_to_list(PyObject *list, uint64_t number) {
-    PyObject *object = allocated(PyLong_FromUnsignedLongLong(number));
-    if (PyList_Append(list, object) < 0) allocated(NULL);
-    Py_DECREF(object);
-}
-
 static PyObject *notable_replies(PyObject *Py_UNUSED(module), PyObject *const *args, Py_ssize_t argc) {
     if (argc != 2) return PyErr_Format(PyExc_TypeError, "notable_replies takes replies and a size");
     PyObject *replies = args[0];
@@ -201,7 +183,7 @@ static PyObject *notable_replies(PyObject *Py_UNUSED(module), PyObject *const *a
         /* A LongReply is longer than its own bytes. */
         Py_ssize_t size = PyBytes_CheckExact(reply) ? Py_SIZE(reply) : PyObject_Size(reply);
         if (size < 0) break;
-        if (is_error || (size_min >= 0 && size >= size_min)) append_to_list(positions, (uint64_t)i);
+        if (is_error || (size_min >= 0 && size >= size_min)) append_object(positions, allocated(PyLong_FromSsize_t(i)));
     }
     return unless_failed(positions);
 }
@@ -288,8 +270,8 @@ static PyObject *scores_of(PyObject *Py_UNUSED(module), PyObject *args) {
     if (!open_table(&t, cells, rules)) return NULL;
     PyObject *scores = allocated(PyList_New(0));
     slice key;
-    for (Py_ssize_t i = 0; i < PyList_Size(keys) && item_at(keys, i, &key); i++)
-        append_to_list(scores, score_of(&t, *find_cell(&t, use_of(key))));
+    for (Py_ssize_t i = 0; i < PyList_Size(keys) && view_bytes(PyList_GetItem(keys, i), &key); i++)
+        append_object(scores, allocated(PyLong_FromUnsignedLongLong(score_of(&t, *find_cell(&t, use_of(key))))));
     return unless_failed(scores);
 }
 

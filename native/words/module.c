@@ -5,12 +5,6 @@
 #include "../engine/bytes.c" /* compiled into this module too: extension modules can't link to each other */
 #include "../engine/doubles.h"
 
-static bool as_slice(PyObject *object, slice *bytes) {
-    if (!(bytes->data = PyBytes_AsString(object))) return false;
-    bytes->size = (size_t)Py_SIZE(object);
-    return true;
-}
-
 /* Consume a line such as "$3".  Its number must not be larger than what follows. */
 static bool take_line(slice *rest, char type, int64_t *number) {
     const char *end = memchr(rest->data, '\r', rest->size);
@@ -24,7 +18,7 @@ static bool take_line(slice *rest, char type, int64_t *number) {
 static PyObject *split_single(PyObject *Py_UNUSED(module), PyObject *data) {
     slice rest;
     int64_t count, size, taken = 0;
-    if (!PyBytes_CheckExact(data) || !as_slice(data, &rest) || !take_line(&rest, '*', &count)) Py_RETURN_NONE;
+    if (!PyBytes_CheckExact(data) || !view_bytes(data, &rest) || !take_line(&rest, '*', &count)) Py_RETURN_NONE;
     PyObject *words = allocated(PyList_New(count));
     for (; taken < count && take_line(&rest, '$', &size) && (size_t)size + 2 <= rest.size; taken++) {
         PyList_SetItem(words, taken, new_bytes((slice){rest.data, (size_t)size}));
@@ -37,14 +31,14 @@ static PyObject *split_single(PyObject *Py_UNUSED(module), PyObject *data) {
 
 static PyObject *key_slot(PyObject *Py_UNUSED(module), PyObject *object) {
     slice key;
-    return as_slice(object, &key) ? PyLong_FromLong(slot_of(key)) : NULL;
+    return view_bytes(object, &key) ? PyLong_FromLong(slot_of(key)) : NULL;
 }
 
 static PyObject *slots_of_keys(PyObject *Py_UNUSED(module), PyObject *keys) {
     PyObject *list = PySequence_List(keys);
     for (Py_ssize_t i = 0; list && i < Py_SIZE(list); i++) {
         slice key;
-        if (as_slice(PyList_GetItem(list, i), &key)) PyList_SetItem(list, i, allocated(PyLong_FromLong(slot_of(key))));
+        if (view_bytes(PyList_GetItem(list, i), &key)) PyList_SetItem(list, i, allocated(PyLong_FromLong(slot_of(key))));
         else Py_CLEAR(list);
     }
     return list;
@@ -55,7 +49,7 @@ static bool append_request(buffer *out, slice name, PyObject *words) {
     append_bulk(out, name);
     for (Py_ssize_t i = 0; i < Py_SIZE(words); i++) {
         slice word;
-        if (!as_slice(PyList_GetItem(words, i), &word)) return false;
+        if (!view_bytes(PyList_GetItem(words, i), &word)) return false;
         append_bulk(out, word);
     }
     return true;
@@ -75,7 +69,7 @@ static PyObject *share_of(PyObject *shares, PyObject *group) {
 static bool add_key(PyObject *shares, PyObject *slot_map, PyObject *words, Py_ssize_t first, Py_ssize_t step) {
     PyObject *key = PyList_GetItem(words, first);
     slice bytes;
-    if (!key || !as_slice(key, &bytes)) return false;
+    if (!key || !view_bytes(key, &bytes)) return false;
     PyObject *slot = allocated(PyLong_FromLong(slot_of(bytes))), *group = PyObject_GetItem(slot_map, slot);
     PyObject *share = group ? share_of(shares, group) : NULL;
     bool is_added = share && !PyList_Append(PyList_GetItem(share, 0), slot);
@@ -101,7 +95,7 @@ static PyObject *divide_by_key(PyObject *Py_UNUSED(module), PyObject *args) {
     for (Py_ssize_t i = 1; is_valid && i < Py_SIZE(words); i += step)
         is_valid = add_key(shares, slot_map, words, i, step);
     PyObject *name_object = is_valid ? PyList_GetItem(words, 0) : NULL;
-    is_valid = name_object && as_slice(name_object, &name);
+    is_valid = name_object && view_bytes(name_object, &name);
     buffer out = {0};
     while (is_valid && PyDict_Next(shares, &position, NULL, &share)) {
         PyObject *own = PyList_GetItem(share, 2);
@@ -119,14 +113,12 @@ static PyObject *encode_bulks(PyObject *Py_UNUSED(module), PyObject *args) {
     if (!(values = PySequence_Tuple(values))) return NULL;
     buffer out = {0};
     slice value;
-    for (Py_ssize_t i = 0; i < Py_SIZE(values) && as_slice(PyTuple_GetItem(values, i), &value); i++) {
+    for (Py_ssize_t i = 0; i < Py_SIZE(values) && view_bytes(PyTuple_GetItem(values, i), &value); i++) {
         size_t skipped = Py_SIZE(skips) ? PyLong_AsSize_t(PyTuple_GetItem(skips, i % Py_SIZE(skips))) : 0;
         append_bulk(&out, skip(value, least(skipped, value.size)));
     }
-    PyObject *encoded = PyErr_Occurred() ? NULL : new_bytes(contents(&out));
-    PyMem_Free(out.data);
     Py_DECREF(values);
-    return encoded;
+    return finish_bytes(&out);
 }
 
 static PyObject *double_text(PyObject *Py_UNUSED(module), PyObject *args) {
