@@ -271,12 +271,10 @@ class Replica:
         """Let the replica's engine begin a checkpoint as of the last applied entry."""
         disk.shrinkage.note(self.data_bytes)
         disk.begin_checkpoint(encode_checkpoint(self.applier, *self._position()))
-        self.applier.keyspace.open_collections.clear()  # They would keep in memory what is on disk soon.
 
     def finish_checkpoint(self, disk: DurableEngine) -> None:
         """Tell the replica's engine that its checkpoint is durable."""
         disk.finish_checkpoint()
-        self.applier.keyspace.open_collections.clear()
 
     def _position(self) -> tuple[int, int, bytes]:
         """Return the group, and the term and configuration as of the last applied entry."""

@@ -342,7 +342,6 @@ class Workspace:
             _in_database(database, b"DBSIZE"), written, keys_in(database, written)
         ):
             self.engine.clear()
-            self._keyspace.open_collections.clear()
             return
         for key in self._fetched_keys(database):
             self._keyspace.remove(key_slot(key), key)

@@ -115,7 +115,6 @@ class Site(ServedCluster):
                     engine.begin_checkpoint(b"")
                     engine.write_checkpoint()
                     engine.finish_checkpoint()
-                    keyspace.open_collections.clear()
                     for kind in Cached:
                         engine.evict(kind, 0)
         SlowStore.waits = 0

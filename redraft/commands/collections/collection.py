@@ -361,6 +361,8 @@ class Collection:
 
     def discard_many(self, names: list[bytes]) -> int:
         """Delete members, which may be missing or repeated; return how many existed."""
+        if len(names) < TOGETHER_MIN:
+            return sum([self.delete(name) is not None for name in names])
         found, values = self.find_many(names)
         self.delete_many(found, values)
         return len(found)

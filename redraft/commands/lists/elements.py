@@ -120,6 +120,9 @@ class Elements(Collection):
         if self.packed and self._stays_packed(len(values), max(map(len, values))):
             index = 0 if left else self.size
             self._replace_packed(index, index, values[::-1] if left else values)
+        elif len(values) == 1:  # This is the usual push to a list that a disk engine has not cached.
+            self.head -= left
+            self.put_new(_name(self.head if left else self.head + self.size), values[0])
         elif left:
             self.head -= len(values)
             self.put_new_many(self._names(0, len(values)), values[::-1])
@@ -128,8 +131,13 @@ class Elements(Collection):
 
     def pop(self, *, left: bool) -> bytes:
         """Remove and return the element at one end; the list must not be empty."""
-        value = self.get(0 if left else self.size - 1)
-        self._remove([value], left=left)
+        index = 0 if left else self.size - 1
+        value = self.get(index)
+        if self.packed:
+            self._replace_packed(index, index + 1, [])
+        else:
+            self.delete_known(_name(self.head + index), value)
+            self.head += left
         return value
 
     def pop_many(self, count: int, *, left: bool) -> list[bytes]:

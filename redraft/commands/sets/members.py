@@ -7,7 +7,7 @@ changes when members are added, and almost never back.  Nothing here knows repli
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -16,6 +16,7 @@ from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.commands.arguments import parse_integer
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,
+    TOGETHER_MIN,
     Collection,
     deleted_members,
     hashed_name,
@@ -48,6 +49,12 @@ class Members(Collection):
 
     __slots__ = ()
 
+    def has(self, member: bytes) -> bool:
+        """Whether the set has a member."""
+        if self.packed:
+            return self.has_packed(member)
+        return self.members.get(hashed_name(member)) is not None
+
     def has_many(self, members: list[bytes]) -> list[bool]:
         """Whether the set has each of several members."""
         if self.packed:
@@ -71,27 +78,31 @@ class Members(Collection):
         numbers = struct.unpack_from(f">{count}q", self.packed, ENTRIES_AT + index * NUMBER_BYTES)
         return [b"%d" % number for number in numbers], [b""] * count
 
-    def _add_while_packed(self, member: bytes) -> None:
-        """Add a member to a packed set, which is unpacked if it has no room."""
-        if not self.has_packed(member) and not self._add_packed(member):
+    def add(self, member: bytes) -> bool:
+        """Add a member; return whether it is new."""
+        if self.packed:
+            if self.has_packed(member):
+                return False
+            if self._add_packed(member):
+                return True
             self._convert(INTSET if self.packed[0] == PACKED_INTEGERS else LISTPACK)
-            self._add_unpacked([member])
+        name = hashed_name(member)
+        if self.members.get(name) is not None:
+            return False
+        self.put_new(name, b"")
+        if self.flags != HASHTABLE:
+            self.flags = _next_encoding(self._keyspace.settings, self.flags, member, self.size)
+        return True
 
-    def add(self, members: list[bytes]) -> int:
+    def add_many(self, members: list[bytes]) -> int:
         """Add members; return how many are new.  As in Redis, their number alone may change the encoding."""
         settings = self._keyspace.settings
-        if len(members) > max(1, settings.set_max_listpack_entries) and (
+        if len(members) > settings.set_max_listpack_entries and (
             len(members) > settings.set_max_intset_entries or not self._is_intset(members[0])
         ):
             self._convert()
-        before, rest = self.size, iter(members)
-        while self.packed and (member := next(rest, None)) is not None:
-            self._add_while_packed(member)
-        if not self.packed:
-            self._add_unpacked(rest)
-        return self.size - before
-
-    def _add_unpacked(self, members: Iterable[bytes]) -> None:
+        if self.packed or len(members) < TOGETHER_MIN:
+            return sum(map(self.add, members))
         names = list(dict.fromkeys(map(hashed_name, members)))
         held = self.members.get_many(names)
         new = [name for name, value in zip(names, held, strict=True) if value is None]
@@ -100,6 +111,7 @@ class Members(Collection):
                 break
             self.flags = _next_encoding(self._keyspace.settings, self.flags, name[NAME_HASH_BYTES:], size)
         self.put_new_many(new, [b""] * len(new))
+        return len(new)
 
     def remove_many(self, members: list[bytes]) -> int:
         """Remove members, which may be missing or repeated; return how many existed."""

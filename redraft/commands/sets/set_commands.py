@@ -23,7 +23,7 @@ def sadd(ctx: Context, args: list[bytes]) -> bytes:
     """SADD key member [member ...]."""
     collection = open_set(ctx, args[1])
     flags = collection.flags
-    added = collection.add(args[2:])
+    added = collection.add(args[2]) if len(args) == 3 else collection.add_many(args[2:])
     if added or collection.flags != flags:
         collection.save()
     return integer(added)
@@ -46,12 +46,12 @@ def smove(ctx: Context, args: list[bytes]) -> bytes:
     if source is None:
         return ZERO
     if args[1] == args[2]:
-        return integer(source.has_many(args[3:])[0])
+        return integer(source.has(args[3]))
     destination = open_set(ctx, args[2])
     if not source.remove_many([args[3]]):
         return ZERO
     source.save()
-    if destination.add(args[3:]):
+    if destination.add(args[3]):
         destination.save()
     return ONE
 
@@ -91,7 +91,7 @@ def _spop_many(ctx: Context, args: list[bytes]) -> bytes:
 def sismember(ctx: Context, args: list[bytes]) -> bytes:
     """SISMEMBER key member."""
     collection = find_set(ctx, args[1])
-    return ONE if collection is not None and collection.has_many(args[2:])[0] else ZERO
+    return ONE if collection is not None and collection.has(args[2]) else ZERO
 
 
 def smismember(ctx: Context, args: list[bytes]) -> bytes:
