@@ -33,10 +33,11 @@ from redraft.accel.twins.scan import (
 
 if TYPE_CHECKING or NATIVE is None:
     from redraft.accel.twins.scan import Scanner, key_slot, scan_args, scan_buffer_args
+    from redraft.accel.twins.scan import configure as configure_chosen
 else:
     from redraft.accel._words import key_slot
-    from redraft.accel.bindings import scan as cscan
     from redraft.accel.bindings.scan import Scanner, scan_args, scan_buffer_args
+    from redraft.accel.bindings.scan import configure as configure_chosen
 
 COMMAND_FIELDS = 6
 """Numbers that `Scanner.commands` has of each command."""
@@ -50,8 +51,7 @@ def configure(commands: Sequence[CommandSpec]) -> None:
         return
     _configured[:] = commands
     pyscan.configure(commands)
-    if NATIVE is not None:
-        cscan.configure(commands)
+    configure_chosen(commands)
 
 
 __all__ = [

@@ -15,9 +15,7 @@ from redraft.accel.native import PURE_REASON
 def version() -> None:
     """Show the versions of redraft and its environment."""
     click.echo(f"redraft {__version__}")
-    click.echo(
-        f"accel   {f'pure Python, about four times slower ({PURE_REASON})' if PURE_REASON else 'C extension'}"
-    )
+    click.echo(f"accel   {f'pure Python, much slower ({PURE_REASON})' if PURE_REASON else 'C extension'}")
     click.echo(f"python  {platform.python_version()} ({platform.python_implementation()})")
     click.echo(f"trio    {trio.__version__}")
     click.echo(f"system  {platform.system()} {platform.release()} {platform.machine()}")

@@ -104,7 +104,7 @@ def test_local_says_that_python_replaces_the_c_extension(
     monkeypatch.setattr(local_view, "PURE_REASON", "it is not built")
     screen = io.StringIO()
     LocalView(Console(file=screen, width=120), directory, []).start()
-    assert "pure Python, about four times slower: it is not built" in screen.getvalue()
+    assert "pure Python, much slower: it is not built" in screen.getvalue()
 
 
 async def test_local_draws_a_banner_on_a_terminal(directory: LocalDirectory) -> None:

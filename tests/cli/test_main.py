@@ -130,7 +130,7 @@ def test_main_version_says_what_runs() -> None:
         [sys.executable, "-m", "redraft", "version"],
         capture_output=True, text=True, check=True, env={**os.environ, "REDRAFT_PURE": "1"},
     )  # fmt: skip
-    assert "accel   pure Python, about four times slower (REDRAFT_PURE is set)" in done.stdout
+    assert "accel   pure Python, much slower (REDRAFT_PURE is set)" in done.stdout
 
 
 def test_main_finds_the_message_in_an_exception_group() -> None:

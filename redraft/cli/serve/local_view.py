@@ -54,9 +54,7 @@ class LocalView:
             )
         )
         if PURE_REASON:
-            self._line(
-                Text(f"The nodes run in pure Python, about four times slower: {PURE_REASON}", "yellow")
-            )
+            self._line(Text(f"The nodes run in pure Python, much slower: {PURE_REASON}", "yellow"))
         if self._console.is_terminal:
             self._live = Live(self._table(), console=self._console, auto_refresh=False, transient=True)
             self._live.start()

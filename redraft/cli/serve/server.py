@@ -197,7 +197,7 @@ def _log_start(config: Config) -> None:
             owner,
         )
     if PURE_REASON:
-        log.warning("running in pure Python, about four times slower: %s", PURE_REASON)
+        log.warning("running in pure Python, much slower: %s", PURE_REASON)
     if not config.cluster_secret and config.listen.is_loopback:
         log.warning("no cluster secret is set: the node can be reached from this machine only")
 

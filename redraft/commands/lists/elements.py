@@ -132,12 +132,12 @@ class Elements(Collection):
     def pop(self, *, left: bool) -> bytes:
         """Remove and return the element at one end; the list must not be empty."""
         index = 0 if left else self.size - 1
-        value = self.get(index)
+        value = self.get(index) if self.packed else self.delete(_name(self.head + index))
+        assert value is not None, "a list has a gap"
         if self.packed:
             self._replace_packed(index, index + 1, [])
-        else:
-            self.delete_known(_name(self.head + index), value)
-            self.head += left
+        elif left:
+            self.head += 1
         return value
 
     def pop_many(self, count: int, *, left: bool) -> list[bytes]:

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, ClassVar, Final
+from typing import ClassVar, Final
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
 from redraft.base.databases import MARK
@@ -120,7 +120,6 @@ class Keyspace:
         "misses",
         "modified",
         "now_ms",
-        "open_collections",
         "ownership",
         "readers",
         "recent_writes",
@@ -192,8 +191,6 @@ class Keyspace:
         self.journal: Journal = []
         self.dropped: list[tuple[int, int]] = []
         """(slot, id) of collections whose record was replaced or deleted."""
-        self.open_collections: dict[bytes, Any] = {}
-        """Cache of `commands.collections` objects by key."""
         self.databases = DatabaseCounts()
         self.weights = weights or SlotWeights(known=counts is None or not any(counts))
         self.expiry_queue = engine.expiry_queue
