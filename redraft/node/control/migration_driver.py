@@ -319,8 +319,15 @@ class SlotMigration:
             operations if progress else key_by_key(operations), -self.replica.applier.clock_offset_ms
         )
         encoded = encode_operations(in_unix_time)
-        arguments = self._ranges, self._attempt, self._import_number, encoded, *progress
-        command = move_command("IMPORT", self.record.migration_id, *arguments)
+        command = move_command(
+            "IMPORT",
+            self.record.migration_id,
+            self._ranges,
+            self._attempt,
+            self._import_number,
+            encoded,
+            *progress,
+        )
         self._unanswered.append((send(self._submit, self.record.target, command, write=True), len(encoded)))
         self._context.measurements.migrated_bytes += len(encoded)
         return len(encoded) + items * KEY_COST_BYTES

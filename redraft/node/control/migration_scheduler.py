@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from redraft.node.control.migration_driver import SlotMigration, move_command
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.questions import Question
+from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
     from redraft.node.control.topology_client import TopologyClient
@@ -82,6 +83,8 @@ class MigrationScheduler:
             known = running.get(migration_id)
             if known is not None:
                 known.record = record
+            elif replica.outgoing(migration_id) is None and self._is_replaying_topology():
+                continue  # After `redraft recover`, its target may not know that it has ended.
             elif record.cancelled or all(each.replica is not replica for each in running.values()):
                 running[migration_id] = SlotMigration(
                     record,
@@ -96,6 +99,11 @@ class MigrationScheduler:
         # A deposed leader may still be copying when it hears of the acceptance.
         copying = [each.record for each in running.values() if each.copy is not None]
         self._keep_histories([*copying, *(record for record in records.values() if not record.accepted)])
+
+    def _is_replaying_topology(self) -> bool:
+        """Whether this node has yet to apply the changes that were in its log when it started."""
+        replica = self._replicas[TOPOLOGY_GROUP]
+        return replica.applier.applied_index < min(replica.opened_log.stop - 1, replica.raft.last_index)
 
     def _keep_histories(self, records: Sequence[MigrationRecord]) -> None:
         """Let each replica observe the slots of the first of these migrations that is out of its group."""
