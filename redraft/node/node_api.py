@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from redraft.node.runtime.machine_share import MachineShare
     from redraft.node.startup.startup_state import StartupState
     from redraft.replica.replica import Replica
-    from redraft.storage.keyspace.keyspace import Keyspace
     from redraft.topology.cluster_map import ClusterMap, Group, Member
     from redraft.topology.records import MigrationRecord, Topology
 
@@ -70,11 +69,6 @@ class NodeApi:
         self.scheduler = node.context.scheduler
         self.timers = node.work.timers
         self.wall_ms = node.heartbeat.wall_ms
-
-    def keyspace_of(self, group: int) -> Keyspace | None:
-        """Return the applied state of this node's replica of a group, for reading; None without a replica."""
-        replica = self._node.replicas.get(group)
-        return replica.applier.keyspace if replica is not None else None
 
     def script_record(self, key: bytes) -> bytes | None:
         """Return a record of `redraft.replica.stored_scripts`, if this node has a replica of the topology."""

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, TypeGuard
 
 from redraft.accel.scan import key_slot
+from redraft.accel.table import Table
 from redraft.replica.replica import Replica
 from redraft.replica.state.stored_reads import Query, check_key, check_reserved_key
 from redraft.storage.engine.store_reader import NotCachedError
@@ -64,6 +65,11 @@ def members(replica: Replica, index: int, key: bytes, query: Query, is_own: bool
     if has_priority or (engine := replica.applier.disk) is None:
         return query.read(keyspace, index)
     return engine.reader.read_now(partial(query.read, keyspace, index))
+
+
+def table_of(replica: Replica) -> Table | None:
+    """Return the table in which C finds the replica's collections, if it has one."""
+    return replica.applier.keyspace.engine.native_table
 
 
 def has_changed(replica: Replica, key: bytes, since: int) -> bool:

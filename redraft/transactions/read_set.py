@@ -16,8 +16,6 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct, field
@@ -31,6 +29,7 @@ from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.runtime.questions import send_all
+from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import (
     NOW,
     ConflictError,
@@ -40,15 +39,12 @@ from redraft.replica.state.stored_reads import (
     MemberValues,
     Query,
     Records,
-    check_key,
-    check_reserved_key,
     decode_answer,
     encode_fetch,
 )
-from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import shifted
-from redraft.storage.keyspace.keyspace import KEY_BYTES, Keyspace
+from redraft.storage.keyspace.keyspace import KEY_BYTES
 from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
@@ -95,7 +91,8 @@ class ReadSet:
         reserved keys from this node's replicas.
         """
         self._node = node
-        self._check_key = check_reserved_key if has_priority else check_key
+        self._replicas = node.replicas
+        """A replica may be dropped or replaced whenever the task waits, so it is looked up each time."""
         self._has_priority = has_priority
         self._failures = failures
         self._may_skip_round = expects_writes and locked is not None and not locked
@@ -127,8 +124,7 @@ class ReadSet:
         for group, own in by_group.items():
             view = self.views.get(group)
             missing = []
-            keyspace = self._node.keyspace_of(group)
-            if keyspace is None or self._is_on_disk(keyspace, own):
+            if not local_reads.can_read(self._replicas.get(group), 0, own, self._has_priority):
                 missing = [key for key in dict.fromkeys(own) if view is None or key not in view.records]
             if missing or view is None:
                 self.wanted += missing
@@ -162,11 +158,13 @@ class ReadSet:
         """Begin with an unconfirmed view, if the rule allows it."""
         if self.views or not self._may_skip_round or not group or group in self._failures:
             return False
-        keyspace, time = self._node.keyspace_of(group), self._node.leader_time(group)
-        if keyspace is None or time is None or self._node.semantics < RELEASE_0_3:
+        time = self._node.leader_time(group)
+        if time is None or self._node.semantics < RELEASE_0_3:
             return False
         clock_ms, self.clock_offset_ms = time
-        self._add_view(group, GroupView(keyspace.index, clock_ms, 0, self._node.now_ms()))
+        self._add_view(
+            group, GroupView(local_reads.index_of(self._replicas[group]), clock_ms, 0, self._node.now_ms())
+        )
         return True
 
     def latest_clock_ms(self, view: GroupView) -> int | None:
@@ -177,7 +175,7 @@ class ReadSet:
 
     def _add_view(self, group: int, view: GroupView) -> None:
         self.views[group] = view
-        if self._node.keyspace_of(group) is not None:
+        if group in self._replicas:
             self.local_clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
 
     def validate(self) -> None:
@@ -193,7 +191,11 @@ class ReadSet:
     def has_changed(self, watched: WatchedKey) -> bool:
         """Whether a key that was read has changed since a client's WATCH."""
         key, group, since = watched
-        return self.slot_map[key_slot(key)] != group or self._read(group, HasChanged(key, since))
+        if self.slot_map[key_slot(key)] != group:
+            return True
+        if local_reads.can_read(replica := self._replicas.get(group), self.views[group].index):
+            return local_reads.has_changed(replica, key, since)
+        return bool(self.fetch({group: HasChanged(key, since)})[0])
 
     # ---- the source of an overlay ----
 
@@ -204,14 +206,11 @@ class ReadSet:
             record = view.records[key]
         else:
             self.wanted.append(key)
-            keyspace = self._node.keyspace_of(group)
-            if keyspace is None or keyspace.index < view.index or self._is_on_disk(keyspace, (key,)):
-                record = self.fetch({group: Records([key], self.unlocked([key]))})[0][0]
+            replica, is_own = self._replicas.get(group), self.locked is None or key in self.locked
+            if local_reads.can_read(replica, view.index, (key,), self._has_priority):
+                record = local_reads.record(replica, view.index, slot, key, is_own, self._has_priority)
             else:
-                may_differ = keyspace.index > view.index or slot in (keyspace.guarded or ())
-                if may_differ and self.locked is not None and key not in self.locked:
-                    self._check_key(keyspace, slot, key, view.index)
-                record = keyspace.engine.get(slot, key)
+                record = self.fetch({group: Records([key], [] if is_own else [key])})[0][0]
             view.records[key] = record
         self.size += KEY_BYTES + len(key) + len(record or b"")
         if self.size > TRANSACTION_BYTES_MAX:
@@ -220,16 +219,18 @@ class ReadSet:
 
     def table_with(self, slot: int, key: bytes) -> Table | None:
         group = self.slot_map[slot]
-        keyspace, view = self._node.keyspace_of(group), self.views[group]
-        if keyspace is None or keyspace.index < view.index:
+        replica, index = self._replicas.get(group), self.views[group].index
+        if not local_reads.can_read(replica, index):
             return None
-        if keyspace.index > view.index:  # the record may have come from another node, or before a wait
+        if (
+            local_reads.index_of(replica) > index
+        ):  # The record may be from another node, or from before a wait.
             self._read_members(MemberValues, key, ())
-        return keyspace.engine.native_table
+        return local_reads.table_of(replica)
 
     def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
         group = self.slot_map[key_slot(key)]
-        if len(names) == 1 and self._node.keyspace_of(group) is None:
+        if len(names) == 1 and group not in self._replicas:
             record = self.views[group].records[key]
             if record is not None and data_type_of(record).name == b"stream":
                 return [self._stream_member(key, names[0])]
@@ -257,37 +258,16 @@ class ReadSet:
     # ---- replicas and groups ----
 
     def _read_members(self, kind: type[Any], key: bytes, *arguments: object) -> Any:
-        group = self.slot_map[slot := key_slot(key)]
-        keyspace, view = self._node.keyspace_of(group), self.views[group]
+        group = self.slot_map[key_slot(key)]
+        replica, view = self._replicas.get(group), self.views[group]
         is_own = self.locked is None or key in self.locked
-        if keyspace is not None and keyspace.index >= view.index:
-            if not is_own:
-                self._check_key(keyspace, slot, key, view.index)
-            query, engine = kind(key, view.records[key], True, *arguments), keyspace.engine
-            if self._has_priority or not isinstance(engine, DiskEngine):
-                return query.read(keyspace, view.index)
-            with suppress(NotCachedError):
-                return engine.reader.read_now(partial(query.read, keyspace, view.index))
-        return self.fetch({group: kind(key, view.records[key], is_own, *arguments)})[0]
-
-    def _is_on_disk(self, keyspace: Keyspace, keys: Sequence[bytes]) -> bool:
-        """Whether to ask the group, which waits for the disk in threads, but refuses reserved keys."""
-        engine = keyspace.engine
-        if not self._has_priority and isinstance(engine, DiskEngine):
+        if local_reads.can_read(replica, view.index):
+            query = kind(key, view.records[key], True, *arguments)
             try:
-                engine.reader.read_now(partial(keyspace.engine.expect_keys, keys))
+                return local_reads.members(replica, view.index, key, query, is_own, self._has_priority)
             except NotCachedError:
-                return True
-            finally:
-                engine.trim_cache()
-        return False
-
-    def _read(self, group: int, query: Query) -> Any:
-        """A replica may be dropped or replaced whenever the task waits, so it is looked up each time."""
-        keyspace, index = self._node.keyspace_of(group), self.views[group].index
-        if keyspace is None or keyspace.index < index:
-            return self.fetch({group: query})[0]
-        return query.read(keyspace, index)
+                pass
+        return self.fetch({group: kind(key, view.records[key], is_own, *arguments)})[0]
 
     def fetch(self, queries: Mapping[int, Query]) -> list[Any]:
         """Ask groups, by linearizable reads."""

@@ -147,6 +147,7 @@ class FakeReplica:
 
     transactions = Replica.transactions
     stores = Replica.stores
+    key_count = Replica.key_count
 
     can_propose = True
     is_current = False
@@ -295,11 +296,6 @@ class FakeNode:
 
     def wall_ms(self) -> float:
         return self.unix_ms
-
-    def keyspace_of(self, group: int) -> Keyspace | None:
-        if group == TOPOLOGY_GROUP:
-            return self.stored_scripts.keyspace
-        return self.contexts[group].keyspace if group in self.replicas else None
 
     def script_record(self, key: bytes) -> bytes | None:
         return stored_scripts.record_of(self.stored_scripts.keyspace, key)

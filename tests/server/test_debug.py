@@ -45,7 +45,7 @@ def test_reload_reads_every_engine_from_disk(tmp_path):
                 client.call("INCR", "a")
                 digests = client.call("DEBUG", "DIGEST-VALUE", *"abchzx")
                 if subcommand == "LOADAOF":
-                    node.api.keyspace_of(1).engine.delete(key_slot(b"b"), b"b")
+                    node.api.replicas[1].applier.keyspace.engine.delete(key_slot(b"b"), b"b")
                     assert client.call("EXISTS", "b") == 0
                 assert client.call("DEBUG", subcommand) == "OK"
                 assert client.call("DEBUG", "DIGEST-VALUE", *"abchzx") == digests
@@ -89,9 +89,9 @@ def test_without_active_expiry_a_key_stays_until_it_is_read(served):
     assert client.call("DEBUG", "SET-ACTIVE-EXPIRE", 0) == "OK"
     client.call("SET", "a", 1, "PX", 1)
     served.run(400)
-    assert served.front.node.keyspace_of(3).key_count == 1
+    assert served.front.node.replicas[3].applier.keyspace.key_count == 1
     assert client.call("GET", "a") is None
-    assert served.front.node.keyspace_of(3).key_count == 0
+    assert served.front.node.replicas[3].applier.keyspace.key_count == 0
 
 
 def test_a_save_point_needs_its_time_and_its_writes(served):
@@ -122,7 +122,7 @@ def test_sizes_of_nodes_shape_lists_and_streams(served, redis_server):
     for is_packed in (True, True, False):
         assert client.call("RPUSH", "a", "x") == client.call("LLEN", "a")
         assert (
-            served.front.node.keyspace_of(3).engine.get(key_slot(b"a"), b"a")[0] == PACKED_LIST
+            served.front.node.replicas[3].applier.keyspace.engine.get(key_slot(b"a"), b"a")[0] == PACKED_LIST
         ) == is_packed
 
 

@@ -294,7 +294,7 @@ def test_elements_that_nobody_waits_for_are_free(site, clients):
     assert pusher.call("RPUSH", "c", 1, 2) == 2
     assert waiter.next() == ["c", "1"]
     site.run(40)
-    assert not any(node.api.keyspace_of(2).reserved for node in site.cluster.nodes.values())
+    assert not any(node.api.replicas[2].applier.keyspace.reserved for node in site.cluster.nodes.values())
     assert other.call("LRANGE", "c", 0, -1) == ["2"]
 
 
@@ -481,7 +481,10 @@ def test_workers_of_a_later_key_share_a_commit_and_read_nothing(site, clients, m
     """A read would conflict with every push."""
     clients[0].call("RPUSH", "b", *range(8))
     site.run(40)
-    workers, votes = [site.client(1) for _ in range(8)], site.cluster.nodes[1].api.keyspace_of(1).transactions
+    workers, votes = (
+        [site.client(1) for _ in range(8)],
+        site.cluster.nodes[1].api.replicas[1].applier.keyspace.transactions,
+    )
     before = votes.commits
     monkeypatch.setattr(Workspace, "__init__", None)
     for worker in workers:

@@ -27,7 +27,9 @@ def test_figures_are_the_keys_of_all_databases_and_their_bytes(engine):
         assert [(slot, each["key-count"]) for slot, each in by_keys] == [(A, 3), (B, 1), (C, 1), (0, 0)]
         by_bytes = stats(client, "ORDERBY", "MEMORY-BYTES", "DESC", "LIMIT", 3)
         assert [slot for slot, _ in by_bytes] == [B, A, C]
-        counted = sum(served.fronts[1].node.keyspace_of(group).data_bytes for group in (1, 2, 3))
+        counted = sum(
+            served.fronts[1].node.replicas[group].applier.keyspace.data_bytes for group in (1, 2, 3)
+        )
         assert sum(each["memory-bytes"] for _, each in by_bytes) == counted > 5000
         client.call("FLUSHALL")
         assert stats(served.client(2), "SLOTSRANGE", B, B) == [[B, ["key-count", 0, "memory-bytes", 0]]]
@@ -54,7 +56,7 @@ def test_slots_are_reported_once_while_they_migrate(served):
 def test_bytes_are_left_out_while_they_are_not_known(served):
     """As in a store that release 0.2 has written."""
     for front in served.fronts.values():
-        front.node.keyspace_of(1).weights.known = False
+        front.node.replicas[1].applier.keyspace.weights.known = False
     assert stats(served.client(proto=3), "SLOTSRANGE", 0, 0) == [[0, {"key-count": 0}]]
 
 

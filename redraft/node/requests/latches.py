@@ -75,14 +75,6 @@ class Latches:
                 return True
         return False
 
-    def tick(self) -> None:
-        """Do nothing, as each latch has a timer."""
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether nothing is latched."""
-        return not self.by_key
-
     def holder(self, keys: Iterable[bytes]) -> Latch | None:
         """Return the latch of the first key that has one."""
         return next(filter(None, map(self.by_key.get, keys)), None)

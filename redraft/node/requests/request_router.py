@@ -85,7 +85,6 @@ class RequestRouter:
     def time_out(self) -> None:
         """Fail requests that have waited too long.  A sweep per tick is cheaper than a timer for each."""
         self._room = 0
-        self.latches.tick()
         work = self._work
         for gateway in list(work.unanswered):  # An answer may bring the next request, for another gateway.
             if gateway.idle and not gateway.proposals.owes_acknowledgement:
@@ -114,7 +113,7 @@ class RequestRouter:
     def drained(self) -> bool:
         """Whether every request taken was answered."""
         return (
-            self.latches.is_idle
+            not self.latches.by_key
             and not self._context.clients.waiting
             and all(gateway.idle for gateway in self._work.unanswered)
         )

@@ -53,7 +53,8 @@ class PlantedBug:
 
     def _handle(self, ctx: Context, words: list[bytes]) -> bytes:
         for process in self._cluster.processes if words == self.request else ():
-            if process.node.api.keyspace_of(GROUP) is ctx.keyspace:
+            replica = process.node.replicas.get(GROUP)
+            if replica is not None and replica.applier.keyspace is ctx.keyspace:
                 self.index = ctx.keyspace.index
                 if process.number in self.kills:
                     raise KilledError

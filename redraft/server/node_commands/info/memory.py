@@ -7,6 +7,7 @@ import resource
 from typing import Final
 
 from redraft.commands.reply import double
+from redraft.replica import statistics
 from redraft.replica.stored_scripts import EVALUATED, LIBRARIES, LOADED
 from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.sessions.handler import Requester
@@ -43,8 +44,8 @@ def memory_fields(connection: Requester) -> dict[str, object]:
     front, catalog = connection.front, connection.front.scripts.catalog
     used, resident, lua = front.node.used_bytes(), resident_bytes(), front.scripts.interpreters.memory_bytes
     front.counters.peak_bytes = max(front.counters.peak_bytes, used)
-    topology = front.node.keyspace_of(TOPOLOGY_GROUP)
-    overhead = topology.used_bytes if topology is not None else 0
+    topology = front.node.replicas.get(TOPOLOGY_GROUP)
+    overhead = statistics.used_bytes(topology) if topology is not None else 0
     (scripts, script_bytes), (libraries, library_bytes) = (
         catalog.stored(LOADED, EVALUATED),
         catalog.stored(LIBRARIES),
@@ -104,6 +105,6 @@ def memory_stats(connection: Session, _args: list[bytes]) -> Value:
             else Encoded(double(connection.proto, float(str(value).rstrip("%"))))
         )
     keys = sum(
-        each.key_count for group in node.groups if (each := node.keyspace_of(group.group_id)) is not None
+        each.key_count for group in node.groups if (each := node.replicas.get(group.group_id)) is not None
     )
     return stats | {"keys.count": keys, "keys.bytes-per-key": node.used_bytes() // keys if keys else 0}
