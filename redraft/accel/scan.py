@@ -36,8 +36,8 @@ if TYPE_CHECKING or NATIVE is None:
     from redraft.accel.twins.scan import configure as configure_chosen
 else:
     from redraft.accel._words import key_slot
-    from redraft.accel.bindings.scan import Scanner, scan_args, scan_buffer_args
-    from redraft.accel.bindings.scan import configure as configure_chosen
+    from redraft.accel.cscan import Scanner, scan_args, scan_buffer_args
+    from redraft.accel.cscan import configure as configure_chosen
 
 COMMAND_FIELDS = 6
 """Numbers that `Scanner.commands` has of each command."""

@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel.bindings import hyperloglog as chyperloglog
+from redraft.accel import hyperloglog as chyperloglog
 from redraft.accel.twins import hyperloglog as pyhyperloglog
 from redraft.accel.twins.hyperloglog import EMPTY, REGISTERS, CorruptError, pack
 

@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from redraft.accel import scan
-from redraft.accel.bindings import scan as cscan
+from redraft.accel import cscan, scan
 from redraft.accel.twins import scan as pyscan
 from redraft.base.resp import encode_request
 

@@ -9,8 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from redraft.accel import scan
-from redraft.accel.bindings import scan as cscan
+from redraft.accel import cscan, scan
 from redraft.accel.twins import scan as pyscan
 from tests.accel.test_scan import FACTS, GROUPS, request
 from tests.campaign import runs

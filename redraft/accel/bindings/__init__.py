@@ -1,1 +1,0 @@
-"""Calls into the C extension with the interfaces that `redraft.accel.twins` documents."""
