@@ -13,7 +13,7 @@ from redraft.node.runtime.periodic import EVERY_TICK, Periodic
 from redraft.node.startup.topology_cache import SAVE_MS
 
 if TYPE_CHECKING:
-    from redraft.node.node import Node
+    from redraft.node.parts import NodeParts
 
 OFTEN_MS: Final = 100.0
 RECOVERY_MS: Final = 250.0
@@ -21,7 +21,7 @@ SELDOM_MS: Final = 500.0
 SECOND_MS: Final = 1000.0
 
 
-def chores_of(node: Node) -> Periodic:
+def chores_of(node: NodeParts) -> Periodic:
     """Return the table."""
     context, now_ms = node.context, node.context.now_ms
     return Periodic([

@@ -11,30 +11,20 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable
 from enum import IntEnum
 from math import inf
 from typing import TYPE_CHECKING
 
 from redraft.base.limits import APPLY_SLICE_BYTES
+from redraft.node.parts import NodeParts
 from redraft.node.runtime import timers
 from redraft.raft.state import FOLLOWER, LEADER
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
-    from redraft.node.blocking.blocked_keys import BlockedKeys
-    from redraft.node.control.topology_follower import TopologyFollower
-    from redraft.node.keys.eviction import Eviction
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.pending_work import GroupQueues, PendingWork
-    from redraft.node.requests.read_executor import ReadExecutor
-    from redraft.node.requests.read_path import ReadRounds
-    from redraft.node.runtime.context import NodeContext
+    from redraft.node.requests.pending_work import GroupQueues
     from redraft.node.runtime.node_log import NodeLog
-    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
-    from redraft.raft.liveness import Liveness
     from redraft.raft.state import Output
     from redraft.replica.replica import Replica
 
@@ -56,40 +46,22 @@ ON_INPUT, SOON, NOW = NextFlush
 class FlushCycle:
     """Call `run` after every turn, and `release_durable` when the log's writer reports progress."""
 
-    def __init__(
-        self,
-        work: PendingWork,
-        gateways: Mapping[int, GroupGateway],
-        replicas: Mapping[int, Replica],
-        *,
-        now_ms: Callable[[], float],
-        node_log: NodeLog,
-        links: Links,
-        liveness: Liveness,
-        heartbeat: Heartbeat,
-        read_rounds: ReadRounds,
-        read_executor: ReadExecutor,
-        snapshots: SnapshotScheduler,
-        eviction: Eviction,
-        topology: TopologyFollower,
-        blocked_keys: BlockedKeys,
-        context: NodeContext,
-    ) -> None:
-        self._work = work
-        self._gateways = gateways
-        self._replicas = replicas
-        self._now_ms = now_ms
+    def __init__(self, node: NodeParts, node_log: NodeLog) -> None:
+        self._work = node.work
+        self._gateways = node.gateways
+        self._replicas = node.replicas
+        self._now_ms = node.context.now_ms
         self._log = node_log
-        self._links = links
-        self._liveness = liveness
-        self._heartbeat = heartbeat
-        self._read_rounds = read_rounds
-        self._reads = read_executor
-        self._snapshots = snapshots
-        self._eviction = eviction
-        self._topology = topology
-        self._blocked_keys = blocked_keys
-        self._context = context
+        self._links = node.links
+        self._liveness = node.liveness
+        self._heartbeat = node.heartbeat
+        self._read_rounds = node.read_rounds
+        self._reads = node.read_executor
+        self._snapshots = node.snapshots
+        self._eviction = node.eviction
+        self._topology = node.topology
+        self._blocked_keys = node.blocked_keys
+        self._context = node.context
         self._gated: deque[tuple[int, Replica, Output]] = deque()
         """(log position, replica, output): what must not leave before the log is durable up to there."""
 

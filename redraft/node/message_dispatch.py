@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from redraft.node.control.divisions import Divisions
     from redraft.node.control.topology_follower import TopologyFollower
     from redraft.node.hosting.hosted_replicas import HostedReplicas
-    from redraft.node.node import Node
+    from redraft.node.parts import NodeParts
     from redraft.node.peers.heartbeat import Heartbeat
     from redraft.node.requests.pending_work import PendingWork
     from redraft.node.requests.read_path import ReadRounds
@@ -73,7 +73,7 @@ Handler: TypeAlias = Callable[[int, int, Any], None]
 """Takes the peer, the group and the message."""
 
 
-def message_handlers(node: Node) -> dict[type, Handler]:
+def message_handlers(node: NodeParts) -> dict[type, Handler]:
     """Return a handler for each type of message."""
     gateways, blocked_keys = node.gateways, node.blocked_keys
     raft = RaftMessages(node.context, node.hosted, node.topology, node.snapshots, node.work, node.divisions)
@@ -130,8 +130,8 @@ def message_handlers(node: Node) -> dict[type, Handler]:
         VitalsReply: node.vitals.on_reply,
         AclVersion: node.users.on_version,
         Published: node.publisher.on_published,
-        PeerQuestion: node.api.questions.on_question,
-        PeerAnswer: node.api.questions.on_answer,
+        PeerQuestion: node.questions.on_question,
+        PeerAnswer: node.questions.on_answer,
         LoadReport: lambda peer, _group, message: node.controller.on_report(peer, message),
     }
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.snapshots.reloads import reload_all
 from redraft.node.status import info_of, status_in_parts, status_of
@@ -16,7 +15,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
     from redraft.base.config import Config
-    from redraft.node.node import Node
+    from redraft.node.parts import NodeParts
     from redraft.node.runtime.context import Clients, Transactions
     from redraft.node.runtime.machine_share import MachineShare
     from redraft.node.startup.startup_state import StartupState
@@ -28,7 +27,7 @@ if TYPE_CHECKING:
 class NodeApi:
     """A thin layer: everything is done by the part of the node that owns it."""
 
-    def __init__(self, node: Node, startup: StartupState) -> None:
+    def __init__(self, node: NodeParts, startup: StartupState) -> None:
         self.initial_topology = startup.initial_topology
         self.founding_semantics = startup.founding_semantics
         self.incarnation = node.context.incarnation
@@ -48,7 +47,8 @@ class NodeApi:
         self.heartbeat = node.heartbeat
         self.users = node.users
         self.publisher = node.publisher
-        self.questions = PeerQuestions(node.context, node.links, node.heartbeat)
+        self.questions = node.questions
+        self.has_leader = node.has_leader
         self.blocked_keys = node.blocked_keys
         self.reservations = node.blocked_keys.reservations
         self.change_feed = node.change_feed
@@ -82,11 +82,6 @@ class NodeApi:
             return None  # a new leader has no clock until it has applied its own first entry
         applier = replica.applier
         return applier.begin_reads(self.heartbeat.group_clock_ms(replica)), applier.clock_offset_ms
-
-    def has_leader(self, group: int) -> bool:
-        """Whether this node can reach a leader of a group."""
-        gateway = self._node.gateways.get(group)
-        return gateway is not None and gateway.find_route() is not None
 
     def refusal_of(self, group: int) -> bytes:
         """Return the reply to all requests for a group that is set aside; it is empty for other groups."""

@@ -9,7 +9,11 @@ from redraft.base.progress import BYTES, Countdown, Operation, TimeLeft
 from redraft.storage.engine.disk_engine import DiskEngine
 
 if TYPE_CHECKING:
-    from redraft.node.node import Node
+    from redraft.node.control.controller import Controller
+    from redraft.node.control.migration_scheduler import MigrationScheduler
+    from redraft.node.control.split_driver import SplitDriver
+    from redraft.node.runtime.context import NodeContext
+    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 
 KINDS: Final = ("snapshot", "migration", "rebalance", "backup", "digest", "defrag", "freeing")
 """They are labels of metrics."""
@@ -18,14 +22,25 @@ KINDS: Final = ("snapshot", "migration", "rebalance", "backup", "digest", "defra
 class Operations:
     """The node calls `current` every second, so that the first who asks gets an estimate."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(
+        self,
+        context: NodeContext,
+        snapshots: SnapshotScheduler,
+        migrations: MigrationScheduler,
+        splits: SplitDriver,
+        controller: Controller,
+    ) -> None:
+        self._context = context
+        self._snapshots = snapshots
+        self._migrations = migrations
+        self._splits = splits
+        self._controller = controller
         self._times_left: dict[tuple[str, str], TimeLeft] = {}
         self._countdowns: dict[str, Countdown] = {}
 
     def current(self) -> list[Operation]:
         """Return what is under way."""
-        context, operations = self._node.context, list(self._find())
+        context, operations = self._context, list(self._find())
         known, self._times_left = self._times_left, {}
         for each in operations:
             name = each.kind, each.subject
@@ -36,24 +51,24 @@ class Operations:
 
     def migrations(self) -> list[dict[str, Any]]:
         """Return the status of each migration that is carried out here, with `remaining_s`."""
-        statuses = self._node.migrations.status()
+        statuses = self._migrations.status()
         left_s = {each.subject: each.left_s for each in self.current()} if statuses else {}
         timed = [each | {"remaining_s": left_s[f"migration {each['id']}"]} for each in statuses]
-        return timed + self._node.splits.status()
+        return timed + self._splits.status()
 
     def _find(self) -> Iterator[Operation]:
-        node, snapshots = self._node, self._node.snapshots
-        awake = node.context.awake.replicas
+        snapshots = self._snapshots
+        awake = self._context.awake.replicas
         for group in awake:
             for peer, (done, total) in snapshots.sender.progress(group).items():
                 yield Operation("snapshot", f"group {group} to node {peer}", done, total, BYTES, group)
-        for each in node.migrations.status():
+        for each in self._migrations.status():
             yield Operation("migration", f"migration {each['id']}", each["keys"], each["keys_to_do"], "keys")
         for group, done, total in snapshots.backups.progress():
             yield Operation("backup", f"group {group}", done, total, BYTES, group)
         for group, done, total in snapshots.digests.progress():
             yield Operation("digest", f"group {group}", done, total, "keys", group)
-        yield from self._count_down("rebalance", node.controller.remaining().moves, "replicas")
+        yield from self._count_down("rebalance", self._controller.remaining().moves, "replicas")
         yield from self._count_down("defrag", len(snapshots.defrag.progress.waiting), "groups")
         engines = (replica.disk for replica in awake.values())
         on_disk = (each for each in engines if isinstance(each, DiskEngine))

@@ -23,7 +23,7 @@ from redraft.topology.machines import by_machine
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
-    from redraft.node.node import Node
+    from redraft.node.parts import NodeParts
     from redraft.topology.cluster_map import Group, Member
     from redraft.topology.records import NodeRecord
 
@@ -33,13 +33,13 @@ SHOWN_KEYS_MAX: Final = 3
 SHOWN_KEY_BYTES: Final = 64
 
 
-def status_of(node: Node, *, own: bool = False) -> dict[str, Any]:
+def status_of(node: NodeParts, *, own: bool = False) -> dict[str, Any]:
     """Return the node's state now; `own` leaves out the members, and groups without a replica here."""
     status, groups = status_in_parts(node, own=own)
     return status | {"groups": list(groups)}
 
 
-def status_in_parts(node: Node, *, own: bool = False) -> tuple[dict[str, Any], Iterator[dict[str, Any]]]:
+def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, Any], Iterator[dict[str, Any]]]:
     """Return the state with no `groups`, and their items, which may be taken in later turns.
 
     Slots and voters are those of this moment, so they fit the members; the rest is as of each item's turn.
@@ -79,7 +79,7 @@ def status_in_parts(node: Node, *, own: bool = False) -> tuple[dict[str, Any], I
     }, (_group_status(node, group, moving) for group in groups)
 
 
-def _migrations_status(node: Node) -> list[dict[str, Any]]:
+def _migrations_status(node: NodeParts) -> list[dict[str, Any]]:
     """All migrations of slots; how far one is only the node knows that carries it out."""
     progress = {each["id"]: each for each in node.operations.migrations()}
     return [
@@ -96,7 +96,7 @@ def _migrations_status(node: Node) -> list[dict[str, Any]]:
     ]
 
 
-def _members_status(node: Node) -> dict[str, Any]:
+def _members_status(node: NodeParts) -> dict[str, Any]:
     cluster, topology = node.topology.cluster, node.topology.current
     leads = Counter(node.leaders.leader_of(group.group_id) for group in cluster.groups)
     records = {record.node_id: record for record in topology.nodes}
@@ -118,7 +118,7 @@ def _members_status(node: Node) -> dict[str, Any]:
     return status
 
 
-def _node_status(node: Node, member: Member, record: NodeRecord | None, leads: int) -> dict[str, Any]:
+def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, leads: int) -> dict[str, Any]:
     node_id = member.node_id
     own = node_id == node.context.node_id
     linked = own or bool(node.links.link_id(node_id))
@@ -142,7 +142,7 @@ def _node_status(node: Node, member: Member, record: NodeRecord | None, leads: i
     }
 
 
-def _group_status(node: Node, group: Group, moving: set[int]) -> dict[str, Any]:
+def _group_status(node: NodeParts, group: Group, moving: set[int]) -> dict[str, Any]:
     replica = node.replicas.get(group.group_id)
     record = node.topology.records.get(group.group_id)
     status: dict[str, Any] = {
@@ -179,7 +179,7 @@ def _group_status(node: Node, group: Group, moving: set[int]) -> dict[str, Any]:
     }
 
 
-def _locks_status(node: Node, replica: Replica) -> list[dict[str, Any]]:
+def _locks_status(node: NodeParts, replica: Replica) -> list[dict[str, Any]]:
     """The oldest transactions with locks; `keys` is null for one that has all keys of its slots."""
     votes = replica.transactions.votes
     locking = [(name, vote) for name, vote in votes.items() if vote.phase in LOCKING]
@@ -193,13 +193,13 @@ def _locks_status(node: Node, replica: Replica) -> list[dict[str, Any]]:
                 repr(name_of(key)[:SHOWN_KEY_BYTES])[2:-1] for key in (vote.keys or ())[:SHOWN_KEYS_MAX]
             ],
             "groups": vote.groups,
-            "waits_for": [group for group in vote.groups if not node.api.has_leader(group)],
+            "waits_for": [group for group in vote.groups if not node.has_leader(group)],
         }
         for name, vote in sorted(locking, key=lambda item: item[1].clock_ms)[:SHOWN_LOCKS_MAX]
     ]
 
 
-def info_of(node: Node) -> dict[str, dict[str, object]]:
+def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
     """Return INFO's fields by section: sums over the replicas here, and a line per group under `raft`."""
     replicas = {group: replica for group, replica in node.replicas.items() if group != TOPOLOGY_GROUP}
     raft: dict[str, object] = {

@@ -144,6 +144,15 @@ def test_files_say_what_they_are() -> None:
     assert not unclear
 
 
+def test_no_modules_import_each_other() -> None:
+    """Imports in functions and for types count too."""
+    graph = {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): imports_of(path)
+        for path in FILES
+    }
+    TopologicalSorter(graph).prepare()  # raises CycleError, which names the circle
+
+
 def imported_first(path: Path, modules: set[str]) -> set[str]:
     """What must have been imported before a file is: what it imports at its top, with its packages."""
     found: set[str] = set()

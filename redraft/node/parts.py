@@ -1,0 +1,320 @@
+"""Puts the parts of a node together.  Each gets just what it uses, and `redraft.node.node` drives them."""
+
+from __future__ import annotations
+
+import random
+
+from redraft.base.config import Config
+from redraft.node.blocking.blocked_keys import BlockedKeys
+from redraft.node.control.cluster_users import ClusterUsers
+from redraft.node.control.controller import Controller
+from redraft.node.control.crash_loops import CrashLoops
+from redraft.node.control.divisions import Divisions
+from redraft.node.control.fills import Fills
+from redraft.node.control.group_lifecycle import GroupLifecycle
+from redraft.node.control.leader_balance import LeaderBalance
+from redraft.node.control.migration_scheduler import MigrationScheduler
+from redraft.node.control.reconciler import Reconciler
+from redraft.node.control.semantics_upgrade import SemanticsUpgrade
+from redraft.node.control.split_driver import SplitDriver
+from redraft.node.control.topology_client import TopologyClient
+from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.hosting.hosted_replicas import HostedReplicas
+from redraft.node.hosting.replica_loader import ReplicaLoader
+from redraft.node.hosting.replica_storage import ReplicaStorage
+from redraft.node.hosting.weigher import Weigher
+from redraft.node.keys.change_feed import ChangeFeed
+from redraft.node.keys.eviction import Eviction
+from redraft.node.memory.memory_budget import MemoryBudget
+from redraft.node.operations import Operations
+from redraft.node.peers.group_leaders import GroupLeaders
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
+from redraft.node.peers.peer_progress import PeerProgress
+from redraft.node.peers.peer_questions import PeerQuestions
+from redraft.node.peers.peer_vitals import PeerVitals
+from redraft.node.peers.publisher import Publisher
+from redraft.node.raft_timers import RaftTimers
+from redraft.node.requests.batch_delay import READ_CLIENTS_MAX, WRITE_CLIENTS_MAX, BatchWindow
+from redraft.node.requests.group_gateway import GatewayServices, GroupGateway
+from redraft.node.requests.key_usage import KeyUsage
+from redraft.node.requests.pending_work import PendingWork
+from redraft.node.requests.prefetcher import Prefetcher, Threads
+from redraft.node.requests.read_executor import ReadExecutor
+from redraft.node.requests.read_path import ReadRounds
+from redraft.node.requests.request_router import RequestRouter
+from redraft.node.runtime.clock import Clock
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.health import Health
+from redraft.node.runtime.node_log import NodeLog
+from redraft.node.runtime.steady_wall_clock import SteadyWallClock
+from redraft.node.snapshots.log_archiver import LogArchiver
+from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
+from redraft.node.startup.startup_state import StartupState
+from redraft.replica.replica import Replica
+from redraft.replica.witness import Witness
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.topology.map_builder import topology_group
+
+
+class NodeParts:
+    """The parts are public for the code that drives them, shows them or tests them."""
+
+    def __init__(
+        self,
+        config: Config,
+        startup: StartupState,
+        incarnation: int,
+        node_log: NodeLog,
+        clock: Clock,
+        *,
+        store: SnapshotStore,
+        storage: ReplicaStorage,
+        rng: random.Random,
+        first_start: bool,
+        read_threads: Threads | None = None,
+        witness: Witness | None = None,
+    ) -> None:
+        """`read_threads` read from stores on disk; by default the worker of the snapshots does."""
+        # Groups, links, and who leads what.
+        self._log = node_log
+        self.gateways: dict[int, GroupGateway] = {}
+        self.replicas: dict[int, Replica] = {}
+        gateways, replicas = self.gateways, self.replicas
+        self.context = context = NodeContext(config, startup.node_id, incarnation, clock)
+        self.links = links = Links(context.now_ms)
+        self.leaders = leaders = GroupLeaders(startup.node_id, incarnation, replicas)
+        self.liveness = leaders.liveness
+        self.work = work = PendingWork(gateways, leaders)
+        self.health = health = Health(context, node_log, replicas)
+        self.heartbeat = heartbeat = Heartbeat(context, links, leaders, health, work.stepped)
+        self.raft_timers = RaftTimers(
+            context, gateways, liveness=self.liveness, heartbeat=heartbeat, work=work
+        )
+        self.read_rounds = ReadRounds(heartbeat, self.liveness)
+        self.leader_balance = LeaderBalance(
+            context,
+            replicas,
+            links=links,
+            liveness=self.liveness,
+            heartbeat=heartbeat,
+            health=health,
+            work=work,
+        )
+
+        # Requests, and the replicas that this node has.
+        write_window = BatchWindow(work.timers, context.now_ms, WRITE_CLIENTS_MAX)
+        self.requests = RequestRouter(context, gateways, work, write_window)
+        client = TopologyClient(context, self.requests.submit)
+        self.users = ClusterUsers(context, startup, links, self.requests.submit)
+        loader = ReplicaLoader(
+            context,
+            startup,
+            node_log=node_log,
+            snapshots=store,
+            storage=storage,
+            liveness=self.liveness,
+            rng=rng,
+        )
+        self.hosted = HostedReplicas(
+            replicas,
+            gateways,
+            loader=loader,
+            metadata=startup.metadata,
+            node_log=node_log,
+            leaders=leaders,
+            work=work,
+            awake=context.awake,
+            witness=witness or Witness(),
+        )
+        self.archiver = LogArchiver(context, replicas, self.requests.submit)
+        self.snapshots = SnapshotScheduler(
+            context,
+            self.hosted,
+            store=store,
+            loader=loader,
+            links=links,
+            work=work,
+            archived_index=self.archiver.pinned_index,
+        )
+        self.hosted.before_release = self.snapshots.cancel
+        self.hosted.before_log_loss = self.archiver.before_log_loss
+        self.weigher = Weigher(context, self.snapshots.checkpoints)
+        self.steady_wall_clock = SteadyWallClock(
+            startup.metadata, context.now_ms, heartbeat.wall_ms, lambda: self.ready
+        )
+        self.prefetcher = Prefetcher(read_threads or store.worker, context.scheduler)
+        self.memory = MemoryBudget(
+            context,
+            replicas,
+            links=links,
+            requests=self.requests,
+            prefetcher=self.prefetcher,
+            checkpoints=self.snapshots.checkpoints,
+        )
+        self.change_feed = ChangeFeed(context, gateways, links, heartbeat)
+        self.key_usage = KeyUsage(
+            context, gateways, replicas, links, lambda: self.topology.cluster.group_of_slot
+        )
+        self.eviction = Eviction(
+            context,
+            gateways,
+            links=links,
+            heartbeat=heartbeat,
+            health=health,
+            work=work,
+            usage=self.key_usage,
+        )
+        self.read_executor = read_executor = ReadExecutor(context, health, self.key_usage)
+        services = GatewayServices(
+            context=context,
+            links=links,
+            liveness=self.liveness,
+            heartbeat=heartbeat,
+            health=health,
+            work=work,
+            write_window=write_window,
+            read_window=BatchWindow(work.timers, context.now_ms, READ_CLIENTS_MAX),
+            read_rounds=self.read_rounds,
+            read_executor=read_executor,
+            prefetcher=self.prefetcher,
+            step_aside=self.leader_balance.step_aside,
+            steady_wall_clock=self.steady_wall_clock,
+            change_feed=self.change_feed,
+        )
+        lifecycle = GroupLifecycle(gateways, services, hosted=self.hosted, loader=loader, client=client)
+        self.topology = TopologyFollower(
+            context,
+            startup,
+            gateways=gateways,
+            replicas=replicas,
+            lifecycle=lifecycle,
+            links=links,
+            work=work,
+        )
+        context.share.attach(lambda: self.topology.current, replicas)
+        self.topology.settings_changed = self.settings_changed
+        self.topology.leaders_reordered = self.leader_balance.balance
+        self.topology.users_changed = self.users.changed
+        self.topology.users_unsaved = self.users.enforce_unsaved
+        self.hosted.topology_installed = self.topology.applied
+        lifecycle.start(
+            (topology_group(self.topology.current), *self.topology.cluster.groups), first_start=first_start
+        )
+        self.divisions = Divisions(
+            context,
+            self.topology,
+            self.hosted,
+            loader=loader,
+            node_log=node_log,
+            snapshots=self.snapshots,
+            leaders=leaders,
+            work=work,
+        )
+        node_log.flush()  # what was repaired when replicas were opened
+
+        # What a node does by itself, and for its clients.
+        self.progress = PeerProgress(context, replicas, links)
+        self.crash_loops = CrashLoops(
+            context, gateways, self.topology, leaders=leaders, links=links, progress=self.progress, work=work
+        )
+        self.vitals = PeerVitals(links)
+        self.publisher = Publisher(context, links)
+        self.blocked_keys = BlockedKeys(context, gateways, replicas, links, self.heartbeat.group_clock_ms)
+        self.migrations = MigrationScheduler(
+            context,
+            replicas,
+            startup.known_members,
+            submit=self.requests.submit,
+            client=client,
+            prefetcher=self.prefetcher,
+        )
+        self.splits = SplitDriver(
+            context,
+            self.topology,
+            replicas,
+            divisions=self.divisions,
+            checkpoints=self.snapshots.checkpoints,
+            links=links,
+            heartbeat=heartbeat,
+            work=work,
+            submit=self.requests.submit,
+            client=client,
+        )
+        fills = Fills(heartbeat, self.snapshots.sender)
+        self.reconciler = Reconciler(
+            context,
+            startup,
+            self.topology,
+            hosted=self.hosted,
+            lifecycle=lifecycle,
+            client=client,
+            heartbeat=heartbeat,
+            fills=fills,
+            work=work,
+            crash_loops=self.crash_loops,
+        )
+        self.controller = Controller(
+            context,
+            self.topology,
+            replicas=replicas,
+            leaders=leaders,
+            links=links,
+            heartbeat=heartbeat,
+            health=health,
+            fills=fills,
+            submit=self.requests.submit,
+            startup=startup,
+        )
+        self.semantics_upgrade = SemanticsUpgrade(
+            context,
+            self.topology,
+            replicas=replicas,
+            links=links,
+            heartbeat=heartbeat,
+            work=work,
+            first_start=first_start,
+            founded_with_users=startup.access.founded_with_users,
+        )
+        self.operations = Operations(context, self.snapshots, self.migrations, self.splits, self.controller)
+        self.questions = PeerQuestions(context, links, heartbeat)
+
+    def settings_changed(self) -> None:
+        """Let the next command go by the new settings."""
+        self.context.awake.wake_all()
+        was_over_memory = self.health.over_memory
+        self.health.measure()
+        if self.health.over_memory != was_over_memory:
+            self.heartbeat.open_round()  # leaders decide about -OOM
+        self.memory.review()
+        self.key_usage.resize()
+        self.change_feed.refresh()
+
+    def free_memory(self) -> None:
+        """Free what replicas no longer use, a bit in each tick: all at once would hold up the clients."""
+        work = self.work
+        gateways, work.to_free = work.to_free, {}
+        for gateway in gateways:
+            if gateway.replica is not None:
+                self._log.uncache(gateway.group_id, gateway.replica.done_index)
+                if gateway.replica.lazy_free():
+                    work.to_free[gateway] = None
+
+    @property
+    def unborn_groups(self) -> set[int]:
+        """The groups that are yet to be split off; they have no leader and no replicas."""
+        migrations = self.topology.current.migrations
+        return {each.target for each in migrations if each.in_place and not each.accepted}
+
+    @property
+    def ready(self) -> bool:
+        """Whether every group has a leader that this node can reach, but for those yet to be split off."""
+        unborn = self.unborn_groups
+        return all(
+            each.find_route() is not None or each.group_id in unborn for each in self.gateways.values()
+        )
+
+    def has_leader(self, group: int) -> bool:
+        """Whether this node can reach a leader of a group."""
+        gateway = self.gateways.get(group)
+        return gateway is not None and gateway.find_route() is not None
