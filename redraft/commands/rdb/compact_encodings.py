@@ -33,8 +33,7 @@ from itertools import pairwise
 from typing import Final
 
 from redraft.base.limits import MIB
-from redraft.commands.arguments import parse_integer
-from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader, fits
+from redraft.commands.rdb.payload import INTEGER_TEXT, FormatError, LimitError, PayloadReader, fits
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 ELEMENTS_MAX: Final = 16 * MIB
@@ -127,7 +126,7 @@ def encode_back_size(size: int) -> bytes:
 
 
 def _encode_element(element: bytes) -> bytes:
-    if (number := parse_integer(element)) is not None:
+    if INTEGER_TEXT.fullmatch(element) and fits(number := int(element), 8):
         if 0 <= number < 1 << 7:
             return bytes((number,))
         kind, width = next(pair for pair in _LISTPACK_WIDTHS.items() if fits(number, pair[1]))

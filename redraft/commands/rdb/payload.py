@@ -16,6 +16,7 @@ uncompressed, but for a `SparseString`.  Nothing here knows keys or types of val
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Iterator, Sequence
 from itertools import cycle
@@ -25,7 +26,6 @@ from typing import Any, Final, NamedTuple
 from redraft.accel.crc64 import crc64
 from redraft.accel.lzf import DISTANCE_MAX, GROWTH_MAX, compress_sparse, decompress, decompress_part
 from redraft.base.limits import KIB, VALUE_BYTES_MAX
-from redraft.commands.arguments import parse_integer
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES, Budget
 
 VERSION: Final = 10
@@ -54,6 +54,9 @@ MODULE_VALUE: Final = 7
 
 RAW: Final = -1
 """In place of a number of bytes to skip: the string is copied as it is."""
+
+INTEGER_TEXT: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+"""Strings of this form are written as integers, if they fit."""
 
 _HELD_BYTES_PER_STEP: Final = 4
 _BLOCK_BYTES: Final = 64 * KIB
@@ -289,7 +292,8 @@ def encode_length(size: int) -> bytes:
 
 def encode_string(value: bytes) -> bytes:
     """Return an encoded string; integers that fit are encoded as such."""
-    if value[:1] in b"-0123456789" and (number := parse_integer(value)) is not None:
+    if INTEGER_TEXT.fullmatch(value):
+        number = int(value)
         for kind, layout in _INTEGERS.items():
             if fits(number, layout.size):
                 return kind.to_bytes() + layout.pack(number)
