@@ -45,8 +45,9 @@ from redraft.replica.state.preload import preload, preload_expiry
 from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
 from redraft.replica.wait_queue import WaitQueue
 from redraft.replica.witness import ENTRY, GROUP_BITS
-from redraft.storage.engine.interface import DurableEngine
+from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.keyspace.expiry import is_expired
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
 from redraft.storage.keyspace.slot_weights import SlotWeights
@@ -180,7 +181,7 @@ class Replica:
     # ---- what the node may know of the state ----
 
     @property
-    def disk(self) -> DurableEngine | None:
+    def disk(self) -> DiskEngine | None:
         """The engine, if it keeps the state on disk.  It is replaced with the state."""
         return self.applier.disk
 
@@ -267,12 +268,12 @@ class Replica:
         """Open the read view for a snapshot as of now, or as of the newest checkpoint."""
         return SnapshotBuilder(self.applier, *self._position())
 
-    def begin_checkpoint(self, disk: DurableEngine) -> None:
+    def begin_checkpoint(self, disk: DiskEngine) -> None:
         """Let the replica's engine begin a checkpoint as of the last applied entry."""
         disk.shrinkage.note(self.data_bytes)
         disk.begin_checkpoint(encode_checkpoint(self.applier, *self._position()))
 
-    def finish_checkpoint(self, disk: DurableEngine) -> None:
+    def finish_checkpoint(self, disk: DiskEngine) -> None:
         """Tell the replica's engine that its checkpoint is durable."""
         disk.finish_checkpoint()
 
@@ -310,7 +311,7 @@ class Replica:
 
     def is_expired(self, key: bytes, clock_ms: int) -> bool:
         """Whether a key, or one of its fields, has expired but is still stored."""
-        return self.applier.keyspace.is_expired(key_slot(key), key, clock_ms)
+        return is_expired(self.applier.keyspace, key_slot(key), key, clock_ms)
 
     def may_expire(self, clock_ms: int) -> bool:
         """Whether a key may have expired by a time."""
@@ -437,7 +438,7 @@ class Replica:
         `version` is a newer semantics version to begin with.
         """
         version = max(version, self._semantics())
-        is_small = self.applier.keyspace.engine.on_disk and version >= semantics.RELEASE_0_3
+        is_small = self.disk is not None and version >= semantics.RELEASE_0_3
         payload = encode_payload(clock_ms, EXPIRE_KEYS_ON_DISK * is_small, False, [], version)
         self.raft.propose(EntryKind.EXPIRE, payload)
 

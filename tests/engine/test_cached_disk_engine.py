@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.accel.table import use_malloc
 from redraft.base.resp import encode_request
@@ -31,6 +32,8 @@ from tests.commands.oracle import requests_of
 from tests.engine import twins
 from tests.engine.python_engines import PythonDiskEngine
 from tests.engine.test_engines import write_checkpoint
+
+pytestmark = pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 
 MEMORY_BYTES = 100_000
 

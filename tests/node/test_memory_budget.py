@@ -30,7 +30,7 @@ from tests.node.cluster_in_memory import Cluster
 
 BUDGET = 16 * MIB
 VALUE = b"v" * (64 * KIB)
-needs_c = pytest.mark.skipif(NATIVE is None, reason="the engine in Python drops its caches as a whole")
+needs_c = pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 
 
 @dataclass

@@ -12,6 +12,7 @@ from functools import partial
 
 import pytest
 
+from redraft.accel.native import NATIVE
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, LONG_READ_KEYS, SLICE_KEYS
 from redraft.commands.strings.long_string import FLAT_BYTES_MAX
 from redraft.node.hosting.replica_storage import MemoryStorage
@@ -134,6 +135,7 @@ def fill(client, count, name="{b}%d"):
     return keys
 
 
+@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_cached_keys_are_served_while_others_wait_for_the_disk(site: Site) -> None:
     """Also in the same group and the same bundle; each connection keeps its order."""
     cold, pipelined, warm = site.client(), site.client(), site.client()
@@ -155,6 +157,7 @@ def test_cached_keys_are_served_while_others_wait_for_the_disk(site: Site) -> No
     assert (SlowStore.waits, site.node.prefetcher.bytes) == (0, 0)
 
 
+@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_waiting_reads_have_a_limited_number_of_tasks(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The others stand in line, and cached keys are still served."""
     monkeypatch.setattr("redraft.node.requests.read_executor.TASKS_MAX", 2)
@@ -318,6 +321,7 @@ def test_many_keys_expire_in_small_entries_without_waits() -> None:
         assert client.call("DBSIZE") == 300
 
 
+@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_pipeline_of_cold_writes_does_not_hold_up_its_group(site: Site) -> None:
     """It enters the log when its keys are cached."""
     cold, warm = site.client(), site.client()
@@ -504,6 +508,7 @@ def test_read_of_many_keys_starts_again_if_its_moment_is_gone(site: Site, change
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_read_of_many_keys_shows_no_expired_one(is_removed: bool) -> None:
     """Also if another command removes it meanwhile; and the node never waits for its disk."""
     with Site(active_expire=False) as site:

@@ -10,7 +10,7 @@ from redraft.storage.stores.disk_store import KeyRange, Page, PageRequest, Write
 
 
 class MemoryStore:
-    """Implements `storage.engine.disk_store.DiskStore`, and `StoreView` for the views that it returns."""
+    """Implements `storage.stores.disk_store.DiskStore`, and `StoreView` for the views that it returns."""
 
     __slots__ = ("_items", "copies")
 

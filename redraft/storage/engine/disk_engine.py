@@ -225,7 +225,8 @@ class DiskEngine(LayeredStore, Engine):
     # ---- members ----
 
     def members(self, slot: int, number: int) -> DiskMemberMap:
-        self.on_collection_made(number)
+        if number > self.state.last_collection:
+            self.on_collection_made(number)
         return DiskMemberMap(self, slot, number)
 
     def drop_members(self, slot: int, number: int) -> None:
@@ -303,7 +304,8 @@ class DiskEngine(LayeredStore, Engine):
             has_collections = self.table.fill(
                 [slots[at] for at in others], [keys[at] for at in others], records
             )
-        self.table.fill_heads(slots, keys, found)  # it skips the keys that are known by now
+        if len(others) < len(keys):
+            self.table.fill_heads(slots, keys, found)  # it skips the keys that are known by now
         return has_collections
 
     def _stored_keys(self, slots: list[int], keys: list[bytes]) -> list[bytes]:

@@ -26,23 +26,26 @@ COPY_BATCH_SIZE: Final = 1000
 class DiskMemberMap(MemberMap):
     """A collection that may or may not be cached."""
 
-    __slots__ = ("_place", "_store", "_whole")
+    __slots__ = ("_place", "_store")
 
     def __init__(self, store: LayeredStore, slot: int, number: int) -> None:
         self._store = store
         self.slot = slot
         self.id = number
         self._place = slot, number
-        self._whole = TableMemberMap(store.table, slot, number)
+
+    @property
+    def _whole(self) -> TableMemberMap:
+        return TableMemberMap(self._store.table, self.slot, self.id)
 
     def has_ranks(self) -> bool:
         """Only the table has ranks.  It lacks every collection of which the member cache has a part."""
         store = self._store
         return self._place not in store.member_cache.collections and store.is_cached(self.slot, self.id)
 
-    def get(self, name: bytes) -> bytes | None:
+    def get(self, name: bytes, *, keeps: bool = True) -> bytes | None:
         if self.has_ranks():
-            return self._whole.get(name)
+            return self._store.table.lookup(self.slot, self.id, name, None)
         store = self._store
         known = store.member_cache.of(self._place)
         value = known.get(name)
@@ -50,8 +53,16 @@ class DiskMemberMap(MemberMap):
             value = store.find_written(self.slot, self.id, name)
         if value is MISSING:
             value = store.reader.get(store.state.prefix(self.slot, self.id) + name)
-            known.keep(name, value)
+            if keeps:
+                known.keep(name, value)
         return value
+
+    def delete(self, name: bytes) -> bytes | None:
+        """The name is not cached, or a queue would displace everything else."""
+        old = self.get(name, keeps=False)
+        if old is not None:
+            self.write(name, None)
+        return old
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
         """The store is read in one batch, so that NotCachedError names all that are missing."""
@@ -75,7 +86,7 @@ class DiskMemberMap(MemberMap):
 
     def write(self, name: bytes, value: bytes | None) -> None:
         if self.has_ranks():
-            self._whole.write(name, value)
+            self._store.table.write(self.slot, self.id, name, value)
         else:
             self._store.write_uncached(self._place, name, value)
 
@@ -83,7 +94,8 @@ class DiskMemberMap(MemberMap):
         if self.has_ranks():
             self._whole.store_many(names, values)
         else:
-            super().store_many(names, values)
+            for name, value in zip(names, values, strict=True):
+                self._store.write_uncached(self._place, name, value)
 
     def copy_from(self, source: MemberMap) -> None:
         rest: Bounds | None = (b"", None)

@@ -18,20 +18,13 @@ import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, ClassVar, Final, Protocol, TypeGuard, TypeVar
+from typing import ClassVar, Final, Protocol, TypeVar
 from zlib import crc32
 
 import msgspec
 
 from redraft.accel.native import NATIVE
 from redraft.accel.table import Table
-
-if TYPE_CHECKING:
-    from redraft.storage.engine.disk_engine import DiskEngine
-
-    DurableEngine = DiskEngine
-else:
-    DurableEngine = object
 
 T = TypeVar("T")
 Rows = list[tuple[bytes, bytes]]
@@ -398,8 +391,3 @@ class Cached(IntEnum):
     """Whole collections."""
     MEMBERS = 2
     """Single members and ranges of other collections, heads, and the names of absent keys."""
-
-
-def is_durable(engine: Engine) -> TypeGuard[DurableEngine]:
-    """Whether an engine is on disk."""
-    return engine.on_disk

@@ -14,6 +14,12 @@ from redraft.storage.engine.value_record import HASH, MEMBER_BYTES, has_expired,
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 
 
+def is_expired(keyspace: Keyspace, slot: int, key: bytes, now_ms: int) -> bool:
+    """Whether a read of a key at that time needs an entry first, as it or a field has expired."""
+    record = keyspace.engine.get(slot, key)
+    return record is not None and next_expiry_of(record) <= now_ms
+
+
 def is_alive(keyspace: Keyspace, slot: int, key: bytes, record: bytes, now_ms: int) -> bool:
     """Whether a stored key lasts beyond a time.  A listing needs no entry to leave out one that doesn't."""
     if next_expiry_of(record) > now_ms:

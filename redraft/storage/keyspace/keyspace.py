@@ -392,11 +392,6 @@ class Keyspace:
         self.expire_fields(slot, key, record, EXPIRE_FIELDS_PER_COMMAND)
         return self.engine.get(slot, key)
 
-    def is_expired(self, slot: int, key: bytes, now_ms: int) -> bool:
-        """Whether a read of a key at that time needs an entry first, as it or a field has expired."""
-        record = self.engine.get(slot, key)
-        return record is not None and next_expiry_of(record) <= now_ms
-
     def put(self, slot: int, key: bytes, record: bytes) -> None:
         """Store a record; if its deadline has passed, delete the key."""
         if record[0] == EXPIRING and has_expired(record, self.now_ms):
