@@ -47,10 +47,10 @@ from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.node_log import NodeLog
-from redraft.node.runtime.steady_wall_clock import SteadyWallClock
 from redraft.node.snapshots.log_archiver import LogArchiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.node.startup.startup_state import StartupState
+from redraft.node.startup.steady_wall_clock import SteadyWallClock
 from redraft.replica.replica import Replica
 from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore

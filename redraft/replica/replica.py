@@ -387,7 +387,7 @@ class Replica:
         """Start the group's clock once a new leader has applied its whole log up to its own first entry.
 
         `steady_wall_ms` is the time if wall clocks have not stepped
-        (`redraft.node.runtime.steady_wall_clock`).
+        (`redraft.node.startup.steady_wall_clock`).
         """
         if self.leads and self.clock is None and self.applier.applied_index >= self._started_index:
             applier = self.applier

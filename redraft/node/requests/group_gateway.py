@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from redraft.node.requests.read_executor import ReadExecutor
     from redraft.node.runtime.context import NodeContext
     from redraft.node.runtime.health import Health
-    from redraft.node.runtime.steady_wall_clock import SteadyWallClock
+    from redraft.node.startup.steady_wall_clock import SteadyWallClock
     from redraft.node.transport.node_messages import ForwardRead
     from redraft.raft.liveness import Liveness
     from redraft.replica.replica import Replica
