@@ -108,6 +108,7 @@ nav:
       - reference/performance.md
   - Internals:
       - internals/architecture.md
+      - internals/batching.md
       - Cluster:
           - internals/transactions.md
           - internals/slot-migration.md

@@ -1,7 +1,7 @@
 """What a node refuses until the cluster uses a semantics version: newer commands, and newer options.
 
 `refusal` decides about one command.  Until the cluster has the newest version, the fast ways show all that
-a client sends to `screen`, and leave only the suspects to the dispatcher.  Afterwards nothing is checked.
+a client sends to `screen`, and leave only the suspects to the planner.  Afterwards nothing is checked.
 """
 
 from __future__ import annotations
