@@ -399,7 +399,7 @@ def test_a_woken_client_turns_to_an_earlier_key(site, clients, node, fill):
     post(last, "BLPOP b 0")
     site.run(40)
     pipeline(pusher, "MULTI", fill, "RPUSH b job", "EXEC")
-    site.run(200)
+    site.run(240)  # All guesses may fail first, but the reservation has not expired yet.
     assert both.read()
     assert last.read()
     assert last.next() == ["b", "job"]

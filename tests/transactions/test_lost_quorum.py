@@ -139,7 +139,7 @@ def test_status_shows_the_locks_that_wait_for_a_group(monkeypatch: pytest.Monkey
         monkeypatch.setattr(steps, "_submit", lambda step: step.group == 3 or node.api.submit(step))
         client.post("MSET", "a", 1, "b", 1)
         site.run(100)
-        monkeypatch.setattr(node.api, "has_leader", lambda group: group != 3)
+        monkeypatch.setattr(node, "has_leader", lambda group: group != 3)
         (lock,), *others = (group["locks"] for group in node.api.status()["groups"])
         assert (lock["first_keys"], lock["keys"], lock["waits_for"], others) == (["b"], 1, [3], [[], []])
     row = LockRow(lock["transaction"], keys=5, first_keys=["b"], waits_for=[3])
