@@ -75,6 +75,13 @@ def test_monitor_omits_malformed_commands(served):
     assert [line.partition("] ")[2] for line in monitor.messages()] == ['"GET" "a"']
 
 
+def test_monitor_shows_select_with_its_new_database(served):
+    client, monitor = served.client(), served.client()
+    monitor.call("MONITOR")
+    client.call("SELECT", "1")
+    assert [line.split()[1] for line in monitor.messages()] == ["[1"]
+
+
 def test_an_error_counts_when_its_command_had_to_wait_for_a_lock(site):
     """It leaves the fast path for that."""
     client = site.client()

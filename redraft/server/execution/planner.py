@@ -436,6 +436,7 @@ class Planner:
         else:
             self._executed.append(command)
             if connection.front.monitors or connection.tracking is not None:
+                command.database = connection.database  # A SELECT is shown with its new database.
                 self._show(command)
             if command.number in _HIDING_KEYS and self._uses_keys:
                 connection.front.node.keys_used(uses_of(ClientCommand(command.request, 2).keys))
