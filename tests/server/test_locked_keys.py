@@ -60,6 +60,28 @@ def test_transactions_let_others_go_first_now_and_then(site: Site) -> None:
     client.expect(b"$-1\r\n")
 
 
+def test_many_waiting_commands_leave_room_for_other_clients() -> None:
+    """Beyond `maxmemory_clients` no read is forwarded, so they could wait for their own memory."""
+    with Site(maxmemory_clients=100_000) as site:
+        assert lock(site, 1) == YES
+        for _ in range(20):
+            site.client().send(request("GET", "a"))
+        assert not site.front.over_memory
+        assert len(site.node.scheduler.tasks) < 20
+        assert site.client().ask("PING") == b"+PONG\r\n"
+
+
+def test_waiting_commands_share_one_request_to_keep_their_slots_free(site: Site) -> None:
+    """Each such request is a write to the group's log."""
+    assert lock(site, 1) == YES
+    for _ in range(20):
+        site.client().send(request("GET", "a"))
+    site.node.submitted = []
+    site.tick(LOCKS_MS_MAX + 1)
+    site.tick(1)
+    assert sum(data.count(b"KEEPFREE") for _, data, _, _ in site.node.submitted) == 1
+
+
 @pytest.mark.parametrize(
     ("command", "reply"),
     [

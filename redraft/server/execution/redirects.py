@@ -1,7 +1,7 @@
 """Sends commands again that a group has refused, because their slots migrate or their keys are in use.
 
-A group that refuses a command also refuses the rest of that request.  A task sends these commands again in
-rounds, each by the node's current map.  While the map still names the group that refused, the task waits for
+A group that refuses a command also refuses the rest of that request.  These commands are sent again in
+rounds, each by the node's current map.  While the map still names the group that refused, they wait for
 another map, for the end of the lock or reservation, or for a growing delay.  After `leader_wait_ms` the
 client is told why its commands were not executed.
 
@@ -9,20 +9,25 @@ A command whose keys are in several groups by now has a round of its own, and is
 
 Always true: at any time the commands on one slot are at one group, so they are executed in the order sent.
 Each is executed once, because a refused command has had no effect.  The request is completed once, even if
-its client is gone.  The tasks count as client memory, which bounds their number.
+its client is gone.
+
+A request waits without a task, because a freeze or a lock may refuse those of all clients at once.
 
 Must not know: connections, ports.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
+from functools import partial
 from itertools import islice
 from typing import Final
 
+from msgspec import Struct
+
 from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.words import split_request
-from redraft.base.limits import KIB, REDIRECT_RETRY_MS, REDIRECT_RETRY_MS_MAX
+from redraft.base.limits import REDIRECT_RETRY_MS, REDIRECT_RETRY_MS_MAX
 from redraft.base.long_reply import whole
 from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
@@ -31,7 +36,7 @@ from redraft.commands.errors import CROSSSLOT, SLOT_UNSERVED
 from redraft.commands.reply import NULL_ARRAY, POSTPONED, REFUSED, array, bulk
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.commands.transaction import segments_of, watched_keys, watched_of
-from redraft.node.runtime.scheduler import Event, wait
+from redraft.node.runtime.scheduler import Event
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.group_transactions import KEPT_FREE_MS
 from redraft.replica.state.request_slots import keys_of_request, slots_of_request
@@ -54,7 +59,6 @@ LOCKS_MS_MAX: Final = 100.0
 """After waiting this long for one transaction after another, a command has its slots kept free."""
 LOCKED_RETRY_MS_MAX: Final = KEPT_FREE_MS / 2
 """A command is sent again while its slots are still kept free."""
-TASK_BYTES: Final = 20 * KIB
 
 _UNSENT: Final = b""
 
@@ -74,6 +78,29 @@ class _Command:
         return number, words, slots_of_request(number, slot, words)
 
 
+class _Redirection(Struct, eq=False):
+    """A refused request, with the replies before its refused commands."""
+
+    request: Request
+    replies: list[bytes]
+    commands: list[_Command]
+    size: int
+    unfinished: int = 1
+    """How many steps of its round have yet to call `_step_done`."""
+
+
+class _Round(Struct, eq=False):
+    """The commands that still lack a reply, and what is known about the first of them."""
+
+    redirection: _Redirection
+    pending: list[_Command]
+    group: int
+    slots: Collection[int]
+    keys: Collection[bytes] | None
+    is_locked: bool
+    may_be_reserved: bool
+
+
 class Redirects:
     """Implements the part of `redraft.node.runtime.context.Clients` that is about refused requests."""
 
@@ -81,111 +108,129 @@ class Redirects:
         self._coordinator = coordinator
         self._node = coordinator.node
         self._locks = coordinator.lock_waits
-        self._conditions: dict[Event[None], Callable[[float], bool]] = {}
-        """What the tasks wait for.  `retry` checks these, which is cheaper than waking each task."""
+        self._timers: dict[_Round, int] = {}
+        """The rounds that wait, each with the timer that ends its delay."""
+        self._to_keep_free: dict[int, set[int]] = {}
+        """The slots of each group are gathered for a tick, so that many requests cause one KEEPFREE."""
         self.buffered_bytes = 0
 
     @property
     def waiting(self) -> bool:
         """Whether any commands wait for their slots to be served."""
-        return bool(self._conditions)
+        return bool(self._timers)
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Take a request whose last replies are REFUSED.  It is completed later, or in this call."""
-        self._node.scheduler.spawn(self._redirect, request, replies[: replies.index(REFUSED)])
+        kept = replies[: replies.index(REFUSED)]
+        commands = [_Command(data, request.group) for data in split_requests(request.data)[len(kept) :]]
+        size = len(request.data) + sum(map(len, kept))
+        self.buffered_bytes += size
+        self._step_done(_Redirection(request, kept, commands, size))
 
     def map_changed(self) -> None:
         """Send the commands whose slots have another group in the node's new map."""
-        self.retry()
+        self._wake([each for each in self._timers if not self._locks.owns(each.group, each.slots)])
 
     def retry(self) -> bool:
-        """Wake the tasks whose commands may pass now, and return whether there were any."""
-        now_ms = self._node.now_ms()
-        due = [event for event, may_pass in self._conditions.items() if may_pass(now_ms)]
-        for event in due:
-            event.set(None)
+        """Send the commands whose lock or reservation has ended, and return whether there were any."""
+        due = [
+            each
+            for each in self._timers
+            if (each.is_locked or each.may_be_reserved) and self._is_released(each)
+        ]
+        self._wake(due)
         return bool(due)
 
-    def _redirect(self, request: Request, replies: list[bytes]) -> None:
-        size = TASK_BYTES + len(request.data) + sum(map(len, replies))
-        self.buffered_bytes += size
-        commands = [_Command(data, request.group) for data in split_requests(request.data)[len(replies) :]]
-        while pending := [each for each in commands if each.reply in (REFUSED, POSTPONED, _UNSENT)]:
-            self._run_round(request, pending)
-            if not request.write and POSTPONED in (received := [each.reply for each in commands]):
+    def _is_released(self, round_: _Round) -> bool:
+        if round_.is_locked:
+            return not self._locks.is_locked(round_.group, round_.slots, round_.keys)
+        return self._waited_ms(round_) <= RESERVED_MS_MAX and self._node.reservations.is_released(
+            round_.keys or ()
+        )
+
+    def _waited_ms(self, round_: _Round) -> float:
+        return self._node.request_clock_ms() - round_.redirection.request.submitted_ms
+
+    def _wake(self, rounds: list[_Round]) -> None:
+        for round_ in rounds:
+            if round_ in self._timers:
+                self._node.scheduler.cancel_timer(self._timers.pop(round_))
+                self._run_round(round_)
+                self._step_done(round_.redirection)
+
+    def _step_done(self, redirection: _Redirection) -> None:
+        """After the last step of a round, begin the next round or complete the request."""
+        commands = redirection.commands
+        while redirection.unfinished == 1:  # Rounds that end at once follow each other without recursion.
+            if not redirection.request.write and POSTPONED in (received := [each.reply for each in commands]):
                 # The replies are large.  Reads can be repeated, so the rest waits until the client has read.
                 del commands[max(1, received.index(POSTPONED)) :]
-        self.buffered_bytes -= size
+            pending = [each for each in commands if each.reply in (REFUSED, POSTPONED, _UNSENT)]
+            if not pending:
+                self._complete(redirection)
+                return
+            self._begin_round(redirection, pending)
+        redirection.unfinished -= 1
+
+    def _complete(self, redirection: _Redirection) -> None:
+        request, commands = redirection.request, redirection.commands
+        self.buffered_bytes -= redirection.size
         self._node.reservations.done(request)
         request.group = commands[-1].group  # A WATCH has to know whose log its reply refers to.
-        replies += [each.reply for each in commands]
+        replies = redirection.replies + [each.reply for each in commands]
         if len(replies) < request.count:
             request.complete_part(replies)
         else:
             request.complete(replies)
 
-    def _run_round(self, request: Request, pending: list[_Command]) -> None:
-        """Wait until the first command may pass, and then send as many commands as keep their order."""
+    def _begin_round(self, redirection: _Redirection, pending: list[_Command]) -> None:
+        """Run a round, or let it wait if its first command would go to the group that has just refused it."""
         node, first = self._node, pending[0]
         number, words, slots = first.parse()
         keys = keys_of_request(number, words)
-        is_locked = first.reply == REFUSED and self._locks.is_locked(first.group, slots, keys)
+        is_refused = first.reply == REFUSED
+        is_locked = is_refused and self._locks.is_locked(first.group, slots, keys)
         may_be_reserved = node.reservations.has_waiters(slots)
-        if first.reply == REFUSED:
-            self._wait(
-                request, first.group, slots, keys, is_locked=is_locked, may_be_reserved=may_be_reserved
-            )
+        round_ = _Round(redirection, pending, first.group, slots, keys, is_locked, may_be_reserved)
+        if is_refused and may_be_reserved and keys and not is_locked:
+            node.reservations.refused(redirection.request, keys)
+        if is_refused and self._locks.owns(first.group, slots):
+            delay_ms_max = LOCKED_RETRY_MS_MAX if is_locked else REDIRECT_RETRY_MS_MAX
+            delay_ms = min(max(REDIRECT_RETRY_MS, self._waited_ms(round_) / 2), delay_ms_max)
+            redirection.unfinished += 1
+            self._timers[round_] = node.scheduler.call_later(partial(self._wake, [round_]), delay_ms)
+        else:
+            self._run_round(round_)
+
+    def _run_round(self, round_: _Round) -> None:
+        """Send as many commands as keep their order, unless it is too late."""
+        redirection, first = round_.redirection, round_.pending[0]
         # Waiting for large replies neither times a command out nor gives it priority.
-        waited_ms = 0 if first.reply == POSTPONED else node.request_clock_ms() - request.submitted_ms
-        if waited_ms > node.config.leader_wait_ms:
-            cause = self._locks.cause(first.group, slots, keys) if is_locked else TRYAGAIN
-            for command in pending:
+        waited_ms = 0 if first.reply == POSTPONED else self._waited_ms(round_)
+        if waited_ms > self._node.config.leader_wait_ms:
+            cause = (
+                self._locks.cause(round_.group, round_.slots, round_.keys) if round_.is_locked else TRYAGAIN
+            )
+            for command in round_.pending:
                 command.reply = cause
             return
-        if is_locked and waited_ms > LOCKS_MS_MAX and self._locks.owns(first.group, slots):
-            self._locks.keep_free(first.group, slots)
-        for command in pending:
+        if round_.is_locked and waited_ms > LOCKS_MS_MAX and self._locks.owns(round_.group, round_.slots):
+            self._keep_free(round_.group, round_.slots)
+        for command in round_.pending:
             command.reply = _UNSENT
-        by_group = self._route(pending, request.proto)
-        if by_group:
-            self._send(request, by_group, has_priority=may_be_reserved and waited_ms > RESERVED_MS_MAX)
-        elif first.reply == _UNSENT:
-            first.reply = self._execute_in_several_groups(ClientCommand(first.data, request.proto), request)
+        by_group = self._route(round_.pending, redirection.request.proto)
+        has_priority = round_.may_be_reserved and waited_ms > RESERVED_MS_MAX
+        for group, commands in by_group.items():
+            self._send(redirection, group, commands, has_priority=has_priority)
+        if not by_group and first.reply == _UNSENT:
+            self._node.scheduler.spawn(self._execute_alone, redirection, first)
 
-    def _wait(
-        self,
-        request: Request,
-        group: int,
-        slots: Collection[int],
-        keys: Collection[bytes] | None,
-        *,
-        is_locked: bool,
-        may_be_reserved: bool,
-    ) -> None:
-        """Wait until it is worth sending a command again that a group has just refused."""
-        node, locks = self._node, self._locks
-        if may_be_reserved and keys and not is_locked:
-            node.reservations.refused(request, keys)
-        if not locks.owns(group, slots):
-            return
-        waited_ms = node.request_clock_ms() - request.submitted_ms
-        delay_ms_max = LOCKED_RETRY_MS_MAX if is_locked else REDIRECT_RETRY_MS_MAX
-        delay_ms = min(max(REDIRECT_RETRY_MS, waited_ms / 2), delay_ms_max)
-        slot_map, until_ms = node.group_of_slot, node.now_ms() + delay_ms
-
-        def may_pass(now_ms: float) -> bool:
-            if now_ms >= until_ms or not (node.group_of_slot is slot_map or locks.owns(group, slots)):
-                return True
-            if is_locked:
-                return not locks.is_locked(group, slots, keys)
-            return (
-                may_be_reserved and waited_ms <= RESERVED_MS_MAX and node.reservations.is_released(keys or ())
+    def _keep_free(self, group: int, slots: Collection[int]) -> None:
+        if group not in self._to_keep_free:
+            self._node.scheduler.call_later(
+                lambda: self._locks.keep_free(group, self._to_keep_free.pop(group))
             )
-
-        passes: Event[None] = Event()
-        self._conditions[passes] = may_pass
-        wait(passes, delay_ms)
-        del self._conditions[passes]
+        self._to_keep_free.setdefault(group, set()).update(slots)
 
     def _route(self, pending: list[_Command], proto: int) -> dict[int, list[_Command]]:
         """Return the commands of the next round by group, and answer those that no group can execute."""
@@ -207,23 +252,30 @@ class Redirects:
                 by_group.setdefault(groups.pop(), []).append(command)
         return by_group
 
-    def _send(self, request: Request, by_group: dict[int, list[_Command]], *, has_priority: bool) -> None:
-        """Send each group its commands, and wait for the replies."""
-        answered: dict[int, Event[Part]] = {group: Event() for group in by_group}
-        for group, commands in by_group.items():
-            data = b"".join([command.data for command in commands])
-            part = Part((group, data, len(commands), request.write), request.proto, reroutes=False)
-            part.then = answered[group].set
-            if has_priority:
-                part.give_priority()
-            self._node.submit(part)
-        for group, commands in by_group.items():
-            replies = answered[group].result().replies
-            if has_priority and replies:
-                replies.popleft()
+    def _send(
+        self, redirection: _Redirection, group: int, commands: list[_Command], *, has_priority: bool
+    ) -> None:
+        def answered(part: Part) -> None:
+            if has_priority and part.replies:
+                part.replies.popleft()
             for command in commands:
                 command.group = group
-                command.reply = whole(replies.popleft()) if replies else POSTPONED
+                command.reply = whole(part.replies.popleft()) if part.replies else POSTPONED
+            self._step_done(redirection)
+
+        request, data = redirection.request, b"".join([command.data for command in commands])
+        part = Part((group, data, len(commands), request.write), request.proto, reroutes=False)
+        part.then = answered
+        if has_priority:
+            part.give_priority()
+        redirection.unfinished += 1
+        self._node.submit(part)
+
+    def _execute_alone(self, redirection: _Redirection, command: _Command) -> None:
+        request = redirection.request
+        redirection.unfinished += 1
+        command.reply = self._execute_in_several_groups(ClientCommand(command.data, request.proto), request)
+        self._step_done(redirection)
 
     def _execute_in_several_groups(self, command: ClientCommand, request: Request) -> bytes:
         """Return the reply to a command whose keys were in one group when the client sent it."""
