@@ -112,3 +112,16 @@ def test_a_table_runs_each_row_at_its_period():
     for now_ms in (0, 20, 40):
         table.run(now_ms)
     assert "".join(seen) == "abbab"
+
+
+def test_stacks_do_not_grow_from_one_generation_of_tasks_to_the_next(scheduler):
+    def spawn_next():
+        sleep()
+        scheduler.spawn(spawn_next)
+        wait(None)
+
+    scheduler.spawn(spawn_next)
+    for _ in range(1000):
+        scheduler.advance(1)
+    assert len(scheduler.tasks) == 1001
+    scheduler.close()

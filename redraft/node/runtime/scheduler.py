@@ -113,6 +113,7 @@ class Scheduler:
         self.now_ms = now_ms
         self.tasks: dict[Task, None] = {}
         self._spare_stacks: deque[Any] = deque(maxlen=SPARE_STACKS_MAX)
+        self._stack_maker = greenlet(_make_stacks)
         self._deadlines: list[tuple[float, int]] = []
         """A heap of times and timer numbers.  A cancelled timer stays here for a while, without an action."""
         self._actions: dict[int, Action] = {}
@@ -128,7 +129,7 @@ class Scheduler:
 
         The task is cancelled if `only_while` returns False when one of its waits ends.
         """
-        stack = self._spare_stacks.pop() if self._spare_stacks else _new_stack()
+        stack = self._spare_stacks.pop() if self._spare_stacks else self._new_stack()
         task = stack.task = Task(self, stack, only_while)
         self.tasks[task] = None
 
@@ -144,6 +145,10 @@ class Scheduler:
 
         task.resume(run)
         return task
+
+    def _new_stack(self) -> Any:
+        self._stack_maker.parent = getcurrent()
+        return self._stack_maker.switch()
 
     def call_later(self, action: Action, delay_ms: float = 0.0) -> int:
         """Run an action at the first tick after a delay, and return the number of its timer."""
@@ -181,10 +186,16 @@ class Scheduler:
             task.cancel()
 
 
-def _new_stack() -> Any:
-    stack = greenlet(_run_each)
-    stack.switch()
-    return stack
+def _make_stacks() -> None:
+    """Hand out a new stack at each switch.
+
+    A stack begins at the depth of the code that starts it.  If tasks started stacks, each generation would
+    begin deeper than the last, until one reached the recursion limit.
+    """
+    while True:
+        stack = greenlet(_run_each)
+        stack.switch()
+        cast("greenlet", getcurrent().parent).switch(stack)
 
 
 def _run_each() -> None:
