@@ -175,6 +175,29 @@ def test_waiting_reads_have_a_limited_number_of_tasks(site: Site, monkeypatch: p
     assert site.node.requests.drained
 
 
+@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
+def test_reads_in_line_do_not_wait_for_the_tasks_of_others(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Cached replies take turns while all tasks wait for the disk.  A free task is used without a tick."""
+    monkeypatch.setattr("redraft.node.requests.read_executor.TASKS_MAX", 1)
+    monkeypatch.setattr("redraft.node.requests.read_executor.BATCH_REPLIES_BYTES_MAX", 1000)
+    client, cluster, value = site.client(), site.cluster, "v" * 100_000
+    keys = fill(client, 3)
+    site.checkpoint()
+    assert client.call("SET", "{b}warm", value) == "OK"
+    assert client.call("GET", "{b}warm") == value
+    cluster.stalled = True
+    cold = [cluster.ask(1, [b"GET", key.encode()], write=False) for key in keys]
+    site.run(60)
+    warm = [cluster.ask(1, [b"GET", b"{b}warm"], write=False) for _ in range(3)]
+    site.run(60)
+    assert [bool(read.replies) for read in cold + warm] == [False] * 3 + [True] * 3
+    cluster.stalled = False
+    cluster.settle()
+    assert all(read.replies for read in cold)
+
+
 MEMBERS = [f"{number:0100}" for number in range(12_000)]
 SCRIPT = "return {redis.call('incr', KEYS[1]), redis.call('hincrby', KEYS[2], ARGV[1], 1)}"
 COMMANDS = [

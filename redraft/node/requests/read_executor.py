@@ -91,6 +91,8 @@ class ReadExecutor:
         self._health = health
         self._usage = usage
         self._tasks: dict[Task, Read] = {}
+        self._without_task: deque[Read] = deque()
+        """Reads that have met an obstacle while there were TASKS_MAX tasks."""
         self._untried: deque[Read] = deque()
         """Reads whose replies may be large."""
         self._large: deque[Read] = deque()
@@ -118,7 +120,7 @@ class ReadExecutor:
             if read.group is group:
                 task.cancel()
                 requests += read.requests
-        for line in (self._untried, self._large, self._long):
+        for line in (self._without_task, self._untried, self._large, self._long):
             for read in [read for read in line if read.group is group]:
                 line.remove(read)
                 requests += read.requests
@@ -213,7 +215,7 @@ class ReadExecutor:
         if len(self._tasks) < TASKS_MAX or isinstance(obstacle, LongRead):  # Only one long read waits.
             self._context.scheduler.spawn(self._overcome, read, obstacle)
         else:
-            self._line_up(self._untried, read, read.requests)
+            self._line_up(self._without_task, read, read.requests)
 
     def _overcome(self, read: Read, obstacle: Obstacle | None) -> None:
         """Wait out each obstacle, until the read of one connection is answered or stands in line."""
@@ -254,6 +256,8 @@ class ReadExecutor:
 
     def _forget(self, task: Task) -> None:
         self._tasks.pop(task).group.read_queue.slow -= 1
+        if self._without_task:
+            self.is_due = True
 
     def _make_slices(self, read: Read, long_read: LongRead) -> None:
         """Answer a long read, with a few milliseconds of work in each turn, or put it in line behind another.
@@ -300,6 +304,8 @@ class ReadExecutor:
         self._made_bytes = 0
         self._turns += 1
         self._turn.notify()
+        for _ in range(min(len(self._without_task), TASKS_MAX - len(self._tasks))):
+            self._untried.append(self._without_task.popleft())
         self._serve(self._untried, BATCH_REPLIES_BYTES_MAX, is_trial=True)
         if not self._untried or self._turns % TRIAL_TURNS_MAX == 0:
             self._serve(self._large, REPLIES_BYTES_PER_TURN, is_trial=False)
@@ -308,7 +314,7 @@ class ReadExecutor:
 
     def _serve(self, line: deque[Read], bytes_max: int, *, is_trial: bool) -> None:
         self._made_bytes = 0
-        while line and self._made_bytes < bytes_max and len(self._tasks) < TASKS_MAX:
+        while line and self._made_bytes < bytes_max:
             read = line[0] if is_trial else next(filter(self._has_memory_for, line), None)
             if read is None:
                 return
