@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+from redraft.base.errors import CorruptionError
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
@@ -32,6 +33,7 @@ from redraft.storage.snapshot.format import (
     ModifiedIndexes,
     OwnershipState,
     SessionState,
+    SnapshotCorruptionError,
     TransactionsState,
 )
 
@@ -233,7 +235,10 @@ def _parts(checkpoint: bytes) -> tuple[bytes, bytes]:
 
 
 def _decode(checkpoint: bytes) -> list[Item]:
-    return list(Decoder().feed(_parts(checkpoint)[1][_COUNTS.size :]))
+    try:
+        return list(Decoder().feed(_parts(checkpoint)[1][_COUNTS.size :]))
+    except SnapshotCorruptionError as error:
+        raise CorruptionError(f"A store's checkpoint is damaged: {error}.") from error
 
 
 def _checkpoint_items(engine: DiskEngine) -> list[Item]:
@@ -244,7 +249,7 @@ def _checkpoint_items(engine: DiskEngine) -> list[Item]:
 
 def checkpoint_header(checkpoint: bytes) -> Header:
     """Return a checkpoint's header, which names its last entry."""
-    header = next(Decoder().feed(_parts(checkpoint)[1][_COUNTS.size :]))
+    header = _decode(checkpoint)[0]
     assert isinstance(header, Header)
     return header
 

@@ -362,6 +362,19 @@ def test_damaged_engine_is_never_served(made: Make, engine: str, log_is_whole: b
     assert cluster.run(5000, until=lambda: not path.exists())
 
 
+def test_replica_with_a_damaged_checkpoint_is_repaired(made: Make) -> None:
+    """The store's own checksums are right, so only those of the checkpoint show the damage."""
+    cluster = made(1, "btree")
+    cluster.elect()
+    write(cluster, random.Random(1), 5)
+    checkpoint_now(cluster, 2)
+    engine = cluster.nodes[2].replicas[1].disk
+    engine.checkpoint_now(engine.checkpoint[:-1] + bytes([engine.checkpoint[-1] ^ 1]))
+    cluster.crash(2)
+    cluster.start(2)
+    assert check_equal(cluster)
+
+
 def checkpoint_now(cluster: Mixed, number: int) -> None:
     """Let a node create a checkpoint of its current state."""
     replica = cluster.nodes[number].replicas[1]
