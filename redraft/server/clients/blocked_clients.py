@@ -15,9 +15,6 @@ all nodes know transactions, it tries the groups one by one.
 As in Redis, a client that is blocked goes on waiting when its key gets another type.  So WRONGTYPE is its
 reply only if the key may have had that type from the start, or if another of its keys has something for it.
 
-`BlockedClient._run` is a generator instead of a task of the scheduler.  All blocked clients of a node may try
-at once, as after a failover, and the stacks of 10,000 tasks take about 80 MB.
-
 Always true: a client has one try in flight at most, and times out between two tries only.  It gets a null
 only after a try of the whole command was executed and has found nothing.  A try that was not executed, as a
 key is locked, reserved or migrating, shows nothing and is repeated.
@@ -25,10 +22,10 @@ key is locked, reserved or migrating, shows nothing and is repeated.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.base.limits import TICK_MS
@@ -39,6 +36,7 @@ from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED
 from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.blocking.blocked_keys import JUST_NOW
+from redraft.node.runtime.light_task import LightTask, Pausing
 from redraft.node.runtime.questions import Answer, Question
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.stored_reads import NOW, Records, decode_answer, encode_fetch
@@ -71,29 +69,26 @@ _WRONG_TYPE: Final = error(WRONG_TYPE)
 _LAST_ID: Final = b"last-generated-id\r\n"
 
 _Result = TypeVar("_Result")
-_Steps: TypeAlias = Generator[float, None, _Result]
-"""Code that pauses.  It yields the longest pause in milliseconds, and `resume` may end that earlier."""
 
 
-class BlockedClient:
+class BlockedClient(LightTask):
     """One command that may have to wait, from its first try to its reply."""
 
     __slots__ = (
         "_by_group", "_client", "_coordinator", "_final_reply", "_found_nothing", "_groups", "_guesses",
         "_is_suspended", "_node", "_refusals", "_refused_ms", "_registered", "_request", "_since_ms",
-        "_steps", "_timer", "_unchecked", "_waker", "command", "deadline_ms", "is_trying",
+        "_unchecked", "_waker", "command", "deadline_ms", "is_trying",
     )  # fmt: skip
 
     def __init__(
         self, client: Connection, coordinator: Coordinator, command: BlockingCommand, timeout_ms: int
     ) -> None:
+        super().__init__(coordinator.node.scheduler, self._run())
         self._client = client
         self._coordinator = coordinator
         self._node = node = coordinator.node
         self.command = command
         self.deadline_ms = node.now_ms() + timeout_ms if timeout_ms else inf
-        self._steps: _Steps[None] | None = self._run()  # None while it runs, and after its end
-        self._timer = 0  # ends the present pause
         self._since_ms = JUST_NOW  # when it first registered, which decides its place in the queues
         self._groups: list[int] = []  # the group of each key, by the map that was used last
         self._by_group: dict[int, BlockingCommand] = {}  # the result of `_shares` for these groups
@@ -114,16 +109,7 @@ class BlockedClient:
         """Whether the client has begun to wait."""
         return self._since_ms != JUST_NOW
 
-    def resume(self) -> None:
-        """Run the command until its next pause."""
-        steps, self._steps = self._steps, None
-        if self._timer:
-            self._node.scheduler.cancel_timer(self._timer)
-        if steps is not None and (pause_ms := next(steps, None)) is not None:
-            self._steps = steps
-            self._timer = self._node.scheduler.call_later(self.resume, pause_ms) if pause_ms < inf else 0
-
-    def _run(self) -> _Steps[None]:
+    def _run(self) -> Pausing[None]:
         """Try the command and wait in turns, until the client has its reply."""
         client, reply = self._client, None
         if self.command.reads_streams:
@@ -149,12 +135,8 @@ class BlockedClient:
         if reply is not None:
             client.reply(reply)
 
-    def _receive(self, results: list[_Result], result: _Result) -> None:
-        results.append(result)
-        self.resume()
-
-    def _result(self, results: list[_Result]) -> _Steps[_Result]:
-        """Pause until `_receive` has put a result into the list."""
+    def _result(self, results: list[_Result]) -> Pausing[_Result]:
+        """Pause until the try in flight has its result."""
         self.is_trying = True
         while not results:
             yield inf
@@ -163,7 +145,7 @@ class BlockedClient:
 
     # ---- the keys ----
 
-    def _resolve_last_ids(self) -> _Steps[bytes | None]:
+    def _resolve_last_ids(self) -> Pausing[bytes | None]:
         """Replace each `$` by the last ID of its stream.  Return the error if that fails."""
         node, words = self._node, self.command.words
         asked: dict[int, list[Answer]] = {}
@@ -240,7 +222,7 @@ class BlockedClient:
 
     # ---- tries ----
 
-    def _try(self) -> _Steps[bytes]:
+    def _try(self) -> Pausing[bytes]:
         """Execute the command once, or the part of it that is likely to find something."""
         command, shares, waker = self.command, self._by_group, self._waker
         has_priority = waker.is_reserved if waker is not None else self._is_overdue()
@@ -270,7 +252,7 @@ class BlockedClient:
         self._found_nothing |= reply in NULL_REPLIES
         return reply
 
-    def _guess(self, woken_at: int, has_priority: bool) -> _Steps[bytes]:
+    def _guess(self, woken_at: int, has_priority: bool) -> Pausing[bytes]:
         """Pop from the adjacent keys of one group, on the condition that the earlier keys don't exist."""
         command, groups = self.command, self._groups
         first = groups.index(woken_at) if woken_at else self._first_existing()
@@ -284,7 +266,7 @@ class BlockedClient:
             return self._transact(share, has_priority, absent=command.keys[:first])
         return self._ask(groups[0], share, has_priority)
 
-    def _ask(self, group: int, command: BlockingCommand, has_priority: bool) -> _Steps[bytes]:
+    def _ask(self, group: int, command: BlockingCommand, has_priority: bool) -> Pausing[bytes]:
         """Execute a command in one group, which refuses it if it does not serve the keys now."""
         answers: list[Answer] = []
         data, then = encode_request(command.words), partial(self._receive, answers)
@@ -300,7 +282,7 @@ class BlockedClient:
 
     def _transact(
         self, command: BlockingCommand, has_priority: bool, absent: Sequence[bytes] = ()
-    ) -> _Steps[bytes]:
+    ) -> Pausing[bytes]:
         """Execute a command as a transaction.  It finds nothing if one of the `absent` keys exists."""
         gives_up = False
 
@@ -376,7 +358,7 @@ class BlockedClient:
 
     # ---- waiting ----
 
-    def _wait(self, pause_ms: float) -> _Steps[None]:
+    def _wait(self, pause_ms: float) -> Pausing[None]:
         """Pause until a group wakes the client, it times out, its locks are gone, or `pause_ms` is over."""
         node, self._waker = self._node, None
         if not self._register():
