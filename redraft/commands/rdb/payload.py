@@ -294,9 +294,12 @@ def encode_string(value: bytes) -> bytes:
     """Return an encoded string; integers that fit are encoded as such."""
     if INTEGER_TEXT.fullmatch(value):
         number = int(value)
-        for kind, layout in _INTEGERS.items():
-            if fits(number, layout.size):
-                return kind.to_bytes() + layout.pack(number)
+        if -(1 << 7) <= number < 1 << 7:
+            return struct.pack("<Bb", _INT8, number)
+        if -(1 << 15) <= number < 1 << 15:
+            return struct.pack("<Bh", _INT16, number)
+        if -(1 << 31) <= number < 1 << 31:
+            return struct.pack("<Bi", _INT32, number)
     return encode_length(len(value)) + value
 
 
