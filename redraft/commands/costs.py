@@ -46,9 +46,12 @@ PLAIN: Final = Cost(lambda _words, _size, record: len(record or b"") // 16, buil
 """The work follows from the request, the reply, or what is deleted.  Besides, a record may be copied."""
 SEARCHES: Final = Cost(passes(1), builds=False, is_light=True)
 """The command may look through a whole value for a small result."""
+SEARCHES_IN_PYTHON: Final = SEARCHES._replace(member_steps=8)
 REPEATS: Final = Cost(lambda words, size, _record: len(words) * size, builds=False)
 """The command may return a stored value once for each of its words."""
 COPIES: Final = Cost(passes(3))
 COMBINES: Final = Cost(passes(3), member_steps=4)
 SORTS: Final = Cost(passes(4), member_steps=16)
+MEASURES: Final = Cost(passes(16), member_steps=64)
+"""The command computes the distance of each position that it visits."""
 UNKNOWN: Final = Cost(lambda _words, _size, _record: inf, member_steps=16)

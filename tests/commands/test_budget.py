@@ -194,3 +194,16 @@ def test_everyday_transactions_are_not_rehearsed(replicas, monkeypatch, lines):
 def test_an_entry_carries_the_leaders_memory_limit(given, stored):
     header = decode_header(encode_payload(1, 2, True, [], semantics.NEWEST, memory_bytes_max=given * MIB))
     assert (header.memory_bytes_max, header.deny_oom) == (stored * MIB, True)
+
+
+@pytest.mark.parametrize(("before", "line"), [
+    (f"RPUSH k {numbers(1000)}", "LPOS k none"),
+    ("GEOADD k" + "".join(f" 1 1 {n}" for n in range(100)), "GEORADIUS k 1 1 1 km COUNT 1"),
+], ids=["lpos", "geo"])  # fmt: skip
+def test_searches_in_python_take_more_steps_for_each_member(replicas, monkeypatch, before, line):
+    monkeypatch.setattr(budget, "REQUEST_STEPS_MAX", 200_000)
+    monkeypatch.setattr(budget, "BATCH_STEPS", 1000)
+    monkeypatch.setattr(rehearsal, "ESTIMATED_BYTES_MAX", 4 * 200_000)
+    replicas.apply(before)
+    replicas.assert_discards(*[line] * 100)
+    assert EXCEEDED not in replicas.apply(multi(line, line))[0]

@@ -118,7 +118,7 @@ _COMMANDS = (
         "lpos", -3, "readonly", _ONE, "RO access",
         since="6.0.6", summary="Returns the indexes of matching elements of a list",
         usage="key element [RANK rank] [COUNT num-matches] [MAXLEN len]", complexity=_BY_SIZE,
-        handler=list_commands.lpos, cost=costs.SEARCHES,
+        handler=list_commands.lpos, cost=costs.SEARCHES_IN_PYTHON,
     ),
     _list(
         "lset", 4, "write denyoom", _ONE, "RW update",

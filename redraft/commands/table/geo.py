@@ -59,7 +59,7 @@ GEO: tuple[Command, ...] = (
         "geosearch", -7, "readonly", _ONE, "RO access",
         since="6.2.0", summary="Returns the members of a geospatial index within a circle, box or polygon",
         usage=f"key {_FROM} {_BY} {_ORDER} {_WITH}", complexity=_BY_AREA, handler=geo_commands.geosearch,
-        newer_options=NewerOptions(b"bypolygon", options_from(2, b"frommember")), cost=costs.SORTS,
+        newer_options=NewerOptions(b"bypolygon", options_from(2, b"frommember")), cost=costs.MEASURES,
     ),
     _geo(
         "geosearchstore", -8, "write denyoom", (1, 2, 1), "OW update/RO access",
@@ -67,7 +67,7 @@ GEO: tuple[Command, ...] = (
         summary="Stores the members of a geospatial index within a circle, box or polygon in another key",
         usage=f"destination source {_FROM} {_BY} {_ORDER} [STOREDIST]", complexity=_BY_AREA,
         handler=geo_commands.geosearchstore,
-        newer_options=NewerOptions(b"bypolygon", options_from(3, b"frommember")), cost=costs.SORTS,
+        newer_options=NewerOptions(b"bypolygon", options_from(3, b"frommember")), cost=costs.MEASURES,
     ),
     _geo(
         "georadius", -6, "write denyoom movablekeys", _ONE, key_specs=_read_or_store(6),
@@ -75,13 +75,13 @@ GEO: tuple[Command, ...] = (
         summary="Finds the members within a radius of a position; superseded by GEOSEARCH and GEOSEARCHSTORE",
         usage=f"key longitude latitude radius {_UNIT} {_WITH} [COUNT count [ANY]] [ASC|DESC] {_STORED}",
         complexity=_BY_AREA,
-        handler=partial(geo_commands.georadius, may_store=True), event=b"georadiusstore", cost=costs.SORTS,
+        handler=partial(geo_commands.georadius, may_store=True), event=b"georadiusstore", cost=costs.MEASURES,
     ),
     _geo(
         "georadius_ro", -6, "readonly", _ONE, "RO access",
         since="3.2.10", summary="Returns the members within a radius of a position; superseded by GEOSEARCH",
         usage=f"key longitude latitude radius {_UNIT} {_WITH} [COUNT count [ANY]] [ASC|DESC]",
-        complexity=_BY_AREA, handler=partial(geo_commands.georadius, may_store=False), cost=costs.SORTS,
+        complexity=_BY_AREA, handler=partial(geo_commands.georadius, may_store=False), cost=costs.MEASURES,
     ),
     _geo(
         "georadiusbymember", -5, "write denyoom movablekeys", _ONE, key_specs=_read_or_store(5),
@@ -90,12 +90,12 @@ GEO: tuple[Command, ...] = (
         usage=f"key member radius {_UNIT} {_WITH} [COUNT count [ANY]] [ASC|DESC] {_STORED}",
         complexity=_BY_AREA,
         handler=partial(geo_commands.georadiusbymember, may_store=True), event=b"georadiusstore",
-        cost=costs.SORTS,
+        cost=costs.MEASURES,
     ),
     _geo(
         "georadiusbymember_ro", -5, "readonly", _ONE, "RO access",
         since="3.2.10", summary="Returns the members within a radius of a member; superseded by GEOSEARCH",
         usage=f"key member radius {_UNIT} {_WITH} [COUNT count [ANY]] [ASC|DESC]", complexity=_BY_AREA,
-        handler=partial(geo_commands.georadiusbymember, may_store=False), cost=costs.SORTS,
+        handler=partial(geo_commands.georadiusbymember, may_store=False), cost=costs.MEASURES,
     ),
 )  # fmt: skip
