@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from redraft.accel.payload import encode_string
 from redraft.cli.main import run
 from redraft.commands.generic.data_types import MODULE_OF_COMMAND
 from redraft.commands.rdb.module_value import module_type, module_value
-from redraft.commands.rdb.payload import encode_string
 from redraft.tools.client import Client, Command, RefusedError, encode
 from redraft.tools.transfer import live_follower, replicated_commands
 from redraft.tools.transfer.target import Position, Target

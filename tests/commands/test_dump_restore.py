@@ -9,6 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from redraft.accel.payload import encode_length, encode_string
 from redraft.commands import semantics
 from redraft.commands.rdb import compact_encodings
 from redraft.commands.rdb.payload import (
@@ -17,8 +18,6 @@ from redraft.commands.rdb.payload import (
     PayloadReader,
     SparseString,
     add_footer,
-    encode_length,
-    encode_string,
 )
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import MIN_ID

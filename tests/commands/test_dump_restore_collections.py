@@ -7,7 +7,8 @@ import re
 
 import pytest
 
-from redraft.commands.rdb.payload import add_footer, encode_string
+from redraft.accel.payload import encode_string
+from redraft.commands.rdb.payload import add_footer
 from tests.campaign import runs, stride
 from tests.commands.executors import check_counts
 from tests.commands.oracle import Oracle, context, execute_one, items_of, run

@@ -9,8 +9,9 @@ from typing import Any
 import hiredis
 import pytest
 
+from redraft.accel.payload import encode_string
 from redraft.base.entry_settings import EntrySettings
-from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer, encode_string
+from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer
 from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3
 from redraft.commands.streams import consumer_group, idempotence
 from redraft.commands.streams.stream import Stream

@@ -27,7 +27,7 @@ class Model:
     has_clients: bool = True
     log_bytes_per_s: int = 0
     cap: int = 0
-    holds_log: bool = True
+    pins_log: bool = True
     now_ms: float = 1000.0
     times: dict[str, Histogram] = field(default_factory=lambda: {"commit": Histogram(), "sync": Histogram()})
 
@@ -35,7 +35,7 @@ class Model:
         self.pacer = Pacer(lambda: self.now_ms, lambda: self.cap, self.times["commit"])
         self.pacer.sync_times = lambda: self.times["sync"]
         self.times["loop"] = self.pacer.tick_delays
-        self.budget = self.pacer.budget(holds_log=self.holds_log)
+        self.budget = self.pacer.budget(pins_log=self.pins_log)
 
     def rate(self, seconds: int = 20) -> float:
         """Work for 20 s, and return the rate of the following seconds."""
@@ -80,7 +80,7 @@ def test_pacer_keeps_a_floor_that_outruns_the_log() -> None:
     """Also the log of a peer; but not for work that itself makes the log grow."""
     assert Model(harmless=4 * MIB).rate() == pytest.approx(FLOOR_BYTES_PER_S, rel=0.1)
     assert Model(harmless=4 * MIB, log_bytes_per_s=50 * MIB).rate() > 90 * MIB
-    assert Model(harmless=4 * MIB, log_bytes_per_s=50 * MIB, holds_log=False).rate() < 20 * MIB
+    assert Model(harmless=4 * MIB, log_bytes_per_s=50 * MIB, pins_log=False).rate() < 20 * MIB
     model = Model(harmless=4 * MIB)
     model.rate()
     model.pacer.raise_floor(80 * MIB)

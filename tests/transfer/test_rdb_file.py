@@ -11,8 +11,9 @@ import struct
 import pytest
 
 from redraft.accel.crc64 import crc64
+from redraft.accel.payload import encode_string
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value
-from redraft.commands.rdb.payload import FormatError, PayloadReader, add_footer, encode_string
+from redraft.commands.rdb.payload import FormatError, PayloadReader, add_footer
 from redraft.tools.client import TransferError
 from redraft.tools.transfer import values
 from redraft.tools.transfer.rdb_file import RdbFile, write_rdb

@@ -9,11 +9,12 @@ import tracemalloc
 
 import pytest
 
+from redraft.accel.payload import encode_length
 from redraft.base.databases import prefix_of
 from redraft.base.limits import JSON_BYTES_MAX, JSON_PIECES_MAX, JSON_VALUES_MAX, MIB
 from redraft.commands.json import large_values, text
 from redraft.commands.rdb.module_value import module_type, module_value
-from redraft.commands.rdb.payload import LimitError, PayloadReader, add_footer, encode_length
+from redraft.commands.rdb.payload import LimitError, PayloadReader, add_footer
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.streams import stream_payload
 from redraft.tools.client import TransferError

@@ -26,20 +26,14 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
 
+from redraft.accel.payload import RAW, encode_length, encode_strings
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.hashes.expiring_fields import ExpiringFields
 from redraft.commands.hashes.field_expiry_commands import FIELD_DEADLINE_MS_MAX
 from redraft.commands.hashes.fields import Fields, find_hash
 from redraft.commands.rdb.compact_encodings import distinct, pairs, read_listpack, read_ziplist
-from redraft.commands.rdb.payload import (
-    OF_VALKEY,
-    RAW,
-    FormatError,
-    PayloadReader,
-    encode_length,
-    encode_strings,
-)
+from redraft.commands.rdb.payload import OF_VALKEY, FormatError, PayloadReader
 from redraft.storage.engine.value_record import HASH
 
 _PLAIN, _ZIPLIST, _LISTPACK = 4, 13, 16

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from redraft.accel.payload import encode_length, encode_strings
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.lists.elements import Elements, find_list
@@ -22,7 +23,7 @@ from redraft.commands.rdb.compact_encodings import (
     read_listpack,
     read_ziplist,
 )
-from redraft.commands.rdb.payload import FormatError, PayloadReader, encode_length, encode_strings
+from redraft.commands.rdb.payload import FormatError, PayloadReader
 from redraft.storage.engine.value_record import LIST
 
 _PLAIN, _ZIPLIST, _ZIPLISTS, _NODES = 1, 10, 14, 18

@@ -28,12 +28,12 @@ Integers are little endian unless stated otherwise.  Inconsistent data raises Fo
 
 from __future__ import annotations
 
-from functools import lru_cache
 from itertools import pairwise
 from typing import Final
 
+from redraft.accel.payload import encode_back_size, encode_elements
 from redraft.base.limits import MIB
-from redraft.commands.rdb.payload import INTEGER_TEXT, FormatError, LimitError, PayloadReader, fits
+from redraft.commands.rdb.payload import FormatError, LimitError, PayloadReader
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 ELEMENTS_MAX: Final = 16 * MIB
@@ -47,8 +47,6 @@ _HEADER_BYTES: Final = 6
 _UNCOUNTED: Final = 0xFFFF
 _LISTPACK_WIDTHS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _ZIPLIST_WIDTHS: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
-_BACK_SIZES: Final = (127, 16382, 2097150, 268435454)
-"""The largest sizes that are encoded in one, two, three and four bytes."""
 _LONG_SIZE: Final = 0xFE
 
 
@@ -116,32 +114,9 @@ def _listpack_element(reader: PayloadReader, first: int) -> tuple[int, bytes]:
     return 1 + width, _number(reader.take(width))
 
 
-@lru_cache(maxsize=1024)
-def encode_back_size(size: int) -> bytes:
-    """Return the bytes that follow an element of this size in a listpack."""
-    length = next((steps for steps, most in enumerate(_BACK_SIZES, 1) if size <= most), 5)
-    digits = [size >> shift & 0x7F | 0x80 for shift in range(7 * (length - 1), -1, -7)]
-    digits[0] &= 0x7F
-    return bytes(digits)
-
-
-def _encode_element(element: bytes) -> bytes:
-    if INTEGER_TEXT.fullmatch(element) and fits(number := int(element), 8):
-        if 0 <= number < 1 << 7:
-            return bytes((number,))
-        kind, width = next(pair for pair in _LISTPACK_WIDTHS.items() if fits(number, pair[1]))
-        return bytes((kind,)) + number.to_bytes(width, "little", signed=True)
-    length = len(element)
-    if length < 1 << 6:
-        return bytes((0x80 | length,)) + element
-    if length < 1 << 12:
-        return bytes((0xE0 | length >> 8, length & 0xFF)) + element
-    return b"\xf0" + length.to_bytes(4, "little") + element
-
-
 def write_listpack(elements: list[bytes]) -> bytes:
     """Return a listpack; integers are encoded as such."""
-    body = b"".join([each + encode_back_size(len(each)) for each in map(_encode_element, elements)])
+    body = encode_elements(elements)
     count = min(len(elements), _UNCOUNTED)
     size = _HEADER_BYTES + len(body) + 1
     return size.to_bytes(4, "little") + count.to_bytes(2, "little") + body + bytes((_END,))

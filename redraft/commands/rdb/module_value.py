@@ -15,14 +15,8 @@ import string
 import struct
 from typing import Final
 
-from redraft.commands.rdb.payload import (
-    MODULE_VALUE,
-    FormatError,
-    PayloadReader,
-    SparseString,
-    encode_length,
-    encode_string,
-)
+from redraft.accel.payload import encode_length, encode_string
+from redraft.commands.rdb.payload import MODULE_VALUE, FormatError, PayloadReader, SparseString
 
 _ALPHABET: Final = (string.ascii_uppercase + string.ascii_lowercase + string.digits + "-_").encode()
 _VERSION_BITS: Final = 10

@@ -11,20 +11,19 @@
     compressed = 0xC3 length(compressed) length(uncompressed) LZF data
 
 A `PayloadReader` never reads beyond its data.  Invalid data raises FormatError.  Strings are written
-uncompressed, but for a `SparseString`.  Nothing here knows keys or types of values.
+uncompressed (`redraft.accel.payload`), but for a `SparseString`.  Nothing here knows keys or types of values.
 """
 
 from __future__ import annotations
 
-import re
 import struct
-from collections.abc import Iterator, Sequence
-from itertools import cycle
+from collections.abc import Iterator
 from mmap import mmap
 from typing import Any, Final, NamedTuple
 
 from redraft.accel.crc64 import crc64
 from redraft.accel.lzf import DISTANCE_MAX, GROWTH_MAX, compress_sparse, decompress, decompress_part
+from redraft.accel.payload import encode_length
 from redraft.base.limits import KIB, VALUE_BYTES_MAX
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES, Budget
 
@@ -51,12 +50,6 @@ UNPACKED_BYTES_MAX: Final = VALUE_BYTES_MAX
 
 MODULE_VALUE: Final = 7
 """The type of the values of all modules; each begins with a length that identifies its own type."""
-
-RAW: Final = -1
-"""In place of a number of bytes to skip: the string is copied as it is."""
-
-INTEGER_TEXT: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-"""Strings of this form are written as integers, if they fit."""
 
 _HELD_BYTES_PER_STEP: Final = 4
 _BLOCK_BYTES: Final = 64 * KIB
@@ -274,41 +267,3 @@ def verify_footer(payload: bytes, version_max: int = VERSION_MAX) -> bytes | Non
     if version > version_max or checksum != crc64(payload[:-_CHECKSUM_BYTES]):
         return None
     return payload[: -_FOOTER.size]
-
-
-def fits(number: int, width: int) -> bool:
-    """Whether a signed integer fits into `width` bytes."""
-    return -(1 << (8 * width - 1)) <= number < 1 << (8 * width - 1)
-
-
-def encode_length(size: int) -> bytes:
-    """Return an encoded length."""
-    if size < 1 << 6:
-        return size.to_bytes()
-    if size < 1 << 14:
-        return struct.pack(">H", 0x4000 | size)
-    return struct.pack(">BI", _LENGTH_32, size) if size < 1 << 32 else struct.pack(">BQ", _LENGTH_64, size)
-
-
-def encode_string(value: bytes) -> bytes:
-    """Return an encoded string; integers that fit are encoded as such."""
-    if INTEGER_TEXT.fullmatch(value):
-        number = int(value)
-        if -(1 << 7) <= number < 1 << 7:
-            return struct.pack("<Bb", _INT8, number)
-        if -(1 << 15) <= number < 1 << 15:
-            return struct.pack("<Bh", _INT16, number)
-        if -(1 << 31) <= number < 1 << 31:
-            return struct.pack("<Bi", _INT32, number)
-    return encode_length(len(value)) + value
-
-
-def encode_strings(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
-    """Return `encode_string` of each value, joined.
-
-    The beginning of each value is left out: `skips` has the numbers of bytes, and starts again at its end.
-    """
-    return b"".join([
-        value if skip == RAW else encode_string(value[skip:])
-        for value, skip in zip(values, cycle(skips), strict=False)
-    ])  # fmt: skip

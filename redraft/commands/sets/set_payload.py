@@ -12,11 +12,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from redraft.accel.payload import encode_length, encode_strings
 from redraft.commands.collections.collection import hashed_name
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.rdb.compact_encodings import distinct, read_intset, read_listpack
-from redraft.commands.rdb.payload import PayloadReader, encode_length, encode_strings
+from redraft.commands.rdb.payload import PayloadReader
 from redraft.commands.sets.members import find_set, store_set
 
 _PLAIN, _INTSET, _LISTPACK = 2, 11, 20

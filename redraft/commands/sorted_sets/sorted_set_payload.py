@@ -16,10 +16,11 @@ import struct
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from redraft.accel.payload import RAW, encode_length, encode_strings
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.rdb.compact_encodings import distinct, pairs, read_listpack, read_ziplist
-from redraft.commands.rdb.payload import RAW, FormatError, PayloadReader, encode_length, encode_strings
+from redraft.commands.rdb.payload import FormatError, PayloadReader
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import pack_many, parse_score
 

@@ -29,6 +29,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
+from redraft.accel.payload import encode_length, encode_string
 from redraft.accel.words import split_request
 from redraft.base.entry_settings import DEFAULT_SETTINGS, IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
 from redraft.base.limits import MIB
@@ -37,7 +38,7 @@ from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
 from redraft.commands.rdb.compact_encodings import read_listpack, write_listpack
-from redraft.commands.rdb.payload import FormatError, PayloadReader, encode_length, encode_string
+from redraft.commands.rdb.payload import FormatError, PayloadReader
 from redraft.commands.streams.consumer_group import (
     ConsumerGroup,
     PendingEntry,

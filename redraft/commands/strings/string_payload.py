@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from redraft.accel.payload import encode_string
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
-from redraft.commands.rdb.payload import PayloadReader, encode_string
+from redraft.commands.rdb.payload import PayloadReader
 from redraft.commands.strings.string_value import find_value
 from redraft.storage.engine.value_record import string_body
 

@@ -56,7 +56,7 @@ class MigrationScheduler:
         self._forgetting: set[tuple[int, bytes]] = set()
         self._observed: set[int] = set()
         """The groups whose replicas here keep a history."""
-        self._budget = context.pacer.budget(holds_log=False)
+        self._budget = context.pacer.budget(pins_log=False)
         context.awake.ask(_due_ms)
 
     @property

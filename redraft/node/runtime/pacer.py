@@ -6,7 +6,7 @@ to commit an entry, the time of the log's fdatasync, and how late the loop runs 
 measure it again.  The rate falls when a signal is well above its baseline, and rises otherwise.
 
 Invariants: without clients there is no limit; outside those pauses the rate is never below the floor, so work
-that holds the log outruns the writes; `snapshot_bytes_per_s` caps each budget, even below the floor.
+that pins the log outruns the writes; `snapshot_bytes_per_s` caps each budget, even below the floor.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ FLOOR_BYTES_PER_S: Final = 16 * MIB
 QUIET_BYTES_PER_S: Final = 2 * MIB
 """Less background work counts as none."""
 LOG_FACTOR: Final = 2
-"""Work that holds the log may be so many times as fast as the logs grow, whatever the latency."""
+"""Work that pins the log may be so many times as fast as the logs grow, whatever the latency."""
 TOLERANCE: Final = 1.5
 SLACK_MS: Final = 1.0
 """A signal is too high above TOLERANCE times its baseline plus SLACK_MS."""
@@ -48,18 +48,18 @@ PEER_FLOOR_MS: Final = 3000.0
 class Budget:
     """A token bucket for one kind of work: move a piece while `available` is positive, and `spend` it."""
 
-    __slots__ = ("_bytes", "_holds_log", "_is_capped", "_pacer", "_refilled_ms")
+    __slots__ = ("_bytes", "_is_capped", "_pacer", "_pins_log", "_refilled_ms")
 
-    def __init__(self, pacer: Pacer, *, holds_log: bool, is_capped: bool) -> None:
+    def __init__(self, pacer: Pacer, *, pins_log: bool, is_capped: bool) -> None:
         self._pacer = pacer
-        self._holds_log = holds_log
+        self._pins_log = pins_log
         self._is_capped = is_capped
         self._bytes = self._refilled_ms = 0.0
 
     @property
     def bytes_per_s(self) -> float:
         """The present limit; infinite if there is none."""
-        return self._pacer.limit(holds_log=self._holds_log, is_capped=self._is_capped)
+        return self._pacer.limit(pins_log=self._pins_log, is_capped=self._is_capped)
 
     @property
     def available(self) -> float:
@@ -128,23 +128,23 @@ class Pacer:
         """By group: its commands and the size of its log when the period began."""
         self._log_bytes_per_s = self._peer_floor = 0.0
 
-    def budget(self, *, holds_log: bool = True, is_capped: bool = True) -> Budget:
-        """Return a budget for one kind of work.  `holds_log`: the logs are not cut until the work ends."""
-        return Budget(self, holds_log=holds_log, is_capped=is_capped)
+    def budget(self, *, pins_log: bool = True, is_capped: bool = True) -> Budget:
+        """Return a budget for one kind of work.  `pins_log`: the logs are not cut until the work ends."""
+        return Budget(self, pins_log=pins_log, is_capped=is_capped)
 
     @property
     def bytes_per_s(self) -> float:
         """The present limit of a snapshot or a backup; infinite if there is none."""
-        return self.limit(holds_log=True, is_capped=True)
+        return self.limit(pins_log=True, is_capped=True)
 
     @property
     def log_floor(self) -> int:
         """The bytes per second that outrun this node's logs."""
         return int(LOG_FACTOR * self._log_bytes_per_s)
 
-    def limit(self, *, holds_log: bool, is_capped: bool) -> float:
+    def limit(self, *, pins_log: bool, is_capped: bool) -> float:
         """Return the bytes per second of a budget."""
-        rate = max(self._rate, self.log_floor, self._peer_floor) if holds_log else self._rate
+        rate = max(self._rate, self.log_floor, self._peer_floor) if pins_log else self._rate
         if self.is_paused:
             rate = QUIET_BYTES_PER_S / 4
         return min(rate, self._cap() or rate) if is_capped else rate

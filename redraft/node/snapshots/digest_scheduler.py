@@ -36,7 +36,7 @@ class Digests:
         self, context: NodeContext, checkpoints: Checkpoints, ask_for_view: Callable[[Replica], bool]
     ) -> None:
         self._now_ms = context.now_ms
-        self._budget = context.pacer.budget(holds_log=False, is_capped=False)
+        self._budget = context.pacer.budget(pins_log=False, is_capped=False)
         self._checkpoints = checkpoints
         self._ask_for_view = ask_for_view
         self._hashing = SingleTask(context.scheduler, self._hash_all)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from redraft.accel.payload import encode_string
 from redraft.base.databases import database_of, name_of
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.generic.dump_restore import payload_of
-from redraft.commands.rdb.payload import add_footer, encode_string
+from redraft.commands.rdb.payload import add_footer
 from redraft.commands.strings.uploads import is_stored_upload
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier

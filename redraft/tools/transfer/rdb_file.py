@@ -27,6 +27,7 @@ from operator import xor
 from typing import IO, Final
 
 from redraft.accel.crc64 import crc64
+from redraft.accel.payload import encode_length, encode_string
 from redraft.base.limits import MIB
 from redraft.commands.hashes import hash_payload
 from redraft.commands.rdb.module_value import ModuleReader, is_of_module, name_of
@@ -38,8 +39,6 @@ from redraft.commands.rdb.payload import (
     FormatError,
     PayloadReader,
     add_footer,
-    encode_length,
-    encode_string,
     version_in,
 )
 from redraft.commands.sorted_sets import sorted_set_payload

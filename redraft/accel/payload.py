@@ -1,0 +1,133 @@
+"""Encodes strings for DUMP, many at once in C.
+
+`redraft.commands.rdb.payload` and `compact_encodings` have the formats.  `encode_strings_python` and
+`encode_elements_python` are the specification of `native/payload.c`.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from array import array
+from collections.abc import Sequence
+from itertools import cycle
+from typing import Any, Final
+
+from redraft.accel.native import NATIVE
+
+RAW: Final = -1
+"""In place of a number of bytes to skip: the string is copied as it is."""
+
+NATIVE_MIN: Final = 16
+"""Fewer strings are encoded in Python, which is faster for them."""
+
+_INTEGER: Final = re.compile(rb"(?:0|-?[1-9][0-9]{0,18})\Z")
+_INT8, _INT16, _INT32 = 0xC0, 0xC1, 0xC2
+_LENGTH_32, _LENGTH_64 = 0x80, 0x81
+_INTEGER_TEXT_BYTES_MAX: Final = 11
+_LISTPACK_WIDTHS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
+_BACK_SIZES: Final = (127, 16382, 2097150, 268435454)
+"""The largest sizes that are encoded in one, two, three and four bytes."""
+
+_new: Any = NATIVE.ffi.new_allocator(should_clear_after_alloc=False) if NATIVE is not None else None
+
+
+def encode_length(size: int) -> bytes:
+    """Return an encoded length."""
+    if size < 1 << 6:
+        return bytes((size,))
+    if size < 1 << 14:
+        return struct.pack(">H", 0x4000 | size)
+    return struct.pack(">BI", _LENGTH_32, size) if size < 1 << 32 else struct.pack(">BQ", _LENGTH_64, size)
+
+
+def _fits(number: int, width: int) -> bool:
+    return -(1 << (8 * width - 1)) <= number < 1 << (8 * width - 1)
+
+
+def encode_string(value: bytes) -> bytes:
+    """Return an encoded string; integers that fit are encoded as such."""
+    if len(value) <= _INTEGER_TEXT_BYTES_MAX and _INTEGER.match(value):
+        number = int(value)
+        if _fits(number, 1):
+            return struct.pack("<Bb", _INT8, number)
+        if _fits(number, 2):
+            return struct.pack("<Bh", _INT16, number)
+        if _fits(number, 4):
+            return struct.pack("<Bi", _INT32, number)
+    return encode_length(len(value)) + value
+
+
+def encode_strings_python(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
+    """Return `encode_string` of each value, joined; computed in Python.
+
+    The beginning of each value is left out: `skips` has the numbers of bytes, and starts again at its end.
+    """
+    return b"".join([
+        value if skip == RAW else encode_string(value[skip:])
+        for value, skip in zip(values, cycle(skips), strict=False)
+    ])  # fmt: skip
+
+
+def encode_back_size(size: int) -> bytes:
+    """Return the bytes that follow an element of this size in a listpack."""
+    length = next((steps for steps, most in enumerate(_BACK_SIZES, 1) if size <= most), 5)
+    digits = [size >> shift & 0x7F | 0x80 for shift in range(7 * (length - 1), -1, -7)]
+    digits[0] &= 0x7F
+    return bytes(digits)
+
+
+def _encode_element(element: bytes) -> bytes:
+    if _INTEGER.match(element) and _fits(number := int(element), 8):
+        if 0 <= number < 1 << 7:
+            return bytes((number,))
+        kind, width = next(pair for pair in _LISTPACK_WIDTHS.items() if _fits(number, pair[1]))
+        return bytes((kind,)) + number.to_bytes(width, "little", signed=True)
+    length = len(element)
+    if length < 1 << 6:
+        return bytes((0x80 | length,)) + element
+    if length < 1 << 12:
+        return bytes((0xE0 | length >> 8, length & 0xFF)) + element
+    return b"\xf0" + length.to_bytes(4, "little") + element
+
+
+def encode_elements_python(elements: Sequence[bytes]) -> bytes:
+    """Return the elements of a listpack, joined; computed in Python."""
+    written = map(_encode_element, elements)
+    return b"".join([each + encode_back_size(len(each)) for each in written])
+
+
+def encode_strings_native(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
+    """Do what `encode_strings_python` does, computed in C."""
+    assert NATIVE is not None
+    ffi, lib = NATIVE.ffi, NATIVE.lib
+    data, sizes = b"".join(values), array("I", map(len, values))
+    out = _new("char[]", len(data) + lib.REDRAFT_STRING_OVERHEAD * len(values))
+    size = lib.redraft_encode_strings(
+        data, ffi.from_buffer("uint32_t[]", sizes), len(values), ffi.new("int32_t[]", skips), len(skips), out
+    )
+    encoded: bytes = ffi.unpack(out, size)
+    return encoded
+
+
+def encode_elements_native(elements: Sequence[bytes]) -> bytes:
+    """Do what `encode_elements_python` does, computed in C."""
+    assert NATIVE is not None
+    ffi, lib = NATIVE.ffi, NATIVE.lib
+    data, sizes = b"".join(elements), array("I", map(len, elements))
+    out = _new("char[]", len(data) + lib.REDRAFT_ELEMENT_OVERHEAD * len(elements))
+    size = lib.redraft_encode_elements(data, ffi.from_buffer("uint32_t[]", sizes), len(elements), out)
+    encoded: bytes = ffi.unpack(out, size)
+    return encoded
+
+
+def encode_strings(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
+    """Do what `encode_strings_python` does."""
+    native = NATIVE is not None and len(values) >= NATIVE_MIN
+    return encode_strings_native(values, skips) if native else encode_strings_python(values, skips)
+
+
+def encode_elements(elements: Sequence[bytes]) -> bytes:
+    """Do what `encode_elements_python` does."""
+    native = NATIVE is not None and len(elements) >= NATIVE_MIN
+    return encode_elements_native(elements) if native else encode_elements_python(elements)
