@@ -14,7 +14,7 @@ from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.commands.semantics import NEWEST
 from redraft.node.hosting.replica_storage import MemoryStorage
 from redraft.node.node import Node

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import sys
 
-from redraft.base.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE
-from redraft.base.setting_types import NAMES, WORDS, Setting
-from redraft.base.settings import SETTINGS
+from redraft.base.configuration.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE
+from redraft.base.configuration.setting_types import NAMES, WORDS, Setting
+from redraft.base.configuration.settings import SETTINGS
 
 HEAD = """\
 # Configuration

@@ -1,7 +1,7 @@
 """Limits that are not settings: of queues, batches, frames and retries, each with its name and reason.
 
-What an operator can change is in `redraft.base.settings`.  The relations between these limits are asserted
-below, so that a changed number can't contradict another one unnoticed.
+What an operator can change is in `redraft.base.configuration.settings`.  The relations between these limits
+are asserted below, so that a changed number can't contradict another one unnoticed.
 """
 
 from __future__ import annotations

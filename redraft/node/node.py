@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.limits import TICK_MS
 from redraft.node.chores import chores_of
 from redraft.node.doze import Doze

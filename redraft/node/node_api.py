@@ -14,7 +14,7 @@ from redraft.storage.keyspace.group_votes import Phase
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
-    from redraft.base.config import Config
+    from redraft.base.configuration.config import Config
     from redraft.node.parts import NodeParts
     from redraft.node.runtime.context import Clients, Transactions
     from redraft.node.runtime.machine_share import MachineShare

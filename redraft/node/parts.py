@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.node.blocking.blocked_keys import BlockedKeys
 from redraft.node.control.cluster_users import ClusterUsers
 from redraft.node.control.controller import Controller

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
-from redraft.base.config import Config
-from redraft.base.entry_settings import EntrySettings
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK
 from redraft.commands import semantics
 from redraft.commands.table.all_commands import COMMANDS

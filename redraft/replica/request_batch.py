@@ -36,7 +36,7 @@ from redraft.accel.batches import (
     LENGTH,
     read_batches,
 )
-from redraft.base.entry_settings import DEFAULT_SETTINGS, FIELDS_OF_RELEASE_0_2, EntrySettings
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, FIELDS_OF_RELEASE_0_2, EntrySettings
 from redraft.base.errors import OutdatedError
 from redraft.base.limits import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands import semantics

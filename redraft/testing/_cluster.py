@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import Any, Final, Self
 
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
 from redraft.cli.serve.local_directory import LISTENERS
 from redraft.testing._logs import shown_on_failure
 from redraft.testing._network import RELAYED_NODE, Network

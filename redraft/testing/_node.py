@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 from redraft.base.address import Address
-from redraft.base.config_loader import load_config, read_password
+from redraft.base.configuration.config_loader import load_config, read_password
 from redraft.base.errors import AddressError, ConfigError
 from redraft.base.local_login import LOCAL_LOGIN, LOCAL_USER
 from redraft.cli.serve.free_ports import free_port

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Final
 
 import redraft
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.configuration.setting_types import as_text
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError
-from redraft.base.setting_types import as_text
-from redraft.base.settings import SETTING_BY_NAME
 
 RESERVED: Final = frozenset((
     "listen", "advertise", "announce", "previous_address", "cluster", "join", "dir", "processes",

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from redraft.base.address import Address, parse_address, parse_addresses, parse_announced
-from redraft.base.config_loader import load_config, unknown_variables
+from redraft.base.configuration.config_loader import load_config, unknown_variables
+from redraft.base.configuration.setting_types import parse_size, show_size
+from redraft.base.configuration.settings import SETTINGS, Settings
 from redraft.base.errors import ConfigError
-from redraft.base.setting_types import parse_size, show_size
-from redraft.base.settings import SETTINGS, Settings
 
 SECRET = "a secret of enough bytes"
 

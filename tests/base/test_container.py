@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from redraft.base.config import Config
-from redraft.base.config_loader import load_config, read_settings, unknown_variables
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_loader import load_config, read_settings, unknown_variables
+from redraft.base.configuration.process_config import process_configs
+from redraft.base.configuration.settings import SETTINGS
 from redraft.base.container import driver_of, host_addresses
 from redraft.base.errors import ConfigError
-from redraft.base.process_config import process_configs
-from redraft.base.settings import SETTINGS
 
 IMAGE = {"REDRAFT_CONTAINER": "yes"}
 SECRET = {"REDRAFT_CLUSTER_SECRET": "s" * 64}

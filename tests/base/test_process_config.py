@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.configuration.process_config import process_config, process_configs
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError
 from redraft.base.limits import GIB
-from redraft.base.process_config import process_config, process_configs
-from redraft.base.settings import SETTING_BY_NAME
 from redraft.base.system_cores import usable_cores
 from redraft.base.system_memory import SystemMemory
 

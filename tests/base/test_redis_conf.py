@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import redis
 
-from redraft.base.config import Config
-from redraft.base.config_loader import load_config
-from redraft.base.config_rewrite import rewrite_config
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.configuration.config_rewrite import rewrite_config
 from redraft.base.errors import ConfigError
 from redraft.commands.acl.rules import describe, hash_password
 from redraft.node.control.acl_file import configured_users

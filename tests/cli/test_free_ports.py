@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from redraft.base.address import Address
-from redraft.base.config_loader import load_config, read_settings
+from redraft.base.configuration.config_loader import load_config, read_settings
 from redraft.base.errors import AddressError, ConfigError
 from redraft.cli.serve import free_ports
 from redraft.cli.serve.free_ports import free_port, with_free_ports

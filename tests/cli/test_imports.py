@@ -30,7 +30,7 @@ NOT_FOR_A_CLIENT = (
 @pytest.mark.parametrize(
     ("command", "needed", "unwanted"),
     [
-        ([], "click", (*NOT_FOR_A_CLIENT, "trio", "redraft.base.settings")),
+        ([], "click", (*NOT_FOR_A_CLIENT, "trio", "redraft.base.configuration.settings")),
         (["ping"], "redraft.cli.client.node_client", NOT_FOR_A_CLIENT),
         (["server"], "redraft.cli.serve.wiring", NOT_FOR_A_NODE),
     ],

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
 from redraft.base.errors import ConfigError, DirectoryError
 from redraft.base.system_memory import system_memory
 from redraft.cli.main import run

@@ -7,9 +7,9 @@ import dataclasses
 import click
 import pytest
 
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.configuration.settings import Settings
 from redraft.base.errors import ConfigError
-from redraft.base.settings import Settings
 from redraft.cli.main import commands, run
 
 

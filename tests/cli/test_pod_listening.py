@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
 from redraft.cli.pod.server import Server
 from redraft.cli.serve.child_process import ChildProcess
 from redraft.node.transport import listening

@@ -14,7 +14,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError, DirectoryError, RedraftError, RemovedError
 from redraft.cli.admin.recover import recover_command
 from redraft.cli.serve import supervisor, wiring

@@ -10,7 +10,7 @@ from pathlib import Path
 import hiredis
 import pytest
 
-from redraft.base.entry_settings import EntrySettings
+from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands import semantics
 from redraft.commands.acl.categories import CATEGORIES
 from redraft.commands.context import Context

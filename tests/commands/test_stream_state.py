@@ -10,7 +10,7 @@ import hiredis
 import pytest
 
 from redraft.accel.payload import encode_string
-from redraft.base.entry_settings import EntrySettings
+from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands.rdb.payload import FOOTER_BYTES, add_footer
 from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3
 from redraft.commands.streams import consumer_group, idempotence

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from redraft.base.address import parse_address
-from redraft.base.config_loader import read_password
+from redraft.base.configuration.config_loader import read_password
 from redraft.cli.client.tls_options import client_context
 from redraft.tools.client import Client, Endpoint, TransferError
 

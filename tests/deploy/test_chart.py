@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 import redraft
-from redraft.base.config_loader import load_config, unknown_variables
-from redraft.base.settings import SETTING_BY_NAME, SETTINGS
+from redraft.base.configuration.config_loader import load_config, unknown_variables
+from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.cli.main import commands
 from tests.deploy.chart import CHART, Object, RefusedError, find, helm, render
 

@@ -18,8 +18,8 @@ from typing import NoReturn
 import lmdb
 import pytest
 
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import StorageFailedError
-from redraft.base.settings import SETTING_BY_NAME
 from redraft.storage.stores import btree, registry, rocksdb
 from redraft.storage.stores.btree import DATA, PLAIN_BYTES_MAX, BTreeStore
 from redraft.storage.stores.disk_store import PARTIAL_SUFFIX, DiskStore, StoreCorruptionError, damage_note

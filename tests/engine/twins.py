@@ -9,8 +9,8 @@ from random import Random
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.databases import prefix_of
-from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.context import Context

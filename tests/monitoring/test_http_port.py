@@ -10,7 +10,7 @@ import h11
 import pytest
 import trio
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import AddressError, ConfigError
 from redraft.base.limits import LOGIN_FAILURES_FREE, TICK_MS
 from redraft.node.transport.security import Security

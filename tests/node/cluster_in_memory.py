@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from redraft.base.address import Address
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request
 from redraft.commands.semantics import NEWEST, OLDEST

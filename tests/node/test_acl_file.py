@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import apply_rules, new_user

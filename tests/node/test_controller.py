@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.commands import semantics
 from redraft.node.balancer.cluster_state import ClusterFacts
 from redraft.node.balancer.thresholds import Thresholds

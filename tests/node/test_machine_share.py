@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.node.runtime.clock import SystemClock
 from redraft.node.runtime.context import NodeContext
 from redraft.topology.records import FORMAT, GroupRecord, NodeRecord, Topology

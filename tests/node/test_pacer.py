@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 from redraft.base.histogram import Histogram
 from redraft.base.limits import MIB, TICK_MS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from docs.reference.configuration_page import configuration_page
-from redraft.base.settings import SETTINGS
+from redraft.base.configuration.settings import SETTINGS
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/configuration.md"
 

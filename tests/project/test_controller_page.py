@@ -5,8 +5,8 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 
-from redraft.base.config import Config
-from redraft.base.settings import SETTING_BY_NAME
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.node.balancer.plan import DecisionKind
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.controller import thresholds_of

@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 import redraft
-from redraft.base.config_loader import load_config
-from redraft.base.settings import SETTINGS
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.configuration.settings import SETTINGS
 from redraft.cli.main import SUBCOMMANDS, commands
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from redraft.base import databases, limits
-from redraft.base.config_loader import OTHER_VARIABLES
+from redraft.base.configuration.config_loader import OTHER_VARIABLES
 from redraft.cli.client.options import at_option
 from redraft.cli.main import commands
 from redraft.commands.collections import member_scan, random_members

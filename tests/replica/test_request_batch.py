@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import astuple
 
-from redraft.base.entry_settings import EntrySettings
+from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.replica.request_batch import (

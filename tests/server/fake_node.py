@@ -9,7 +9,7 @@ from functools import cached_property
 from types import SimpleNamespace
 from typing import Any
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.limits import REPLIES_BYTES_MAX
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.commands.context import Context

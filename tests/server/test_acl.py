@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
 from redraft.base.limits import LOGIN_DELAY_LAST_MS, LOGIN_FAILURES_FREE, LOGIN_RETRY_MS, LONG_REQUEST_BYTES
 from redraft.server.clients.connection import FAST_PATH
 from tests.server.harness import Client, Site, request

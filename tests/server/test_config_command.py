@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from redraft.accel.words import split_request
-from redraft.base.config_loader import load_config
-from redraft.base.redis_settings import FIXED, IGNORED, IMMUTABLE
-from redraft.base.settings import SETTING_BY_NAME
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.configuration.redis_settings import FIXED, IGNORED, IMMUTABLE
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.commands.semantics import OLDEST
 from tests.server.harness import Site
 

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.keyspace_settings import POLICIES
+from redraft.base.configuration.keyspace_settings import POLICIES
 from redraft.base.limits import TICK_MS
 from redraft.node.keys.eviction import Eviction
 from redraft.replica.state.eviction import Sampler, evict

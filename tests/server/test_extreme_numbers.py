@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
+from redraft.base.configuration.settings import SETTINGS
 from redraft.base.limits import TICK_MS
-from redraft.base.settings import SETTINGS
 from redraft.commands.errors import INTERNAL_ERROR
 from redraft.commands.table.all_commands import ROWS
 from redraft.commands.table.usage_syntax import Argument, arguments_of

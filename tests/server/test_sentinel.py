@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from redraft.base.address import Address
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
 from redraft.commands.semantics import NEWEST, RELEASE_0_3
 from tests.cluster.ports import HOST, free_client_port
 from tests.server.harness import Site

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from redraft.base.address import AnnouncedAddress, TlsPorts
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 from redraft.base.limits import CLIENT_READ_BYTES, TLS_HANDSHAKE_TIMEOUT_MS
 from redraft.node.transport import tls_socket

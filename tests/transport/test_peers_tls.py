@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from redraft.accel.keepalive import encode_message
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError, PeerRefusedError
 from redraft.node.transport import link, peers
 from redraft.node.transport.certificates import TlsContexts

@@ -24,8 +24,8 @@ import trio
 
 from redraft import __version__
 from redraft.base.address import Address
+from redraft.base.configuration.settings import SETTINGS
 from redraft.base.errors import DirectoryError, RedraftError
-from redraft.base.settings import SETTINGS
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option

@@ -17,7 +17,7 @@ from typing import Final
 import click
 
 from redraft.base.address import Address
-from redraft.base.config_loader import read_password
+from redraft.base.configuration.config_loader import read_password
 from redraft.base.errors import ConfigError
 from redraft.base.local_login import LOCAL_LOGIN, LOCAL_USER
 from redraft.cli.client.kept_options import KeptOptions, command_state

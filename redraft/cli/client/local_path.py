@@ -7,8 +7,8 @@ from typing import Any
 
 import click
 
+from redraft.base.configuration.setting_types import local_path
 from redraft.base.errors import ConfigError
-from redraft.base.setting_types import local_path
 
 
 class LocalPath(click.Path):

@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from redraft.base.address import Address, parse_address
-from redraft.base.setting_types import Setting
-from redraft.base.settings import SETTINGS
+from redraft.base.configuration.setting_types import Setting
+from redraft.base.configuration.settings import SETTINGS
 from redraft.cli.client.credentials import login_options
 from redraft.cli.client.own_node import choose_node
 from redraft.cli.client.tls_options import has_tls_options, tls_options

@@ -16,8 +16,8 @@ import click
 import msgspec
 
 from redraft.base.address import Address, parse_address
-from redraft.base.config import Config
-from redraft.base.config_loader import in_container, load_config
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_loader import in_container, load_config
 from redraft.base.errors import ConfigError
 from redraft.base.local_login import FLAGS
 from redraft.cli.client.kept_options import command_state

@@ -10,7 +10,7 @@ from urllib.parse import unquote, urlsplit
 import click
 
 from redraft.base.address import Address
-from redraft.base.config_loader import read_password
+from redraft.base.configuration.config_loader import read_password
 from redraft.cli.client.kept_options import KeptOptions
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.tls_options import client_context

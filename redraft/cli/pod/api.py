@@ -19,7 +19,7 @@ import msgspec
 import trio
 
 from redraft.base.address import Address
-from redraft.base.config_loader import read_text
+from redraft.base.configuration.config_loader import read_text
 from redraft.base.errors import ConfigError, RedraftError
 from redraft.base.limits import MIB, NODES_MAX
 from redraft.cli.client.tls_options import client_context

@@ -12,7 +12,7 @@ import click
 import trio
 
 from redraft.base.address import Address, parse_address
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config_loader import load_config
 from redraft.base.errors import ConfigError
 from redraft.base.locality import parse_locality
 from redraft.cli.client.local_path import LocalPath

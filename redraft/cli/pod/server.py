@@ -17,7 +17,7 @@ import msgspec
 
 from redraft.base.address import ALL_ADDRESSES, Address
 from redraft.base.checks import Check, Verdict
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 from redraft.cli.client.credentials import local_credentials
 from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command

@@ -21,11 +21,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from redraft.base.address import Address
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.process_config import process_configs
+from redraft.base.configuration.setting_types import AUTO
 from redraft.base.errors import AddressError, ConfigError
 from redraft.base.limits import PEER_PORT_OFFSET, PORT_MAX, PROCESSES_MAX
-from redraft.base.process_config import process_configs
-from redraft.base.setting_types import AUTO
 from redraft.base.system_cores import usable_cores
 from redraft.node.transport.listening import bind_all
 

@@ -14,9 +14,9 @@ import click
 import trio
 from rich.console import Console
 
-from redraft.base.config_loader import settings_in_file
+from redraft.base.configuration.config_loader import settings_in_file
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError
-from redraft.base.settings import SETTING_BY_NAME
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.status_changes import StatusChanges
 from redraft.cli.serve.child_process import NODE_COMMAND, describe_exit

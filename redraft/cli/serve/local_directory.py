@@ -21,12 +21,12 @@ from typing import Any
 import msgspec
 
 from redraft.base.address import Address
-from redraft.base.config import Config
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError, DirectoryError
 from redraft.base.files import replace_file, take_lock
 from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN, NODES_MAX
-from redraft.base.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.system_memory import system_memory
 
 HOST = "127.0.0.1"

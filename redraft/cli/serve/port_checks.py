@@ -10,7 +10,7 @@ import errno
 import socket
 from collections.abc import Iterable
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import AddressError
 from redraft.node.transport.listening import bind_all
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import DirectoryError, RedraftError, RemovedError, reason_of
 from redraft.node.runtime.questions import topology_question
 from redraft.node.startup.data_directory import DataDirectory, describe_failure

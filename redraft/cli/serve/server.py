@@ -20,11 +20,11 @@ import trio
 
 from redraft import __version__
 from redraft.accel.native import PURE_REASON
-from redraft.base.config import Config
-from redraft.base.config_loader import load_config, read_settings, unknown_variables
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_loader import load_config, read_settings, unknown_variables
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError, reason_of
 from redraft.base.limits import PORT_MAX
-from redraft.base.settings import SETTING_BY_NAME
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.options import SectionedCommand, setting_flags
 from redraft.cli.serve.free_ports import describe_ports, with_free_ports

@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import trio
 
-from redraft.base.config import Config
-from redraft.base.config_loader import load_config
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.configuration.process_config import process_config
 from redraft.base.errors import ConfigError
-from redraft.base.process_config import process_config
 from redraft.node.runtime.questions import topology_question
 from redraft.node.transport.client_messages import ChangedSettings
 from redraft.topology.machines import machine_of, processes_of

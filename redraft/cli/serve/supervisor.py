@@ -33,11 +33,11 @@ import msgspec
 import trio
 
 from redraft import __version__
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.process_config import process_configs, process_directory
+from redraft.base.configuration.setting_types import AUTO
 from redraft.base.errors import AddressError, ConfigError, DirectoryError, RedraftError, RemovedError
 from redraft.base.limits import PROCESSES_MAX
-from redraft.base.process_config import process_configs, process_directory
-from redraft.base.setting_types import AUTO
 from redraft.base.system_cores import usable_cores
 from redraft.cli.serve.child_process import NODE_COMMAND, ChildProcess, describe_exit
 from redraft.cli.serve.lifetimes import background_tasks, until_stdin_closes

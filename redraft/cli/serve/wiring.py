@@ -24,7 +24,7 @@ import trio
 
 from redraft.accel.table import use_malloc
 from redraft.base.address import Address
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.container import host_addresses
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
 from redraft.base.system_memory import system_memory

@@ -16,7 +16,7 @@ from itertools import compress
 from typing import Final, cast
 
 from redraft.accel.packed_search import entry_offset
-from redraft.base.entry_settings import EntrySettings
+from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands.collections.collection import Collection
 from redraft.commands.collections.packed import (
     PACKED_MEMBERS_MAX,

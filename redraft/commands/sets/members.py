@@ -12,7 +12,7 @@ from itertools import takewhile
 from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, NUMBER_BYTES, entry_rank, find_entry
-from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.commands.arguments import parse_integer
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,

@@ -22,7 +22,7 @@ from typing import Final
 from msgspec import Struct, field
 from xxhash import xxh3_128_intdigest
 
-from redraft.base.entry_settings import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
+from redraft.base.configuration.entry_settings import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context

@@ -21,7 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from redraft.base.entry_settings import EntrySettings
+from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands.arguments import parse_integer
 from redraft.commands.collections.collection import Collection
 from redraft.commands.streams.stream_id import ID_BYTES, signed, unpack

@@ -31,7 +31,7 @@ from typing import Final
 
 from redraft.accel.payload import encode_length, encode_string
 from redraft.accel.words import split_request
-from redraft.base.entry_settings import DEFAULT_SETTINGS, IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
 from redraft.base.limits import MIB
 from redraft.commands.arguments import INT64_MAX, parse_integer
 from redraft.commands.collections.collection import Collection

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from redraft.accel.words import split_request
-from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.arguments import INT64_MAX, integer

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
-from redraft.base.settings import CONTROLLER_KINDS
+from redraft.base.configuration.settings import CONTROLLER_KINDS
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.state import Place, SetGathering

@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from redraft.base.config import Config
-from redraft.base.config_loader import read_password, read_text
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_loader import read_password, read_text
 from redraft.base.errors import ConfigError
 from redraft.base.files import replace_file
 from redraft.base.limits import ACL_BYTES_MAX

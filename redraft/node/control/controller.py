@@ -38,7 +38,7 @@ from redraft.replica.topology_applier import reason_of, topology_request
 from redraft.topology.state import TOPOLOGY_GROUP, Remove, apply
 
 if TYPE_CHECKING:
-    from redraft.base.config import Config
+    from redraft.base.configuration.config import Config
     from redraft.node.control.fills import Fills
     from redraft.node.control.topology_follower import TopologyFollower
     from redraft.node.peers.group_leaders import GroupLeaders

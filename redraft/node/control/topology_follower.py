@@ -12,9 +12,9 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import DirectoryError
 from redraft.base.plurals import counted
-from redraft.base.settings import SETTING_BY_NAME
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.startup.topology_cache import TopologyCache
 from redraft.replica.topology_applier import TopologyApplier

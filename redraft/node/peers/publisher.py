@@ -21,7 +21,7 @@ from redraft.node.transport.client_messages import CatchUp, PeerQuestion
 from redraft.node.transport.node_messages import NO_GROUP, Published
 
 if TYPE_CHECKING:
-    from redraft.base.config import Config
+    from redraft.base.configuration.config import Config
     from redraft.node.peers.peer_links import Links, PeerLink
     from redraft.node.runtime.context import NodeContext
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.commands import semantics
 from redraft.node.runtime.awake import Awake
 from redraft.node.runtime.clock import Clock

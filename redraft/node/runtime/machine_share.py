@@ -14,7 +14,7 @@ from redraft.topology.machines import processes_of
 from redraft.topology.slots import slot_count
 
 if TYPE_CHECKING:
-    from redraft.base.config import Config
+    from redraft.base.configuration.config import Config
     from redraft.topology.records import Topology
 
 

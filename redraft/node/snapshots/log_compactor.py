@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext

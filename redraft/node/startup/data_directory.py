@@ -43,10 +43,10 @@ from typing import Final, Self
 import msgspec
 
 from redraft.base.address import Address, parse_address
+from redraft.base.configuration.process_config import PROCESSES
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.files import fsync_path, take_lock
 from redraft.base.local_login import FLAGS, LOCAL_LOGIN
-from redraft.base.process_config import PROCESSES
 from redraft.commands import semantics
 from redraft.node.startup.topology_file import TOPOLOGY, TOPOLOGY_CHANGES, TopologyFile
 from redraft.replica.witness import Incident

@@ -22,9 +22,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from redraft.base.configuration.process_config import PROCESSES, process_directory
 from redraft.base.errors import DirectoryError
 from redraft.base.files import fsync_path
-from redraft.base.process_config import PROCESSES, process_directory
 from redraft.node.startup.data_directory import LOCK, cluster_of, describe_failure, may_be_member
 
 LEAVING: Final = ".leaving"

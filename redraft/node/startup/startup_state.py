@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from redraft.base.address import NOT_ANNOUNCED, Address, AnnouncedAddress
-from redraft.base.settings import SETTING_BY_NAME
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.commands.semantics import NEWEST
 from redraft.node.startup.known_members import KnownMembers
 from redraft.raft.configuration import Configuration

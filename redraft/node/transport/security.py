@@ -9,8 +9,8 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any, Final
 
-from redraft.base.config import Config
-from redraft.base.settings import SETTINGS, TLS
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.settings import SETTINGS, TLS
 from redraft.node.transport.certificates import load_contexts
 
 RELOADABLE: Final = (

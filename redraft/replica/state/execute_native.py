@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from redraft.accel.scan import scan_args
 from redraft.accel.table import Table
-from redraft.base.entry_settings import DEFAULT_SETTINGS, EntrySettings
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.limits import (
     FREE_GROWTH_BYTES,
     LARGE_REPLY_BYTES,

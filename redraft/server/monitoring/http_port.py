@@ -34,7 +34,7 @@ from redraft.server.monitoring.observer import GATHER_MS, Observer
 from redraft.server.monitoring.screen import screen_of
 
 if TYPE_CHECKING:
-    from redraft.base.config import Config
+    from redraft.base.configuration.config import Config
     from redraft.node.transport.reactor import Reactor
     from redraft.node.transport.security import Security
 

@@ -10,7 +10,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final
 
-from redraft.base.config_loader import user_lines_in
+from redraft.base.configuration.config_loader import user_lines_in
 from redraft.base.errors import ConfigError
 from redraft.base.resp import CommandError
 from redraft.commands import arguments

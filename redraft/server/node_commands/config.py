@@ -2,7 +2,7 @@
 
 All settings of `Config` are shown, with dashes for underscores and sizes as plain numbers; those marked live
 can be set.  Those marked `cluster_wide` go through the topology group, the others to all processes of the
-machine.  `redraft.base.redis_settings` has the other names of Redis.
+machine.  `redraft.base.configuration.redis_settings` has the other names of Redis.
 """
 
 from __future__ import annotations
@@ -12,13 +12,20 @@ import re
 from functools import partial
 
 from redraft.accel.glob import compile_pattern
-from redraft.base.config import Config
-from redraft.base.config_rewrite import rewrite_config
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_rewrite import rewrite_config
+from redraft.base.configuration.redis_settings import (
+    ALIASES,
+    BUFFER_LIMITS,
+    FIXED,
+    HIDDEN,
+    IGNORED,
+    IMMUTABLE,
+)
+from redraft.base.configuration.setting_types import SIZE
+from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError
-from redraft.base.redis_settings import ALIASES, BUFFER_LIMITS, FIXED, HIDDEN, IGNORED, IMMUTABLE
 from redraft.base.resp import CommandError
-from redraft.base.setting_types import SIZE
-from redraft.base.settings import SETTING_BY_NAME, SETTINGS
 from redraft.commands import semantics
 from redraft.commands.acl.rules import with_password
 from redraft.commands.errors import not_upgraded, wrong_arity

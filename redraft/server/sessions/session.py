@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from redraft.base.config import Config
-from redraft.base.settings import SETTING_BY_NAME
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.commands.acl.permissions import User
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.semantics import RELEASE_0_2

@@ -14,8 +14,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from redraft.base.config import Config
-from redraft.base.settings import CONTROLLER_KINDS
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.settings import CONTROLLER_KINDS
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.thresholds import Thresholds

@@ -16,7 +16,7 @@ from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.base.address import Address
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.commands import semantics
 from redraft.node.node import Node
 from redraft.node.transport.handshake import Purpose, RefusalKind

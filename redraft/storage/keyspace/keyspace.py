@@ -26,8 +26,8 @@ from operator import itemgetter
 from typing import ClassVar, Final
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.databases import MARK
-from redraft.base.entry_settings import DEFAULT_SETTINGS
 from redraft.base.limits import EXPIRE_FIELDS_PER_COMMAND
 from redraft.storage.engine.interface import Engine, MemberMap
 from redraft.storage.engine.overlay import OverlayEngine

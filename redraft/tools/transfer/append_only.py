@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from redraft.base.configuration.redis_conf_syntax import directives_in
 from redraft.base.errors import ConfigError
-from redraft.base.redis_conf_syntax import directives_in
 from redraft.commands.command import Words
 from redraft.tools.client import TransferError
 

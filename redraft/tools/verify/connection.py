@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import hiredis
 
-from redraft.base.config_loader import read_password
+from redraft.base.configuration.config_loader import read_password
 from redraft.base.errors import ConfigError
 from redraft.tools.client import Client, Endpoint, RefusedError, TransferError
 from redraft.tools.consistency.history import NOT_EXECUTED, Outcome

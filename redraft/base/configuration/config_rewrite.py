@@ -9,13 +9,13 @@ from pathlib import Path
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
-from redraft.base.config import Config
-from redraft.base.config_loader import read_text
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.config_loader import read_text
+from redraft.base.configuration.redis_conf_syntax import is_redis_conf, quoted
+from redraft.base.configuration.redis_settings import BUFFER_LIMITS
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError
 from redraft.base.files import replace_file
-from redraft.base.redis_conf_syntax import is_redis_conf, quoted
-from redraft.base.redis_settings import BUFFER_LIMITS
-from redraft.base.settings import SETTING_BY_NAME
 
 
 def rewrite_config(path: Path, config: Config, names: Iterable[str]) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from redraft.base.address import Address, AnnouncedAddress
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 
 PROCESSES: Final = "processes"

@@ -1,12 +1,12 @@
-"""The settings for eviction, notifications, encodings and diagnostics: a part of `redraft.base.settings`."""
+"""The settings for eviction, notifications, encodings and diagnostics: a part of `settings`."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any
 
-from redraft.base.entry_settings import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
-from redraft.base.setting_types import (
+from redraft.base.configuration.entry_settings import IDMP_DURATION_S_MAX, IDMP_IIDS_MAX
+from redraft.base.configuration.setting_types import (
     COUNT,
     EVENT_LETTERS,
     MICROSECONDS,

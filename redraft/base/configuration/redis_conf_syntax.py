@@ -15,8 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from redraft.base.configuration.setting_types import local_path
 from redraft.base.errors import ConfigError
-from redraft.base.setting_types import local_path
 
 INCLUDE_DEPTH_MAX: Final = 8
 _WORD: Final = re.compile(r"""([^\s"']*)(?:"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*+)')?(?:\s+|$)""", re.ASCII)

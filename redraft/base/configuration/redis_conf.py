@@ -15,10 +15,9 @@ from pathlib import Path
 from typing import Final
 
 from redraft.base.address import Address
-from redraft.base.errors import ConfigError
-from redraft.base.redis_conf_syntax import Directive
-from redraft.base.redis_settings import ALIASES, BUFFER_LIMITS, FIXED, IGNORED, IMMUTABLE
-from redraft.base.setting_types import (
+from redraft.base.configuration.redis_conf_syntax import Directive
+from redraft.base.configuration.redis_settings import ALIASES, BUFFER_LIMITS, FIXED, IGNORED, IMMUTABLE
+from redraft.base.configuration.setting_types import (
     COUNT,
     NAMES,
     OPTIONAL_DIRECTORY,
@@ -29,7 +28,8 @@ from redraft.base.setting_types import (
     Setting,
     local_path,
 )
-from redraft.base.settings import SETTING_BY_NAME
+from redraft.base.configuration.settings import SETTING_BY_NAME
+from redraft.base.errors import ConfigError
 
 _REFUSED: Final = {
     "rename-command": "deny the command with an ACL rule instead, such as `user default ... -flushall`",

@@ -1,6 +1,7 @@
 """The types of settings: how a value is read from text, checked, and shown.
 
-`redraft.base.settings` declares the settings, `redraft.base.config_loader` reads their values.
+`redraft.base.configuration.settings` declares the settings, `redraft.base.configuration.config_loader` reads
+their values.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 from redraft.base.address import Address, AnnouncedAddress, parse_address, parse_addresses, parse_announced
-from redraft.base.entry_settings import parse_event_classes
+from redraft.base.configuration.entry_settings import parse_event_classes
 from redraft.base.errors import ConfigError
 from redraft.base.locality import parse_locality
 

@@ -14,7 +14,7 @@ _ALL_CLASSES: Final = "g$lshzxetd"
 
 
 class EntrySettings(NamedTuple):
-    """By the names of `redraft.base.keyspace_settings`."""
+    """By the names of `redraft.base.configuration.keyspace_settings`."""
 
     hash_max_listpack_entries: int = 512
     hash_max_listpack_value: int = 64

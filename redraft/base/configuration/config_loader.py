@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from redraft.base.address import Address
-from redraft.base.config import Config
+from redraft.base.configuration.config import Config
+from redraft.base.configuration.redis_conf import redis_conf_settings
+from redraft.base.configuration.redis_conf_syntax import Directive, directives_in, is_redis_conf
+from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.container import service_variables
 from redraft.base.errors import ConfigError
-from redraft.base.redis_conf import redis_conf_settings
-from redraft.base.redis_conf_syntax import Directive, directives_in, is_redis_conf
-from redraft.base.settings import SETTING_BY_NAME, SETTINGS
 
 OTHER_VARIABLES = frozenset(
     {"REDRAFT_CONFIG", "REDRAFT_PURE", "REDRAFT_CFLAGS", "REDRAFT_LDFLAGS", "REDRAFT_AT"}

@@ -1,7 +1,8 @@
 """All settings of a node: name, type, default, section, description, limits.
 
 Command-line flags, TOML keys, environment variables, CONFIG GET and SET and docs/reference/configuration.md
-follow from these declarations.  `redraft.base.config` derives missing values and checks combinations.
+follow from these declarations.  `redraft.base.configuration.config` derives missing values and checks
+combinations.
 """
 
 from __future__ import annotations
@@ -11,21 +12,8 @@ from pathlib import Path
 from typing import Literal
 
 from redraft.base.address import Address, AnnouncedAddress
-from redraft.base.databases import DATABASES_MAX
-from redraft.base.keyspace_settings import KeyspaceSettings
-from redraft.base.limits import (
-    ENTRY_BYTES_MAX,
-    GIB,
-    GROUPS_MAX,
-    KIB,
-    MIB,
-    PORT_MAX,
-    PROCESSES_MAX,
-    REQUEST_BYTES_MAX,
-    TICK_MS,
-    VALUE_BYTES_MAX,
-)
-from redraft.base.setting_types import (
+from redraft.base.configuration.keyspace_settings import KeyspaceSettings
+from redraft.base.configuration.setting_types import (
     ADDRESSES,
     COUNT,
     COUNT_OR_AUTO,
@@ -56,6 +44,19 @@ from redraft.base.setting_types import (
     setting,
     settings_of,
 )
+from redraft.base.databases import DATABASES_MAX
+from redraft.base.limits import (
+    ENTRY_BYTES_MAX,
+    GIB,
+    GROUPS_MAX,
+    KIB,
+    MIB,
+    PORT_MAX,
+    PROCESSES_MAX,
+    REQUEST_BYTES_MAX,
+    TICK_MS,
+    VALUE_BYTES_MAX,
+)
 
 NODE, STORAGE, CLUSTER, CONTROLLER, CONSENSUS, CLIENTS, MEMORY, LOG = (
     "Node",
@@ -78,7 +79,7 @@ CONTROLLER_KINDS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True, init=False, repr=False, eq=False)  # `Config` has these
 class Settings(KeyspaceSettings):
-    """The settings as given; `redraft.base.config.Config` is this with missing values filled in."""
+    """The settings as given; `base.configuration.config.Config` is this with missing values filled in."""
 
     listen: Address = setting(
         Address("127.0.0.1", 6379),

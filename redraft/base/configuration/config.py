@@ -1,7 +1,8 @@
 """The configuration of a node: its settings with missing values filled in, checked for contradictions.
 
 A `Config` that exists is valid: creating one with a bad combination of settings raises ConfigError with a
-sentence that says what to do.  Files and the environment are read by `redraft.base.config_loader`.
+sentence that says what to do.  Files and the environment are read by
+`redraft.base.configuration.config_loader`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,9 @@ from pathlib import Path
 from typing import Self
 
 from redraft.base.address import Address, AnnouncedAddress, TlsPorts
-from redraft.base.entry_settings import EntrySettings, published_classes
+from redraft.base.configuration.entry_settings import EntrySettings, published_classes
+from redraft.base.configuration.redis_conf_syntax import Directive
+from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS, Settings
 from redraft.base.errors import ConfigError
 from redraft.base.limits import (
     ENGINE_MEMORY_BYTES_MIN,
@@ -26,8 +29,6 @@ from redraft.base.limits import (
     SECRET_BYTES_MIN,
     SENTINEL_REPLICA_PORT_OFFSET,
 )
-from redraft.base.redis_conf_syntax import Directive
-from redraft.base.settings import SETTING_BY_NAME, SETTINGS, Settings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
