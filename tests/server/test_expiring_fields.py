@@ -176,7 +176,7 @@ def test_fields_keep_their_time_in_a_group_whose_clock_has_another_offset() -> N
     source, target = (cluster.nodes[1].replicas[group].applier.keyspace for group in (1, 2))
     for _ in range(1000):
         if target.data_bytes:
-            cluster.nodes[cluster.leader()].gateways[1].on_expire_request()
+            cluster.nodes[cluster.leader()].gateways[1].expiry.propose()
         if cluster.run(20, until=lambda: not cluster.nodes[1].api.migrations):
             break
     assert cluster.call(1, *reads, write=False, group=2) == before

@@ -12,6 +12,7 @@ from redraft.commands.context import Context
 from redraft.commands.reply import OK, bulk
 from redraft.commands.transaction import Execute
 from redraft.node.node_api import NodeApi
+from redraft.node.parts import NodeParts
 from redraft.replica import snapshot_conversion
 from redraft.replica.apply import Applier
 from redraft.replica.state import execute as executor
@@ -405,7 +406,7 @@ def unconfirmed_view_answered() -> Iterator[None]:
 
 @mutation("a read gives up its locks when it waits for a group without a leader")
 def locks_kept_without_quorum() -> Iterator[None]:
-    with replaced(NodeApi, has_leader=lambda _node, _group: True):
+    with replaced(NodeParts, has_leader=lambda _node, _group: True):
         yield
 
 
