@@ -144,7 +144,8 @@ def has_changed(ctx: Context, watched: Sequence[tuple[bytes, int]]) -> bool:
     located = [(key_slot(key), key, index) for key, index in watched]
     for slot, key, _index in located:
         keyspace.find(slot, key)  # removes an expired key, which counts as a change
-    keyspace.commit_command()
+    if keyspace.writing:
+        keyspace.commit_command()
     keyspace.free_dropped()
     return any(keyspace.has_changed(slot, key, index) for slot, key, index in located)
 

@@ -62,6 +62,9 @@ class FlushCycle:
         self._topology = node.topology
         self._blocked_keys = node.blocked_keys
         self._context = node.context
+        self._repairs_end = node_log.flush()
+        """The log's position after what was repaired when the replicas were opened."""
+        self._durable = 0
         self._gated: deque[tuple[int, Replica, Output]] = deque()
         """(log position, replica, output): what must not leave before the log is durable up to there."""
 
@@ -140,12 +143,13 @@ class FlushCycle:
                 if output.wrote and (prefetch := self._gateways[replica.group.group_id].prefetch) is not None:
                     prefetch.look_ahead()
             if not wrote and len(self._gated) == len(outputs):
-                # Nothing waits for the disk, so nothing will be reported durable either: all is.
-                self.release_durable(position)
+                # Nothing waits for the disk, unless the repairs of the start still do.
+                is_repaired = self._durable >= self._repairs_end
+                self.release_durable(position if is_repaired else self._log.take_durable())
 
     def release_durable(self, durable: int) -> None:
         """The log is durable up to a position: send what waited for that, and tell the cores."""
-        gated = self._gated
+        gated, self._durable = self._gated, durable
         while gated and gated[0][0] <= durable:
             _position, replica, output = gated.popleft()
             group = replica.group.group_id

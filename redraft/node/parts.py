@@ -211,7 +211,6 @@ class NodeParts:
             leaders=leaders,
             work=work,
         )
-        node_log.flush()  # what was repaired when replicas were opened
 
         # What a node does by itself, and for its clients.
         self.progress = PeerProgress(context, replicas, links)

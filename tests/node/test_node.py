@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.node.peers.peer_links import Links
 from redraft.node.transport.node_messages import ForwardBatch
+from redraft.raft.messages import AppendEntries, AppendReply
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 
@@ -378,3 +380,22 @@ def test_read_finds_a_key_expired_only_when_its_removal_is_applied(reader: int) 
         while cluster.call(reader, [b"GET", key], write=False) != [b"$-1\r\n"]:
             assert keyspace.key_count == 1
         assert keyspace.key_count == 0
+
+
+def test_nothing_is_acknowledged_before_the_repairs_of_the_start_are_durable(monkeypatch) -> None:
+    cluster = Cluster()
+    cluster.elect()
+    cluster.run(200)
+    raft, follower = cluster.nodes[cluster.leader()].replicas[1].raft, cluster.leader() % 3 + 1
+    cluster.crash(follower)
+    cluster.disks[follower].stuck = True
+    cluster.start(follower)
+    node, sent = cluster.nodes[follower], []
+    monkeypatch.setattr(Links, "send", lambda _links, _peer, _group, message: sent.append(type(message)))
+    node.on_frame(raft.node_id, 1, AppendEntries(raft.term, raft.last_index, raft.term, 0, ()))
+    node.flush()
+    assert AppendReply not in sent
+    cluster.disks[follower].stuck = False
+    cluster.disks[follower].sync()
+    node.on_durable()
+    assert AppendReply in sent

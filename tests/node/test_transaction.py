@@ -9,6 +9,7 @@ import pytest
 
 from redraft.base.resp import encode_request
 from redraft.commands import transaction
+from redraft.replica.snapshot_conversion import encode_checkpoint
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 
@@ -68,6 +69,15 @@ def test_watch_holds_across_a_change_of_leader(seed: int, changed: bool) -> None
     cluster.call(other, [b"SET", b"elsewhere", b"1"], write=True)
     reply = cluster.call(other, exec_of([b"INCR", b"a"], watched=[watched]), write=True)
     assert reply == [b"*-1\r\n" if changed else b"*1\r\n:2\r\n"]
+
+
+def test_exec_that_only_reads_leaves_the_stored_state_as_it_is() -> None:
+    cluster = Cluster()
+    cluster.elect()
+    applier = cluster.nodes[1].replicas[1].applier
+    before = encode_checkpoint(applier, 1, 1, b"")
+    assert cluster.call(1, exec_of(watched=[watch(cluster, 1, b"a")]), write=False) == [b"*0\r\n"]
+    assert encode_checkpoint(applier, 1, 1, b"") == before
 
 
 @pytest.mark.parametrize("changed", [False, True])
