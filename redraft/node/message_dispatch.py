@@ -58,15 +58,9 @@ from redraft.raft.messages import (
 )
 
 if TYPE_CHECKING:
-    from redraft.node.control.divisions import Divisions
-    from redraft.node.control.topology_follower import TopologyFollower
-    from redraft.node.hosting.hosted_replicas import HostedReplicas
     from redraft.node.parts import NodeParts
     from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.requests.pending_work import PendingWork
     from redraft.node.requests.read_path import ReadRounds
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
     from redraft.replica.replica import Replica
 
 Handler: TypeAlias = Callable[[int, int, Any], None]
@@ -76,7 +70,7 @@ Handler: TypeAlias = Callable[[int, int, Any], None]
 def message_handlers(node: NodeParts) -> dict[type, Handler]:
     """Return a handler for each type of message."""
     gateways, blocked_keys = node.gateways, node.blocked_keys
-    raft = RaftMessages(node.context, node.hosted, node.topology, node.snapshots, node.work, node.divisions)
+    raft = RaftMessages(node)
     liveness = LivenessMessages(node.heartbeat, node.read_rounds)
     called = blocked_keys.reservations.called
 
@@ -143,24 +137,15 @@ class RaftMessages:
     leader make a blank one, unless a split is about to make it.
     """
 
-    __slots__ = ("_context", "_divisions", "_hosted", "_replicas", "_snapshots", "_topology", "_work")
-
-    def __init__(
-        self,
-        context: NodeContext,
-        hosted: HostedReplicas,
-        topology: TopologyFollower,
-        snapshots: SnapshotScheduler,
-        work: PendingWork,
-        divisions: Divisions,
-    ) -> None:
-        self._context = context
-        self._divisions = divisions
-        self._hosted = hosted
-        self._replicas = hosted.replicas
-        self._topology = topology
-        self._snapshots = snapshots
-        self._work = work
+    def __init__(self, node: NodeParts) -> None:
+        self._context = node.context
+        self._divisions = node.divisions
+        self._heartbeat = node.heartbeat
+        self._hosted = node.hosted
+        self._replicas = node.replicas
+        self._topology = node.topology
+        self._snapshots = node.snapshots
+        self._work = node.work
 
     def on_message(self, peer: int, group: int, message: Any) -> None:
         """Take a message of another replica's core."""
@@ -174,6 +159,8 @@ class RaftMessages:
         if type(message) is TimeoutNow and self._context.request_clock.is_late():
             return  # it waited here for long: the leader has given the transfer up
         if replica is not None:
+            if type(message) is RequestVote and self._context.request_clock.is_late():
+                self._heartbeat.resume((replica,), self._context.now_ms())  # Its Pings may be unread.
             replica.raft.step(peer, message, self._context.now_ms())
             self._work.stepped(replica)
 

@@ -264,3 +264,15 @@ def test_slow_entry_is_announced_behind_a_fast_one(
     cluster.paused.clear()
     assert cluster.run(2000, until=lambda: asked.replies is not None)
     assert told[:2] == [replica.applier.applied_index] * 2
+
+
+def test_follower_that_ends_a_pause_grants_no_vote_before_it_has_read_its_pings() -> None:
+    cluster = Cluster()
+    cluster.elect()
+    cluster.run(500)
+    voter, candidate = (number for number in cluster.nodes if number != cluster.leader())
+    raft = cluster.nodes[voter].replicas[1].raft
+    term = raft.term
+    cluster.now += 1000
+    cluster.nodes[voter].on_frame(candidate, 1, RequestVote(term + 1, False, raft.last_index, term, False))
+    assert raft.term == term
