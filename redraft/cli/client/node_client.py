@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -73,16 +73,11 @@ async def send_command(
         _words(login or given_credentials(address)),
         None if via else given_context(),
         given_server_name(),
-        min(timeout_s, TIMEOUT_SECONDS_MAX) + 1,  # This only ends a thread that was left behind.
+        min(timeout_s, TIMEOUT_SECONDS_MAX) + 1,  # Trio's timeout below comes first.
     )
     try:
         with trio.fail_after(timeout_s), await _connect(endpoint, via) as connection:
-            reply = await trio.to_thread.run_sync(
-                _OneCommand(endpoint, connection).execute,
-                words,
-                abandon_on_cancel=True,
-                limiter=trio.CapacityLimiter(1),  # It must not wait for the threads of silent nodes.
-            )
+            reply = await _OneCommand(endpoint, connection).execute(words)
     except trio.TooSlowError:
         raise NoAnswerError(f"The {endpoint} did not answer within {timeout_s:g} s.") from None
     if isinstance(reply, Exception) and str(reply).startswith(("NOAUTH", "NOPERM", "DENIED", NOT_CURRENT)):
@@ -122,7 +117,15 @@ class _OneCommand(Client):
         self._received_bytes = 0
         connection.settimeout(endpoint.timeout_s)
 
-    def execute(self, words: Sequence[str]) -> object:
+    async def execute(self, words: Sequence[str]) -> object:
+        own_thread = trio.CapacityLimiter(1)  # It must not wait for the threads of silent nodes.
+        try:
+            return await trio.to_thread.run_sync(self._run, words, abandon_on_cancel=True, limiter=own_thread)
+        finally:
+            with suppress(OSError):  # This ends an abandoned thread, which might still send the command.
+                self._connection.shutdown(socket.SHUT_RDWR)
+
+    def _run(self, words: Sequence[str]) -> object:
         with closing(self):
             return self.pipeline([words])[0]
 
