@@ -57,6 +57,7 @@ class Process(ChildProcess):
     def pause(self) -> None:
         """Send SIGSTOP, and return once the kernel says that the process is stopped."""
         self.check()
+        assert self.running, f"{self.name} is not running"
         os.kill(self.pid, signal.SIGSTOP)
         os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
