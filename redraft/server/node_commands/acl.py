@@ -21,12 +21,7 @@ from redraft.node.control.acl_file import Users, configured_users, save_users
 from redraft.node.control.cluster_users import Edit
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
-from redraft.server.sessions.handler import (
-    Handler,
-    MachineCommand,
-    begin_wait,
-    in_task,
-)
+from redraft.server.sessions.handler import Handler, MachineCommand, begin_wait, in_task
 from redraft.server.sessions.session import Services, Session
 from redraft.topology.users import DEFAULT_USER
 

@@ -16,13 +16,7 @@ from redraft.commands.errors import SYNTAX, not_upgraded
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value
-from redraft.server.sessions.handler import (
-    Handler,
-    ask_groups,
-    begin_wait,
-    in_task,
-    require_semantics,
-)
+from redraft.server.sessions.handler import Handler, ask_groups, begin_wait, in_task, require_semantics
 from redraft.server.sessions.session import Session
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration

@@ -12,12 +12,7 @@ from redraft.node.runtime.questions import send_all
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError, decode_answer
 from redraft.server.protocol.resp_encoder import OK, Value
-from redraft.server.sessions.handler import (
-    Handler,
-    begin_wait,
-    in_task,
-    require_semantics,
-)
+from redraft.server.sessions.handler import Handler, begin_wait, in_task, require_semantics
 from redraft.server.sessions.session import Session
 from redraft.storage.archive.frames import encode_entries
 from redraft.storage.keyspace.group_votes import Branch

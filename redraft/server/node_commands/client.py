@@ -13,14 +13,7 @@ from redraft.commands.semantics import RELEASE_0_3
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
 from redraft.server.sessions.client_list import describe
-from redraft.server.sessions.handler import (
-    Handler,
-    MachineCommand,
-    Reply,
-    ask_peers,
-    in_task,
-    siblings_for,
-)
+from redraft.server.sessions.handler import Handler, MachineCommand, Reply, ask_peers, in_task, siblings_for
 from redraft.server.sessions.session import REPLIES_OFF, REPLIES_ON, REPLIES_SKIP, Services, Session
 
 

@@ -13,14 +13,7 @@ from redraft.commands.errors import SYNTAX
 from redraft.node.transport.client_messages import Invalidate
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Members, Value
-from redraft.server.sessions.handler import (
-    Handler,
-    Reply,
-    in_task,
-    reply_when,
-    require_semantics,
-    wait_for,
-)
+from redraft.server.sessions.handler import Handler, Reply, in_task, reply_when, require_semantics, wait_for
 from redraft.server.sessions.session import Session
 from redraft.server.sessions.tracking import Tracking
 

@@ -14,9 +14,7 @@ from redraft.commands.errors import wrong_arity
 from redraft.server.cluster.migration_history import Migration
 from redraft.server.node_commands.admin import change_topology, send_placement
 from redraft.server.protocol.resp_encoder import Encoded, Value
-from redraft.server.sessions.handler import (
-    in_task,
-)
+from redraft.server.sessions.handler import in_task
 from redraft.server.sessions.session import Session
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration

@@ -15,11 +15,7 @@ from redraft.node.runtime.scheduler import wait_until
 from redraft.server.node_commands import config
 from redraft.server.node_commands.debug_keys import KeyInspector
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Push, Text, Value, encode
-from redraft.server.sessions.handler import (
-    Reply,
-    begin_wait,
-    in_task,
-)
+from redraft.server.sessions.handler import Reply, begin_wait, in_task
 from redraft.server.sessions.session import Session
 
 _HELP: Final = (

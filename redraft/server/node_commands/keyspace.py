@@ -26,13 +26,7 @@ from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.slot_stats import parse_slot
 from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.protocol.selected_database import stored_words
-from redraft.server.sessions.handler import (
-    Handler,
-    Reply,
-    ask_groups,
-    call_groups,
-    in_task,
-)
+from redraft.server.sessions.handler import Handler, Reply, ask_groups, call_groups, in_task
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
 from redraft.transactions.plan import ClientCommand

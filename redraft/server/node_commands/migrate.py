@@ -31,10 +31,7 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.resp_encoder import OK, Encoded, Status, Value
 from redraft.server.protocol.selected_database import RESERVED_NAME
-from redraft.server.sessions.handler import (
-    begin_wait,
-    in_task,
-)
+from redraft.server.sessions.handler import begin_wait, in_task
 from redraft.server.sessions.session import Session
 from redraft.storage.engine.value_record import payload
 from redraft.transactions.attempt import Attempt

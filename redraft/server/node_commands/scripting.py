@@ -15,11 +15,7 @@ from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import OVER_MEMORY, subcommand_syntax
 from redraft.server.protocol.resp_encoder import OK, Members, Status, Value
-from redraft.server.sessions.handler import (
-    Handler,
-    MachineCommand,
-    in_task,
-)
+from redraft.server.sessions.handler import Handler, MachineCommand, in_task
 from redraft.server.sessions.session import Services, Session
 from redraft.topology.scripts import LibraryRecord
 from redraft.transactions.scripting.programs import dump_libraries, dumped_libraries, sha1hex

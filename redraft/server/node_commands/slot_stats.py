@@ -16,11 +16,7 @@ from redraft.commands.errors import SYNTAX, subcommand_syntax
 from redraft.commands.generic.keyspace_commands import SLOT_FIGURES, SLOT_STATS
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.server.protocol.resp_encoder import Encoded, Value
-from redraft.server.sessions.handler import (
-    call_groups,
-    in_task,
-    require_semantics,
-)
+from redraft.server.sessions.handler import call_groups, in_task, require_semantics
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
 from redraft.transactions.split_commands import for_slots, merge_replies

@@ -35,12 +35,7 @@ from redraft.server.node_commands.info.zero_fields import ZERO_FIELDS
 from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Text, Value
 from redraft.server.pubsub.channels import ChannelKind
-from redraft.server.sessions.handler import (
-    Handler,
-    Requester,
-    in_task,
-    wait_for,
-)
+from redraft.server.sessions.handler import Handler, Requester, in_task, wait_for
 from redraft.server.sessions.session import Session
 
 Fields = dict[str, object]
