@@ -53,7 +53,7 @@ class RequestRouter:
         if len(request.data) >= LONG_REQUEST_BYTES:
             if self._large_writes.take(request):
                 return
-            request.data = bytes(request.data)  # it may be a buffer (`redraft.server.execution.executor`)
+            request.data = bytes(request.data)  # it may be a buffer (`redraft.server.execution.planner`)
         if request.write:
             self._room -= len(request.data)
         gateway = self._gateways.get(request.group)
