@@ -122,7 +122,7 @@ def test_verify_and_restore_agree_before_anything_is_deleted(tmp_path, capsys, m
 def test_a_document_beyond_request_memory_is_refused_before_the_flush(tmp_path, capsys):
     backup = str(tmp_path / "backup")
     with Cluster(tmp_path, size=1) as cluster, client_of(cluster.nodes[0].port) as node:
-        node.call("JSON.SET", "saved", "$", "[" + "{}," * 100_000 + "{}]")
+        node.call("JSON.SET", "saved", "$", "[" + "{}," * 300_000 + "{}]")
         assert at(node, "backup", backup) == 0
         node.call("RENAME", "saved", "later")
         node.call("CONFIG", "SET", "request-memory", "16mb")

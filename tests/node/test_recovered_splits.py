@@ -32,6 +32,7 @@ class Identity(msgspec.Struct):
     cluster_id: str = ""
     dropped: Any = None
     is_older_copy: bool = False
+    incidents: tuple = ()
 
 
 def recover_survivor(cluster: Mixed) -> set[int]:
