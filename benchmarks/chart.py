@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import json
-from itertools import product
 from pathlib import Path
-from typing import Any
 
 import click
 import matplotlib as mpl
-from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from benchmarks.paired import DEFAULT
 
 COLOURS = ("#3572a5", "#d9822b")
-SHARES = {"of_linear": ("o-", ""), "of_linear_without_idle": ("o:", ", corrected for idle work")}
 
 
 @click.group()
@@ -47,39 +43,28 @@ def speed(workloads: Path, programs: Path, output: Path) -> None:
 
 
 @main.command()
-@click.argument("nodes", type=click.Path(exists=True, path_type=Path))
+@click.argument("counts", type=click.Path(exists=True, path_type=Path))
 @click.argument("output", type=click.Path(path_type=Path))
-def capacity(nodes: Path, output: Path) -> None:
-    """Draw how capacity grows with the number of nodes, from the file of `nodes`."""
-    rows = json.loads(nodes.read_text())["nodes"]
-    if not rows:
-        raise click.ClickException(f"{nodes} has no results by the number of nodes.")
-    sizes, kinds, pipelines = (
-        sorted({row[name] for row in rows}) for name in ("nodes", "clients", "pipeline")
-    )
-    figure = Figure(figsize=(7.5, 3.1 * len(pipelines) + 0.6), layout="constrained")
-    grid = figure.subplots(len(pipelines), len(kinds), sharex=True, sharey=True, squeeze=False)
-    for axes, (pipeline, clients) in zip(grid.flat, product(pipelines, kinds), strict=True):
-        _draw_growth(axes, [row for row in rows if (row["pipeline"], row["clients"]) == (pipeline, clients)])
-        axes.plot(sizes, [size / sizes[0] for size in sizes], color="grey", linewidth=1, label="linear")
-        axes.set_title(f"{clients} clients" + f", pipelines of {pipeline}" * (pipeline > 1), size=9)
-        axes.set_xticks(sizes)
-        axes.tick_params(labelsize=8)
-        axes.spines[["top", "right"]].set_visible(False)
-    grid[0, 0].set_ylim(bottom=0)
-    grid[0, 0].legend(frameon=False, fontsize=8)
-    figure.supxlabel("nodes", size=9)
-    figure.supylabel(f"capacity by CPU time ÷ that of {sizes[0]} nodes", size=9)
+def capacity(counts: Path, output: Path) -> None:
+    """Draw how the work of the busiest node falls with the number of nodes, from the file of `counted`."""
+    calls: dict[tuple[str, str], dict[int, float]] = {}
+    for row in json.loads(counts.read_text())["results"]:
+        calls.setdefault((row["load"], row["clients"]), {})[row["nodes"]] = row["busiest"]["calls"]
+    figure = Figure(figsize=(7.5, 3.7), layout="constrained")
+    axes = figure.subplots()
+    for (load, clients), line in calls.items():
+        style, colour = "o-" if load == "set" else "s:", COLOURS[clients != "cluster"]
+        label = f"{load.upper()}, {clients} clients"
+        axes.loglog(list(line), list(line.values()), style, color=colour, markersize=3, label=label)
+        axes.set_xticks(list(line), map(str, line))
+    axes.minorticks_off()
+    axes.yaxis.set_major_formatter("{x:g}")
+    axes.set_xlabel("nodes", size=9)
+    axes.set_ylabel("calls at the busiest node per command", size=9)
+    axes.tick_params(labelsize=8)
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.legend(frameon=False, fontsize=8)
     _save(figure, output)
-
-
-def _draw_growth(axes: Axes, rows: list[dict[str, Any]]) -> None:
-    for command, colour in zip(("set", "get"), COLOURS, strict=True):
-        own = [row for row in rows if row["command"] == command]
-        sizes = [row["nodes"] for row in own]
-        for share, (style, note) in SHARES.items():
-            growth = [row[share] * row["nodes"] / min(sizes) for row in own]
-            axes.plot(sizes, growth, style, color=colour, markersize=3, label=command.upper() + note)
 
 
 def _save(figure: Figure, output: Path) -> None:

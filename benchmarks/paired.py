@@ -159,10 +159,11 @@ def plan_options(command: Callable[..., None]) -> Callable[..., None]:
 @contextmanager
 def side_by_side(plan: Plan, *more: Contender) -> Iterator[list[Contender]]:
     """Start the peer, the default cluster, what the plan asks for, and `more`."""
-    systems: list[Contender] = [Valkey(plan.parent), DefaultCluster(plan.parent)]
-    systems += [DefaultCluster(plan.parent, f"--groups {n}", ["--groups", str(n)]) for n in plan.groups]
-    if plan.before is not None:
-        systems.append(DefaultCluster(plan.parent, "before", checkout=plan.before))
+    systems: list[Contender] = [Valkey(plan.parent)]
+    for flags in ([], *(["--groups", str(count)] for count in plan.groups)):
+        systems.append(DefaultCluster(plan.parent, " ".join(flags) or DEFAULT, flags))
+        if plan.before is not None:
+            systems.append(DefaultCluster(plan.parent, " ".join([*flags, "before"]), flags, plan.before))
     machine.raise_open_files()
     with ExitStack() as stack:
         yield [stack.enter_context(system) for system in (*systems, *more)]
@@ -178,8 +179,9 @@ def chosen(plan: Plan, cases: Sequence[Case]) -> list[Case]:
 
 def run_rounds(plan: Plan, results: Results, case: Case, loads: dict[str, Callable[[int], Rate]]) -> None:
     """Measure one case.  `loads` has, by the name of each system, what runs it there for so many seconds."""
-    if plan.warmup:
-        loads[DEFAULT](plan.warmup)
+    for name, load in loads.items():
+        if plan.warmup and not name.startswith(PEER):
+            load(plan.warmup)
     for _ in range(plan.rounds):
         rates = {name: loads[name](plan.seconds) for name in random.sample(list(loads), len(loads))}
         for name in loads:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 from functools import partial
@@ -54,7 +53,7 @@ def test_benchmarks_bound_what_a_run_writes() -> None:
 
 
 def test_benchmarks_pair_each_round_in_a_random_order() -> None:
-    """Only the default cluster is warmed up, and that run does not count."""
+    """The peer is not warmed up. The cluster is, and that run does not count."""
     calls = []
 
     def load(name: str, rps: float, seconds: int) -> Rate:
@@ -144,14 +143,6 @@ def test_benchmarks_latency_measures_both_loads(directory: Path) -> None:
     rows = [row for row in json.loads(out.read_text())["results"] if row["system"].endswith("before")]
     assert [row["connections"] for row in rows] == [1, 50, 1, 50]
     assert all(0 < row["rounds"][0]["p50_ms"] <= row["rounds"][0]["p99_ms"] for row in rows)
-
-
-@pytest.mark.campaign
-def test_benchmarks_floor_prints_both_ratios() -> None:
-    command = [sys.executable, "-m", "benchmarks.floor", "--rounds", "1", "--requests", "15000"]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert len(re.findall(r"\d\.\d\d\s+\(\d\.\d\d\s+to\s+\d\.\d\d\)", ended.stdout)) == 2
 
 
 @pytest.mark.campaign
