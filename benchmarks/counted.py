@@ -36,6 +36,7 @@ LOADS: dict[str, Callable[[Callable[[], str]], list[str]]] = {
         "MULTI", f"HSET {key()} data {VALUE}", "SADD queues a", "RPUSH queue 1", "LPOP queue", "EXEC"
     ],
     "script": lambda key: [f"EVAL {SCRIPT} 2 {{b}}{key()} {{c}}{key()}"],
+    "lock": lambda key: [f"SET {(name := key())} owner NX PX 30000", f"DEL {name}"],
     "mset": lambda key: ["MSET" + "".join(f" {key()} {VALUE}" for _ in range(10))],
     "mget": lambda key: ["MGET" + "".join(f" {key()}" for _ in range(10))],
     "del": lambda key: ["DEL" + "".join(f" {key()}" for _ in range(10))],

@@ -31,7 +31,7 @@ from redraft.base.resp import encode_request
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.transport.reactor import Reactor
 from redraft.server.frontend import FrontEnd
-from tests.node.cluster_in_memory import Cluster, GroupLog
+from tests.node.cluster_in_memory import Cluster, Disk
 
 PACKAGE = str(Path(redraft.__file__).parent) + "/"
 
@@ -54,7 +54,7 @@ class Lockstep(ExitStack):
         """Calls are free while this is off, which makes the first elections quick."""
         self._events: list[tuple[float, int, Action]] = []
         self._order = itertools.count()
-        self.enter_context(mock.patch.object(GroupLog, "saved", new=_save_nothing))
+        self.enter_context(mock.patch.object(Disk, "flush", new=_flush_if_written))
         self.cores = {number: Core(self, number) for number in cluster.nodes}
 
     def call_at(self, at_ms: float, action: Action) -> None:
@@ -78,8 +78,12 @@ class Lockstep(ExitStack):
         raise TimeoutError("The cluster did not settle.")
 
 
-def _save_nothing(_log: GroupLog) -> None:
-    """No node crashes here, so a sync need not copy the log."""
+def _flush_if_written(disk: Disk) -> int:
+    """Like the real log, this needs a sync only after a write.  No node crashes here, so it keeps no copy."""
+    if disk.dirty:
+        disk.dirty = False
+        disk._lsn += 1
+    return disk._lsn
 
 
 class Client:

@@ -16,10 +16,10 @@ from enum import IntEnum
 from math import inf
 from typing import TYPE_CHECKING
 
-from redraft.base.limits import APPLY_SLICE_BYTES
 from redraft.node.parts import NodeParts
 from redraft.node.runtime import timers
 from redraft.raft.state import FOLLOWER, LEADER
+from redraft.replica.slow_entries import SlowEntries
 from redraft.topology.state import TOPOLOGY_GROUP
 
 if TYPE_CHECKING:
@@ -65,6 +65,7 @@ class FlushCycle:
         self._repairs_end = node_log.flush()
         """The log's position after what was repaired when the replicas were opened."""
         self._durable = 0
+        self._slow_entries = SlowEntries()
         self._gated: deque[tuple[int, Replica, Output]] = deque()
         """(log position, replica, output): what must not leave before the log is durable up to there."""
 
@@ -172,7 +173,7 @@ class FlushCycle:
             if (
                 replica is not None
                 and replica.raft.role is LEADER
-                and replica.is_next_slice_slow(APPLY_SLICE_BYTES)
+                and self._slow_entries.is_next(replica, self._now_ms())
             ):
                 self._send_commit_index(replica, replica.raft.progress)
                 announced = True

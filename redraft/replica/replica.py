@@ -7,7 +7,6 @@ logged: their origin nodes send them again.
 
 from __future__ import annotations
 
-import re
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf
@@ -21,7 +20,6 @@ from redraft.base.configuration.config import Config
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.limits import EXPIRE_KEYS_MAX, EXPIRE_KEYS_ON_DISK
 from redraft.commands import semantics
-from redraft.commands.table.all_commands import COMMANDS
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult
@@ -60,19 +58,6 @@ SMALL_ENTRY_BYTES: Final = 16 * 1024
 EXPIRY_HORIZONS_MS: Final = tuple(1000 * 4**power for power in range(6, 0, -1))
 """An engine on disk only says whether a key may expire by a given time; it is asked about these."""
 _BATCHES: Final = EntryKind.BATCHES
-SLOW_BYTES_MIN: Final = 1024 * 1024
-"""An entry of this size takes a while to apply."""
-SEARCHED_BYTES_MAX: Final = 4096
-SEARCHED_LINES_MAX: Final = 256
-"""A larger entry is searched for slow commands only if it is small, and has few commands."""
-_SLOW: Final = re.compile(
-    rb"\n(?=[a-z._]+\r)(?:uploaded|%b)\r"
-    % b"|".join(re.escape(command.name) for command in COMMANDS if command.may_be_slow),
-)
-"""For data in lower case, which is searched several times faster than with IGNORECASE.
-
-UPLOADED: a command whose long arguments came in entries before.
-"""
 
 
 class Replica:
@@ -477,19 +462,6 @@ class Replica:
         """Propose the entry that ends the sessions of removed nodes."""
         self.raft.propose(EntryKind.END_SESSIONS, encode_ended_sessions(clock_ms, origins, self._semantics()))
 
-    def is_next_slice_slow(self, bytes_max: int) -> bool:
-        """Whether an entry of the next slice to apply may keep this leader and its followers busy.
-
-        A new leader may commit several at once, which its predecessor has left.
-        """
-        first, commit_index = self.applier.applied_index + 1, self.raft.commit_index
-        if first > commit_index or not self.raft.progress:
-            return False
-        for entry in self.raft.log.slice(first, commit_index + 1, bytes_max):  # noqa: SIM110 - fewer calls
-            if _is_slow(entry.data):
-                return True
-        return False
-
     @property
     def is_current(self) -> bool:
         """Whether its state is probably the group's: it leads, or has applied all that it has got."""
@@ -511,11 +483,3 @@ class Replica:
             self.clock.advance_to(self.applier.clock_ms)
             self.clock.offset_ms = self.applier.clock_offset_ms
         return results
-
-
-def _is_slow(data: bytes) -> bool:
-    """Whether an entry may take long to apply, by its size or by its commands."""
-    size = len(data)
-    if size > SEARCHED_BYTES_MAX and (size > SMALL_ENTRY_BYTES or data.count(b"\n") > SEARCHED_LINES_MAX):
-        return size >= SLOW_BYTES_MIN
-    return _SLOW.search(data.lower()) is not None

@@ -19,3 +19,8 @@ def test_cluster_clients_scale_linearly(load, nodes):
     assert large["calls"] > 0
     for measure in small:
         assert large[measure] * nodes <= 1.25 * small[measure] * 3, measure
+
+
+def test_frequent_deletions_wake_no_more_followers_than_sets():
+    sets, locks = (count(Case(load, connections=1, groups=1)).total for load in ("set", "lock"))
+    assert locks["messages"] <= 1.1 * sets["messages"]
