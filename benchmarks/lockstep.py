@@ -124,6 +124,8 @@ class Core:
         self._reactor = world.enter_context(closing(Reactor()))
         self._reactor.add_flush(self._flush)
         self._front = world.enter_context(closing(FrontEnd(self._node.api, self._reactor)))
+        self._sockets = select.poll()
+        self._sockets.register(self._reactor._epoll, select.POLLIN)
         self._replies = world.enter_context(select.epoll())
         self._clients: dict[int, Client] = {}
         self._inputs: list[Action] = []
@@ -188,7 +190,7 @@ class Core:
             self._is_syncing = True
             self.counts["syncs"] += 1
             call_at(end_ms + SYNC_MS, partial(self._synced, self._disk._lsn))
-        if self._next_flush is NextFlush.NOW or self._reactor._woken:
+        if self._next_flush is NextFlush.NOW or self._reactor._woken or self._sockets.poll(0):
             self._wake(end_ms)
         elif self._next_flush is NextFlush.SOON:
             self._wake(end_ms + NAP_MS)
