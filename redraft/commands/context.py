@@ -193,6 +193,11 @@ class Context:
             self._entry_random = SplitMix64(self.seed)
         return self._entry_random
 
+    @property
+    def has_used_random(self) -> bool:
+        """Whether a command of this entry has asked for random numbers."""
+        return self._entry_random is not None
+
     def slot_of(self, key: bytes) -> int:
         """Return the slot of one of the request's keys."""
         return self.slot if self.slot >= 0 else key_slot(key)

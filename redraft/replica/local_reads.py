@@ -16,9 +16,10 @@ from typing import Any, TypeGuard
 from redraft.accel.scan import key_slot
 from redraft.accel.table import Table
 from redraft.replica.replica import Replica
+from redraft.replica.state.prediction import predict
 from redraft.replica.state.stored_reads import Query, check_key, check_reserved_key
 from redraft.storage.engine.store_reader import NotCachedError
-from redraft.storage.keyspace.group_votes import TransactionId
+from redraft.storage.keyspace.group_votes import TransactionId, Vote
 
 
 def index_of(replica: Replica) -> int:
@@ -65,6 +66,15 @@ def members(replica: Replica, index: int, key: bytes, query: Query, is_own: bool
     if has_priority or (engine := replica.applier.disk) is None:
         return query.read(keyspace, index)
     return engine.reader.read_now(partial(query.read, keyspace, index))
+
+
+def predicted_replies(replica: Replica, vote: Vote, left_out: Collection[int]) -> list[bytes] | None:
+    """Return the replies that COMMIT will give for one of the replica's votes, if they are certain."""
+    run = partial(predict, replica.applier.keyspace, vote, left_out)
+    try:
+        return run() if (engine := replica.applier.disk) is None else engine.reader.read_now(run)
+    except NotCachedError:
+        return None
 
 
 def table_of(replica: Replica) -> Table | None:

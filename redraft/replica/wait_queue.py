@@ -124,6 +124,10 @@ class WaitQueue:
     def __len__(self) -> int:
         return len(self._waiters)
 
+    def waits_in(self, slots: Iterable[int]) -> bool:
+        """Whether a request waits for a key in one of these slots."""
+        return not self._by_slot.keys().isdisjoint(slots)
+
     def tickets_of(self, node_id: int) -> set[int]:
         """Return a copy of the tickets of one node's requests."""
         return set(self._by_node.get(node_id, ()))

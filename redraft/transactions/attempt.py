@@ -15,13 +15,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import encode_request
 from redraft.commands.reply import OK
+from redraft.commands.semantics import RELEASE_0_4
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import send_all
 from redraft.replica.state.stored_reads import ConflictError
@@ -65,11 +65,10 @@ class Attempt:
         commit.lock(_locks(keys, self.slot_map))
         self._locks = commit
 
-    def release(self) -> None:
+    def release(self, *, may_delay: bool = False) -> None:
         """Unlock the keys.  After that, a new try reads what this one has written."""
         if self.decided is not None:
-            with suppress(AbortError):  # The groups' leaders take over.
-                self.decided.commit()
+            self.decided.finish(delays=may_delay)
         elif self._locks is not None:
             self._locks.release()
         self._latch.release()
@@ -86,9 +85,11 @@ class Attempt:
         workspace.close()  # or this node would copy the trees that it shares when it applies the writes
         views = {group: view for group, view in reads.views.items() if view.records}
         is_read = not (workspace.engine.is_cleared or (writes and workspace.has_written))
-        is_unconfirmed = any(view.taken_ms is not None for view in views.values())
+        latest_ms = {
+            group: ms for group, view in views.items() if (ms := reads.latest_clock_ms(view)) is not None
+        }
         if locks is None and len(views) <= 1:
-            if is_unconfirmed and not writes:
+            if latest_ms and not writes:
                 _confirm(reads)
             keys = {group: list(views[group].records) for group in writes}
             for group, own in keys.items():
@@ -103,13 +104,13 @@ class Attempt:
             keys = {group: [write.key for write in own] for group, own in writes.items()}
             self._store(workspace, writes, keys, author)
         else:
-            if is_unconfirmed:  # a vote does not check the view's time
+            if latest_ms and self._steps.node.semantics < RELEASE_0_4:  # Older votes don't check the time.
                 _confirm(reads)
+                latest_ms = {}
             commit = locks or Commit(self._steps, self._retries, self._latch)
             has_all_locks = not any(reads.unlocked(view.records) for view in views.values())
-            branches = _branches(workspace, writes)
-            commit.vote(branches, frees_reads=has_all_locks)
-            if answers_early and self._may_answer_early(branches):
+            commit.vote(_branches(workspace, writes), frees_reads=has_all_locks, latest_ms=latest_ms)
+            if answers_early and commit.may_answer_early:
                 self.decided = commit
             else:
                 _check(reply for replies in commit.commit().values() for reply in replies)
@@ -119,12 +120,6 @@ class Attempt:
         if self._latch.keys:  # It has waited already.
             return False
         return latches.is_written(set(keys), (group,)) or bool(latches.by_key and latches.holder(keys))
-
-    def _may_answer_early(self, branches: Branches) -> bool:
-        """Whether nothing has to come before the replies: an invalidation, or the hold of a woken client."""
-        node = self._steps.node
-        slots = (slot for own in branches.values() for branch in own for slot in branch.slots)
-        return not (node.change_feed.is_listening or node.reservations.has_waiters(slots))
 
     def _store(
         self,

@@ -6,6 +6,8 @@ The groups' logs decide (`redraft.replica.state.group_transactions`).  A try tak
     lock, vote, commit    the writes depend on what is read under the locks
     lock, unlock          only reads; no group votes, so no lock depends on another group
 
+If the replies are known after `vote`, the clients get them then, and `finish` takes the place of `commit`.
+
 A try that waits for locked keys goes through the groups in the order of their ids, so no two can wait for
 each other.  It locks nothing while one of its groups has no leader.  Locks without a vote are leases: they
 are renewed, and given up as soon as the try waits for a group without a leader.
@@ -21,6 +23,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from typing import Final, NoReturn
@@ -35,11 +38,12 @@ from redraft.commands.errors import (
     locked_for_group,
 )
 from redraft.commands.reply import REFUSED
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
-from redraft.node.runtime.scheduler import Task, current_task, sleep, wait_until
+from redraft.node.runtime.scheduler import Task, current_task, sleep, wait, wait_until
+from redraft.replica import local_reads
 from redraft.replica.proposals import MISCONF
 from redraft.replica.state.group_transactions import (
     ALL,
@@ -57,6 +61,7 @@ from redraft.replica.state.group_transactions import (
     is_yes,
     left_out_by,
 )
+from redraft.replica.state.prediction import is_worth_predicting
 from redraft.replica.state.shared_locks import may_share
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
 from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
@@ -68,6 +73,8 @@ NOT_FORWARDED: Final = error(REPLIES_TOO_LARGE)
 """Instead of a reply: the group has executed the step."""
 FORGET_MS: Final = 100.0
 """How often groups are told which transactions they may forget."""
+VOTE_APPLIED_MS_MAX: Final = 1.0
+"""A prediction waits this long for the node's replicas to apply the votes."""
 _ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"FORGET")
 NOT_UPGRADED: Final = b"-ERR unknown subcommand"
 """From a group whose leader has not heard yet that all nodes know transactions over several groups."""
@@ -226,11 +233,19 @@ class Commit:
 
     # ---- votes ----
 
-    def vote(self, branches: Branches, *, in_order: bool = False, frees_reads: bool = False) -> set[int]:
-        """Get a yes of all groups, and send COMMIT; return the positions of the branches that are left out.
+    def vote(
+        self,
+        branches: Branches,
+        *,
+        in_order: bool = False,
+        frees_reads: bool = False,
+        latest_ms: Mapping[int, int] | None = None,
+    ) -> set[int]:
+        """Get a yes of all groups, and return the positions of the branches that are left out.
 
         Without `in_order` no key is waited for.  After `lock`, `frees_reads` unlocks the keys that the
-        branches don't name; they must not name one that is not locked yet.
+        branches don't name; they must not name one that is not locked yet.  A group votes no if its clock has
+        passed its time in `latest_ms`.
         """
         leased, mode = self._leased, ALL if in_order or self._leased else SOME
         if not leased:
@@ -253,6 +268,7 @@ class Commit:
                 self._word,
                 leased_mode if group in leased else mode,
                 groups,
+                *([b"%d" % latest_ms[group]] if latest_ms and group in latest_ms else ()),
                 encode_branches(own),
             ]
             for group, own in branches.items()
@@ -262,11 +278,11 @@ class Commit:
             self._keeper.cancel()
         if not all(map(is_yes, votes.values())):
             self._settle(votes)
-        left_out = left_out_by(votes.values())
-        self._commit = (b"COMMIT", self._word, *left_out)
-        self._answers = self._steps.send_all(dict.fromkeys(branches, self._commit))
-        self._latch.end()
-        return set(map(int, left_out))
+        self._left_out = left_out_by(votes.values())
+        self._latch.is_uncontended = self.may_answer_early and not (
+            self._node.change_feed.is_recording or self._steps.lock_waits.are_contended(branches)
+        )
+        return set(map(int, self._left_out))
 
     def _settle(self, votes: dict[int, bytes]) -> None:
         """Ask for lost votes; abort unless all are yes then."""
@@ -289,15 +305,62 @@ class Commit:
                 self._end_aborted(votes)
                 raise AbortError(error(NO_QUORUM))  # others may have committed and forgotten it meanwhile
 
+    # ---- after the votes ----
+
+    @property
+    def may_answer_early(self) -> bool:
+        """Whether nothing has to come before the replies: an invalidation, or the hold of a woken client."""
+        slots = (slot for own in self._branches.values() for branch in own for slot in branch.slots)
+        return not (self._node.change_feed.is_listening or self._node.reservations.has_waiters(slots))
+
+    def predict(self) -> Replies | None:
+        """Return the replies that `commit` would, if they are certain and the clients may have them now."""
+        node, voted, replies = self._node, self._steps.lock_waits.voted, {}
+        if not (
+            node.semantics >= RELEASE_0_4
+            and self._branches.keys() <= node.replicas.keys()
+            and self.may_answer_early
+            and all(map(is_worth_predicting, self._branches.values()))
+        ):
+            return None
+        until_ms, left_out = node.now_ms() + VOTE_APPLIED_MS_MAX, set(map(int, self._left_out))
+        for group in self._branches:
+            while not (
+                (replica := node.replicas.get(group)) and (vote := replica.transactions.votes.get(self._id))
+            ):
+                if node.now_ms() >= until_ms:
+                    return None
+                node.timers.start(voted.notify, until_ms)
+                wait(voted)
+            if (own := local_reads.predicted_replies(replica, vote, left_out)) is None:
+                return None
+            replies[group] = own
+        return replies if self.may_answer_early else None  # It may have changed during a wait.
+
+    @property
+    def may_be_delayed(self) -> bool:
+        """Whether COMMIT may wait for the node's next write."""
+        return self._latch.is_unwanted and self._node.now_ms() >= self._node.latches.paused_until_ms
+
+    def finish(self, *, delays: bool = True) -> None:
+        """Commit a transaction whose clients have their replies."""
+        if delays and self._latch.keys and self.may_be_delayed:
+            self._node.latches.wait_for_write()
+        with suppress(AbortError):  # The groups' leaders take over.
+            self.commit()
+
     def commit(self) -> Replies:
-        """Wait until all groups have executed COMMIT; return the replies."""
-        replies = self._answers.result()
+        """Send COMMIT, wait until all groups have executed it, and return the replies."""
+        step = (b"COMMIT", self._word, *self._left_out)
+        answers = self._steps.send_all(dict.fromkeys(self._branches, step))
+        self._latch.end()
+        replies = answers.result()
         self._latch.release()
         while lost := [
             group for group, each in replies.items() if each[:1] == b"-" and each != NOT_FORWARDED
         ]:
             self._wait_for_groups(pauses=True)
-            replies |= self._steps.ask_all(lost, *self._commit)
+            replies |= self._steps.ask_all(lost, *step)
         self._steps.forget(self._branches, self._word)
         self._steps.active.remove(self._id)
         if not all([reply.startswith(b"$") for reply in replies.values()]):  # noqa: C419 - faster

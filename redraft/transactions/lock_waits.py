@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
-from redraft.commands.semantics import RELEASE_0_2
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica import local_reads
 from redraft.replica.state.group_transactions import YES
+from redraft.replica.state.prediction import is_worth_predicting
 from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.topology.slots import encode_ranges, ranges_of
 
@@ -33,6 +34,10 @@ ASK_MS: Final = 40.0
 BUSY_MS: Final = 200.0
 """Tries are not optimistic for one or two such periods after a write has waited for one of their keys."""
 BUSY_KEYS_MAX: Final = 4096
+CONTENDED_MS: Final = 200
+"""A group counts as contended for this long after a command has met one of its locks."""
+BREAK_MS, BREAK_EVERY_MS = 25, 500
+"""All groups regularly count as contended for a tick, because expiry and eviction skip locked slots."""
 
 Keys = Collection[bytes] | None
 """None: all keys of the slots."""
@@ -51,6 +56,29 @@ class LockWaits:
         self._busy: set[bytes] = set()
         """The keys that writes have waited for in this period or the last one."""
         self._newly_busy: set[bytes] = set()
+        self._contends_at_ms: dict[int, float] = {}
+        """When this node may send each group its next CONTEND."""
+        self.voted: Event[None] = Event()
+        """This is notified when a replica has applied a yes for this node."""
+
+    def contend(self, group: int) -> None:
+        """Tell a group's coordinators that a command waits for locked keys."""
+        node = self._node
+        if node.semantics >= RELEASE_0_4 and node.now_ms() >= self._contends_at_ms.get(group, 0):
+            self._contends_at_ms[group] = node.now_ms() + CONTENDED_MS / 2
+            self._send_step(group, [b"CONTEND", b"%d" % CONTENDED_MS])
+
+    def are_contended(self, groups: Iterable[int]) -> bool:
+        """Whether others may be waiting for locks in one of these groups."""
+        node = self._node
+        for replica in map(node.replicas.get, groups):
+            if (
+                replica is None
+                or (votes := replica.transactions).claims
+                or votes.contended_until_ms > replica.applier.clock_ms
+            ):
+                return True
+        return node.semantics < RELEASE_0_4 or node.now_ms() % BREAK_EVERY_MS < BREAK_MS
 
     def are_busy(self, keys: Iterable[bytes]) -> bool:
         """Whether one of these keys was just waited for: a try that does not wait would be in vain."""
@@ -133,14 +161,33 @@ class LockWaits:
     def applied(self, replica: Replica) -> Sequence[int]:
         """Wake the transactions whose turn it is now; return the followers at which commands may wait."""
         group, votes = replica.group.group_id, replica.transactions
-        if votes.releases == self._releases.get(group, 0):
-            return ()
-        self._releases[group] = votes.releases
-        if group in self._released:
-            self._released[group].notify()
-        if not (votes.claims or replica.await_unlock) or not replica.leads:
-            return ()
-        peers = replica.await_unlock.union([each.origin for each in votes.claims])
-        if not votes.locked:
-            replica.await_unlock.clear()
-        return [peer for peer in replica.raft.progress if peer in peers]
+        peers = self._take_new_votes(replica) if votes.new_votes else []
+        if votes.releases != self._releases.get(group, 0):
+            self._releases[group] = votes.releases
+            if group in self._released:
+                self._released[group].notify()
+            if (votes.claims or replica.await_unlock) and replica.leads:
+                peers += sorted(replica.await_unlock.union([each.origin for each in votes.claims]))
+                if not votes.locked:
+                    replica.await_unlock.clear()
+        if votes.locked and self._node.latches.next_write.waiters and self.are_contended((group,)):
+            self._node.latches.send_commits()
+        return peers
+
+    def _take_new_votes(self, replica: Replica) -> list[int]:
+        """Serve those who wait for new votes or their keys; return the followers that predict replies."""
+        node, votes = self._node, replica.transactions
+        new, votes.new_votes = votes.new_votes, {}
+        if replica.wait_queue and replica.wait_queue.waits_in(
+            votes.locked.difference(node.reservations.waited_slots)
+        ):
+            self.contend(
+                replica.group.group_id
+            )  # Coordinators know of blocked pops, but not of stream readers.
+        if new.pop(node.node_id, None) and self.voted.waiters:
+            self.voted.notify()
+        return (
+            [peer for peer, vote in new.items() if is_worth_predicting(vote.branches)]
+            if new and replica.leads
+            else []
+        )

@@ -120,6 +120,7 @@ class Batch:
     """What a member needs in a write set besides its own bytes."""
     optimistic_tries = WORKSPACE_WRITE_TRIES
     has_priority = False
+    _delays_commit = False
     expects_writes = False
     """Whether the first try may do without a read round (`redraft.transactions.read_set`)."""
 
@@ -161,7 +162,7 @@ class Batch:
         """
         node, keys = self._node, _keys_of(self._jobs)
         groups = set(map(node.group_of_slot.__getitem__, slots_of_keys(keys)))
-        if len(groups) > 1:
+        if len(groups) > 1 or (node.latches.by_key and node.latches.holder(keys)):
             self._latch.acquire(keys)
             self._latch.settle(groups, node.has_leader)
             late = self._running.take_waiting()
@@ -204,12 +205,16 @@ class Batch:
                 continue  # The next try keeps the latch.
             except ConflictError as conflict:
                 attempt.release()
+                if may_wait and self._node.latches.holder(reads.wanted):  # It has met a lock of this node.
+                    may_wait = False
+                    self._latch.acquire(reads.wanted)
+                    continue
                 self._conflict(conflict)
                 if to_lock is not None and retries.waits_for_locks:
                     to_lock |= dict.fromkeys(reads.wanted)
             except AbortError as failure:
                 self._answer(0, [outcome_of_error(failure.reply)] * len(self._jobs))
-            attempt.release()
+            attempt.release(may_delay=self._delays_commit)
 
     def _new_reads(self, locked: Collection[bytes] | None) -> ReadSet:
         return ReadSet(
@@ -295,7 +300,9 @@ class Batch:
     def _answer(self, first: int, outcomes: Sequence[Outcome]) -> None:
         jobs = self._jobs[first : first + len(outcomes)]
         del self._jobs[first : first + len(outcomes)]
-        if not self._jobs and self._attempt.decided:
+        decided = None if self._jobs else self._attempt.decided
+        self._delays_commit = decided is not None and decided.may_be_delayed
+        if decided and not self._delays_commit:
             # The next batch waits for COMMIT, which waits briefly for these clients' next writes.
             self._node.latches.delay.answered(len(jobs))
         elif not self._jobs:

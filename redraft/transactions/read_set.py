@@ -5,11 +5,11 @@ go to this node's replica, at the cost of a function call; without one, or if it
 each is a request to the group.  Any of them raises ConflictError if its key has changed since, and AbortError
 if the group does not answer.
 
-A try that is expected to write saves that read if it begins with one group, and this node leads that: it
-takes the applied state and the leader's clock.  Such a view is *unconfirmed*, as the node may have been
-deposed.  The rule: nothing that was read from it is answered until the group has found the keys unchanged
-since its index, by the entry that writes or by a linearizable read (`redraft.transactions.attempt`).  Both
-also check the view's time: the clocks of a machine that was frozen have stood still.
+A try that is expected to write saves that read in each group that this node leads: it takes the applied state
+and the leader's clock.  Such a view is *unconfirmed*, as the node may have been deposed.  The rule: nothing
+that was read from it is answered until the group has found the keys unchanged since its index, by the entry
+that writes or votes, or by a linearizable read (`redraft.transactions.attempt`).  All of these also check the
+view's time: the clocks of a machine that was frozen have stood still.
 """
 
 from __future__ import annotations
@@ -126,16 +126,12 @@ class ReadSet:
             missing = []
             if not local_reads.can_read(self._replicas.get(group), 0, own, self._has_priority):
                 missing = [key for key in dict.fromkeys(own) if view is None or key not in view.records]
-            if missing or view is None:
+            if missing or (view is None and not self._view_as_leader(group)):
                 self.wanted += missing
                 queries[group] = Records(missing, self.unlocked(missing))
-        if (
-            len(queries) == 1
-            and not any(each.keys for each in queries.values())
-            and self._view_as_leader(*queries)
+        for (group, query), records in zip(
+            queries.items(), self.fetch(queries) if queries else (), strict=True
         ):
-            return
-        for (group, query), records in zip(queries.items(), self.fetch(queries), strict=True):
             self.views[group].records.update(zip(query.keys, records, strict=False))
 
     def view_of(self, slot: int) -> GroupView:
@@ -155,16 +151,13 @@ class ReadSet:
         return min(set(slots_of_keys(keys)), key=time_ms)
 
     def _view_as_leader(self, group: int) -> bool:
-        """Begin with an unconfirmed view, if the rule allows it."""
-        if self.views or not self._may_skip_round or not group or group in self._failures:
+        """Take an unconfirmed view, if the rule allows it."""
+        if not self._may_skip_round or not group or group in self._failures:
             return False
         time = self._node.leader_time(group)
         if time is None or self._node.semantics < RELEASE_0_3:
             return False
-        clock_ms, self.clock_offset_ms = time
-        self._add_view(
-            group, GroupView(local_reads.index_of(self._replicas[group]), clock_ms, 0, self._node.now_ms())
-        )
+        self._add_view(group, local_reads.index_of(self._replicas[group]), *time, self._node.now_ms())
         return True
 
     def latest_clock_ms(self, view: GroupView) -> int | None:
@@ -173,8 +166,12 @@ class ReadSet:
             return None
         return view.clock_ms + int(self._node.now_ms() - view.taken_ms) + SCRIPT_CLOCK_LAG_MS_MAX
 
-    def _add_view(self, group: int, view: GroupView) -> None:
-        self.views[group] = view
+    def _add_view(
+        self, group: int, index: int, clock_ms: int, offset_ms: int, taken_ms: float | None = None
+    ) -> None:
+        if not self.views:
+            self.clock_offset_ms = offset_ms
+        view = self.views[group] = GroupView(index, clock_ms, self.clock_offset_ms - offset_ms, taken_ms)
         if group in self._replicas:
             self.local_clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
 
@@ -284,11 +281,8 @@ class ReadSet:
             if not reply.startswith(b"$"):
                 raise ConflictError
             answer = decode_answer(reply)
-            if not views:
-                self.clock_offset_ms = answer.clock_offset_ms
             if group not in views:
-                shift_ms = self.clock_offset_ms - answer.clock_offset_ms
-                self._add_view(group, GroupView(answer.index, answer.clock_ms, shift_ms))
+                self._add_view(group, answer.index, answer.clock_ms, answer.clock_offset_ms)
             elif (
                 latest_ms := self.latest_clock_ms(views[group])
             ) is not None and answer.clock_ms > latest_ms:

@@ -127,7 +127,7 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     """Execute a single write in its turn, or a `running` batch with the writes that have come until then."""
     node, first = steps.node, batch[0]
     latch = Latch(node.latches, node.scheduler)
-    latch.acquire(_keys_of(batch))
+    latch.acquire(_keys_of(batch), follows_commit=not first.watched)
     if running is not None:
         latch.settle(set[int]().union(*map(_BRANCHES, batch)), node.has_leader)
         if late := running.take_waiting():
@@ -174,7 +174,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
             _not_committed(each, failure, is_alone=len(batch) == 1)
         return
     committed = []
-    for at, each in enumerate(batch):  # COMMIT is sent, so the clients' next writes are behind it in the logs
+    for at, each in enumerate(batch):
         if at in left_out:
             each.retry(LockedError())
             continue
@@ -182,6 +182,14 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
         if each.plan is None:
             each.then(Executed([OK] * len(each.commands)))
     unanswered = [each for each in committed if each.plan is not None]
+    if (replies := commit.predict() if unanswered else {}) is not None:
+        if latch.is_uncontended:  # Otherwise the groups are free of locks between two batches.
+            done(len(committed))
+        if unanswered:
+            _answer(committed, replies)
+        commit.finish()
+        done(0)
+        return
     try:
         replies = commit.commit()
     except AbortError as failure:
@@ -190,8 +198,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
             each.then(Failed(failure.reply))
     else:
         done(len(unanswered))
-        if unanswered:
-            _answer(committed, replies)
+        _answer(committed, replies)
 
 
 def _has_changed(node: NodeApi, watched: Sequence[WatchedKey]) -> bool:

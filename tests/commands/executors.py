@@ -26,9 +26,12 @@ from redraft.commands.collections import collection
 from redraft.commands.context import Context
 from redraft.replica.state import execute_native
 from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.prediction import predict
+from redraft.replica.state.request_slots import keys_of_requests
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import collection_id, with_id
+from redraft.storage.keyspace.group_votes import Branch, Phase, Vote
 from redraft.storage.keyspace.keyspace import Counts, Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
@@ -234,7 +237,22 @@ def entry(ctx: Context, requests: Requests, sequence: Sequenced, number: int) ->
     ctx.begin(now_ms=sequence.now_ms, write=True, seed=number)
     if not requests:
         return []
-    return executed(ctx, requests, sequence.proto)
+    prediction = predicted(ctx, requests, sequence.proto) if sequence.is_captured else None
+    replies = executed(ctx, requests, sequence.proto)
+    assert prediction is None or prediction == replies, f"{requests!r}: {prediction!r} is not {replies!r}"
+    return replies
+
+
+def predicted(ctx: Context, requests: Requests, proto: int) -> list[bytes] | None:
+    """Return the replies that a coordinator would predict if the requests were a transaction."""
+    encoded = list(map(encode_request, requests))
+    if not all(map(keys_of_requests, encoded)):
+        return None
+    branch = Branch([], [], encoded, tuple(range(len(encoded))) if proto == 3 else ())
+    terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
+    return predict(
+        ctx.keyspace, Vote(Phase.PREPARED, branches=[branch], clock_ms=ctx.now_ms, terms=terms), ()
+    )
 
 
 def executed(ctx: Context, requests: Requests, proto: int) -> list[bytes]:

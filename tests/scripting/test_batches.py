@@ -115,6 +115,19 @@ def test_script_does_not_keep_the_time_of_a_deposed_leader(
     assert client.ask("PTTL", "a") == b":9000\r\n"
 
 
+def test_vote_checks_the_time_of_a_script_in_several_groups(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With the right time, the script needs no read round."""
+    client, script = site.client(), "redis.call('incr', 'b') return redis.call('pttl', 'a')"
+    client.ask("SET", "a", "1", "PX", "9000")
+    site.node.submitted = []
+    assert client.ask("EVAL", script, "0") == b":9000\r\n"
+    assert all(write for group, _data, _count, write in site.node.submitted if group)
+    monkeypatch.setattr(site.node, "leader_time", lambda _group: (site.node.unix_ms - 60_000, 0))
+    assert client.ask("EVAL", script, "0") == b":9000\r\n"
+
+
 def test_script_begins_with_a_read_round_beside_nodes_of_release_0_2(site: Site) -> None:
     """They do not know write sets with a time limit."""
     site.node.semantics, site.node.submitted = RELEASE_0_2, []

@@ -225,7 +225,9 @@ class FakeNode:
         self.questions = PeerQuestions(node_context, Links(self.now_ms), self)
         self.transactions: Any = NoTransactions()
         self.timers, self.scheduler = Timers(), Scheduler(self.now_ms)
-        self.latches = Latches({}, BatchWindow(self.timers, self.now_ms, WRITE_CLIENTS_MAX), self.submit)
+        self.latches = Latches(
+            {}, BatchWindow(self.timers, self.now_ms, WRITE_CLIENTS_MAX), self.timers, self.submit
+        )
         self.replicas = {group: FakeReplica(context.keyspace) for group, context in self.contexts.items()}
         self.awake_replicas = self.replicas
         self.topology_commands: list[Command] = []
@@ -285,6 +287,7 @@ class FakeNode:
         return self.refusal
 
     def submit(self, request: Request) -> None:
+        self.latches.send_commits()
         request.data = bytes(request.data)  # long writes come as a buffer
         request.submitted_ms = self.clock_ms
         if self.submitted is not None:
@@ -348,6 +351,7 @@ class FakeNode:
 
     def start_batches(self) -> bool:
         """Let no command over several groups wait for others; return whether any did."""
+        self.latches.send_commits()
         queues = [
             queue for each in self.transactions.batches for queue in each.queues.values() if queue.items
         ]

@@ -88,7 +88,8 @@ def test_read_waits_for_commit_and_write_goes_with_it(site, refusals):
     site.reactors[1].cycle()
     assert (last_reply(mover, "MULTI|INCR a|INCR b|EXEC"), reader.next(), writer.next()) == ([2, 2], "2", 3)
     assert not refusals
-    assert entries(site) - before == 4
+    site.run(200)
+    assert entries(site) - before == 6  # Each group has PREPARE, COMMIT and FORGET.
 
 
 def test_watched_key_that_has_changed_costs_no_entry(site):

@@ -44,7 +44,7 @@ class RequestRouter:
         """This many bytes can be submitted below all limits; after these or a tick, all are counted."""
         self.bytes_max = GIB
         """Beyond it sockets are not read; the node's memory budget sets it."""
-        self.latches = Latches(gateways, write_window, partial(self.submit, has_waited=True))
+        self.latches = Latches(gateways, write_window, work.timers, partial(self.submit, has_waited=True))
 
     def submit(self, request: Request, *, has_waited: bool = False) -> None:
         """Take a request; it is completed later, or within the next flush."""

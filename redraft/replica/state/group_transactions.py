@@ -13,6 +13,10 @@ all its groups have voted yes (Gray and Lamport, "Consensus on Transaction Commi
 is in MessagePack, like the replies.  PREPARE checks the branches' conditions, then locks their keys: until
 COMMIT or ABORT no command on them is executed, so nobody sees or changes them in between, and none expires.
 
+From release 0.4 on, COMMIT also uses the settings and the clock offset of the vote, so its replies can be
+predicted (`redraft.replica.state.prediction`).  And PREPARE may have a time before `branches`: the reply is
+CHANGED if the entry's time is later (`redraft.transactions.read_set`).
+
 Transactions that commute may lock a key together (`redraft.replica.state.shared_locks`).
 
 In the mode ALL a group refuses unless it can lock all branches.  In the mode SOME it leaves out those that it
@@ -35,6 +39,7 @@ Who waits for locked keys has a place in a queue, so that nobody waits for ever:
 
     REDRAFT TRANSACTION CLAIM id slots key ...  -> YES if it may lock them now, else OK
     REDRAFT TRANSACTION KEEPFREE slots          -> OK; for other commands, which don't lock
+    REDRAFT TRANSACTION CONTEND milliseconds    -> OK; coordinators should hurry (from release 0.4 on)
 
 CLAIM takes the last place, or renews the one that the transaction has.  Without keys it is about all of the
 slots.
@@ -53,7 +58,7 @@ Why all groups end a transaction in the same way:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Final
@@ -98,6 +103,8 @@ RESERVED: Final = simple(b"RESERVED")
 KEPT_FREE_MS: Final = 50
 """How long slots stay free for commands that have waited: most locks are shorter."""
 
+Runs = list[tuple[int, list[bytes]]]
+"""Requests in order, each list with the protocol of its replies."""
 MayGrow = Callable[[bytes], bool]
 """Whether requests may need more memory."""
 Admit = Callable[[Context, bytes], None]
@@ -169,9 +176,14 @@ def execute_step(
         transactions.drop_old_claims(ctx.now_ms)
         transactions.keep_free(list(decode_slots(words[3])), ctx.now_ms + KEPT_FREE_MS)
         return OK
+    if step == b"CONTEND":
+        transactions.contended_until_ms = ctx.now_ms + int(words[3])
+        return OK
     transaction_id = TransactionId.decode(words[3])
     if step == b"PREPARE":
-        branches = _decode_branches(words[6])
+        if len(words) > 7 and ctx.now_ms > int(words[6]):
+            return CHANGED
+        branches = _decode_branches(words[-1])
         if ctx.deny_oom and any(may_grow(request) for branch in branches for request in branch.requests):
             return error(OVER_MEMORY)
         for request in (request for branch in branches if branch.whole_slots for request in branch.requests):
@@ -250,6 +262,9 @@ def _prepare(
             return objection
         admit(ctx, b"".join([request for branch in taken for request in branch.requests]))
     vote = Vote(Phase.PREPARED, slots, keys, groups, branches, left_out, clock_ms)
+    if ctx.semantics >= semantics.RELEASE_0_4:
+        vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
+        ctx.keyspace.transactions.new_votes[transaction_id.origin] = vote
     _keep_locked(ctx, transaction_id, vote)
     return _yes(vote)
 
@@ -261,8 +276,9 @@ def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], e
     slots, keys = locks_of(branches)
     if objection := _refusal(ctx, transaction_id, branches, (slots, keys)) or _check(ctx, branches):
         return objection
-    reply = _execute_branches(ctx, branches, ctx.now_ms, execute)
-    _keep_locked(ctx, transaction_id, Vote(Phase.LOCKED, slots, keys, clock_ms=ctx.now_ms))
+    lease = Vote(Phase.LOCKED, slots, keys, clock_ms=ctx.now_ms)
+    reply = _execute_branches(ctx, runs_of(branches), lease, execute)
+    _keep_locked(ctx, transaction_id, lease)
     return reply
 
 
@@ -275,8 +291,7 @@ def _commit(ctx: Context, transaction_id: TransactionId, left_out: set[int], exe
     if vote.phase is Phase.COMMITTED:
         return vote.reply
     _end(ctx, transaction_id)  # first, as SCAN and SORT look for locks themselves
-    branches = [branch for at, branch in enumerate(vote.branches) if at not in left_out]
-    reply = _execute_branches(ctx, branches, vote.clock_ms, execute)
+    reply = _execute_branches(ctx, runs_of(vote.branches, left_out), vote, execute)
     committed = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out, reply=reply)
     transactions.set(transaction_id, committed)
     transactions.commits += 1
@@ -371,28 +386,31 @@ def _end(ctx: Context, transaction_id: TransactionId) -> None:
             ctx.keyspace.keys_unlocked(vote.slots)
 
 
-def _execute_branches(ctx: Context, branches: Sequence[Branch], clock_ms: int, execute: Execute) -> bytes:
+def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:
     """Execute branches as of the vote, which has decided: nothing else in this entry may make them fail."""
     keyspace, budget = ctx.keyspace, ctx.keyspace.budget
     of_entry = ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left
-    ctx.now_ms, ctx.deny_oom, ctx.is_decided = clock_ms, False, True
+    ctx.now_ms, ctx.deny_oom, ctx.is_decided = vote.clock_ms, False, True
+    terms = ctx.semantics, ctx.clock_offset_ms, keyspace.settings
+    ctx.semantics, ctx.clock_offset_ms, keyspace.settings = vote.terms or terms
     ctx.reply_bytes_left, budget.steps_left = transaction.replies_bytes_max(ctx), REQUEST_STEPS_MAX
     replies: list[bytes] = []
     try:
-        for proto, requests in _runs(branches):
+        for proto, requests in runs:
             replies += execute(ctx, b"".join(requests), [(len(requests), proto)])
     finally:
         budget.shorten_batch(REQUEST_STEPS_MAX - budget.steps_left)
         ctx.now_ms, ctx.deny_oom, ctx.reply_bytes_left, budget.steps_left = of_entry
+        ctx.semantics, ctx.clock_offset_ms, keyspace.settings = terms
         keyspace.now_ms, ctx.is_decided = ctx.now_ms, False
     return bulk(msgspec.msgpack.encode(replies))
 
 
-def _runs(branches: Sequence[Branch]) -> list[tuple[int, list[bytes]]]:
+def runs_of(branches: Sequence[Branch], left_out: Container[int] = ()) -> Runs:
     """Return the branches' requests in order, those together whose replies have the same protocol."""
     requests: list[bytes] = []
     resp3: set[int] = set()
-    for branch in branches:
+    for branch in [each for at, each in enumerate(branches) if at not in left_out] if left_out else branches:
         if branch.resp3:
             resp3.update(len(requests) + at for at in branch.resp3)
         requests += branch.requests

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.by_slot import SlotNumbers
 from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
+from redraft.accel.table import Table
 from redraft.base.databases import DATABASES_MAX, database_of, name_of, prefix_of, split_database
 from redraft.base.limits import PIPELINE_COMMANDS_MAX, REQUEST_STEPS_MAX, SHORT_TRANSACTION_COMMANDS
 from redraft.base.resp import CommandError
@@ -32,6 +33,7 @@ from redraft.storage.engine.value_record import MEMBER_BYTES, collection_id, mem
 from redraft.storage.keyspace.budget import BYTES_PER_STEP, Budget
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.recent_writes import Precision, RecentWrites
+from redraft.storage.keyspace.slot_weights import SlotWeights
 
 if TYPE_CHECKING:
     from redraft.storage.engine.interface import Bounds, Engine
@@ -46,6 +48,8 @@ Execute = Callable[[Context, int, list[bytes]], bytes]
 
 _MODIFIED: Final = SlotNumbers()
 """Commands on overlays mark their slots here, and nobody reads that."""
+_WEIGHTS: Final = SlotWeights()
+"""They count their bytes here, and nobody reads that either."""
 _REDRAFT: Final = COMMAND_IDS[b"redraft"]
 
 
@@ -65,8 +69,8 @@ class StoredKeys:
         self.record_bytes += len(record or b"")
         return record
 
-    def table_with(self, _slot: int, _key: bytes) -> None:
-        return None
+    def table_with(self, _slot: int, _key: bytes) -> Table | None:
+        return self._engine.native_table
 
     def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
         return self._engine.members(key_slot(key), self._numbers[key]).get_many(names)
@@ -83,7 +87,7 @@ class StoredKeys:
 
 def overlay_context(stored: Keyspace, overlay: OverlayEngine) -> Context:
     """Return a context whose commands read the keys of `stored`, and write to an overlay of them."""
-    keyspace = Keyspace(cast("Engine", overlay), (0,), (0, 0, 0))
+    keyspace = Keyspace(cast("Engine", overlay), (0,), (0, 0, 0), _WEIGHTS)
     keyspace.slots, keyspace.settings = stored.slots, stored.settings
     keyspace.collections_made, keyspace.modified = stored.collections_made, _MODIFIED
     keyspace.recent_writes = RecentWrites(Precision.KEY, 0)

@@ -197,7 +197,9 @@ class _Redirection(LightTask):
                 return not locks.is_locked(group, slots, keys)
             return self._waited_ms() <= RESERVED_MS_MAX and reservations.is_released(keys or ())
 
-        if may_be_reserved and keys and not is_locked:
+        if is_locked:
+            locks.contend(group)
+        elif may_be_reserved and keys:
             reservations.refused(self._request, keys)
         if not has_moved():
             self._redirects.paused[self] = has_moved, is_released if is_locked or may_be_reserved else None

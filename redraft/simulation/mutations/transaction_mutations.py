@@ -16,8 +16,8 @@ from redraft.node.parts import NodeParts
 from redraft.replica import snapshot_conversion
 from redraft.replica.apply import Applier
 from redraft.replica.state import execute as executor
-from redraft.replica.state import group_reads, group_transactions, shared_locks, slot_guard
-from redraft.replica.state.group_transactions import NO, YES
+from redraft.replica.state import group_reads, group_transactions, prediction, shared_locks, slot_guard
+from redraft.replica.state.group_transactions import NO, YES, Runs
 from redraft.replica.wait_queue import Waiter, WaitQueue
 from redraft.server.execution.planner import Planner
 from redraft.server.node_commands import backup
@@ -255,10 +255,33 @@ def replies_not_kept() -> Iterator[None]:
 def commit_at_its_own_time() -> Iterator[None]:
     execute_branches = group_transactions._execute_branches
 
-    def execute_now(ctx: Context, branches: Sequence[Branch], _clock_ms: int, execute: Execute) -> bytes:
-        return execute_branches(ctx, branches, ctx.now_ms, execute)
+    def execute_now(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:
+        return execute_branches(ctx, runs, msgspec.structs.replace(vote, clock_ms=ctx.now_ms), execute)
 
     with replaced(group_transactions, _execute_branches=execute_now):
+        yield
+
+
+@mutation("COMMIT executes the commands with the settings of the vote")
+def commit_on_its_own_terms() -> Iterator[None]:
+    execute_branches = group_transactions._execute_branches
+
+    def without_terms(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:
+        return execute_branches(ctx, runs, msgspec.structs.replace(vote, terms=None), execute)
+
+    with replaced(group_transactions, _execute_branches=without_terms):
+        yield
+
+
+@mutation("replies that depend on random numbers are not predicted")
+def random_replies_predicted() -> Iterator[None]:
+    with replaced(Context, has_used_random=False):
+        yield
+
+
+@mutation("a prediction skips the branches that any group has left out")
+def left_out_part_predicted() -> Iterator[None]:
+    with replaced(prediction, runs_of=lambda branches, _left_out: group_transactions.runs_of(branches)):
         yield
 
 
@@ -266,14 +289,14 @@ def commit_at_its_own_time() -> Iterator[None]:
 def commit_needs_memory() -> Iterator[None]:
     execute_branches = group_transactions._execute_branches
 
-    def execute_if_memory(ctx: Context, branches: Sequence[Branch], clock_ms: int, execute: Execute) -> bytes:
+    def execute_if_memory(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:
         deny_oom = ctx.deny_oom
 
         def denied(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[bytes]:
             ctx.deny_oom = deny_oom
             return execute(ctx, data, runs)
 
-        return execute_branches(ctx, branches, clock_ms, denied)
+        return execute_branches(ctx, runs, vote, denied)
 
     with replaced(group_transactions, _execute_branches=execute_if_memory):
         yield

@@ -51,6 +51,21 @@ def _await_answers(stage: Stage) -> None:
     stage.until(lambda: not stage.transactions.unanswered, "the answers to transactions")
 
 
+def _send_multi(stage: Stage, number: int, *commands: list[bytes]) -> list[bytes]:
+    """Return a list that will get the reply to EXEC, which is not part of the history."""
+    reply: list[bytes] = []
+    pipeline = [[b"MULTI"], *commands, [b"EXEC"]]
+    stage.process(number).server.call(pipeline, lambda replies: reply.extend((replies or [])[-1:]))
+    return reply
+
+
+def _require_replies(stage: Stage, reply: list[bytes], *reads: list[bytes]) -> None:
+    """The last replies of a transaction must equal those of some reads after it."""
+    stage.until(lambda: reply, "the reply to EXEC")
+    found = b"".join(stage.call(1, *reads))
+    Checker.REPLIES.require(reply[0].endswith(found), f"EXEC has replied {reply}, but has left {found!r}")
+
+
 def _load(stage: Stage, kinds: Sequence[Kind], duration_ms: int) -> None:
     """Let many clients compete, on a network whose delays vary much."""
     stage.network.conditions.latency_us = (100, 4000)
@@ -79,6 +94,16 @@ def late_commit(stage: Stage) -> None:
     stage.wait(20)
     of.read_one(stage.process(2), [second])
     of.append(stage.process(2), [second])
+    await_unlocked(stage, 2)
+    stage.reconnect()
+
+
+@scenario(TWO_GROUPS)
+def late_commit_without_prediction(stage: Stage) -> None:
+    """Leaders commit a transaction whose client is still waiting for its replies."""
+    names = lists_of(stage)
+    stage.transactions.write_some(stage.process(3), names, names, [[b"EXISTS", *[b"no" + names[0]] * 100]])
+    stage.stall_at(step(b"COMMIT"))
     await_unlocked(stage, 2)
     stage.reconnect()
 
@@ -187,6 +212,48 @@ def snapshot_in_transaction(stage: Stage) -> None:
     stage.snapshot(1, 2)
     stage.wait(100)
     stage.restart(1)
+
+
+# ---- replies that are predicted ----
+
+
+@scenario(TWO_GROUPS)
+def random_command(stage: Stage) -> None:
+    """A transaction removes random members, and lists the rest."""
+    first, second = (b"random" + name for name in lists_of(stage))
+    stage.call(1, [b"SADD", second, *(b"%d" % member for member in range(40))])
+    read = [b"SMEMBERS", second]
+    _require_replies(stage, _send_multi(stage, 3, [b"INCR", first], [b"SPOP", second, b"20"], read), read)
+
+
+@scenario(TWO_GROUPS)
+def terms_change_before_commit(stage: Stage) -> None:
+    """A key reaches its expiry time, and a setting changes, between the reply and COMMIT."""
+    first, second = (b"terms" + name for name in lists_of(stage))
+    stage.call(2, [b"HSET", second, b"a", b""], [b"PEXPIRE", second, b"100"])
+    reads = [b"OBJECT", b"ENCODING", second], [b"HLEN", second]
+    reply = _send_multi(
+        stage, 3, [b"INCR", first], [b"HSET", second, b"b", b""], [b"PERSIST", second], *reads
+    )
+    stage.stall_at(step(b"COMMIT"))
+    api = stage.process(2).node.api
+    api.reconfigure(replace(api.config, hash_max_listpack_entries=1))
+    stage.wait(120)
+    stage.reconnect()
+    _require_replies(stage, reply, *reads)
+
+
+@scenario(TWO_GROUPS)
+def counter_behind_left_out_branch(stage: Stage) -> None:
+    """Clients of a batch raise one counter, and the other group leaves some of them out."""
+    first, second = lists_of(stage)
+    _write_until(stage, b"COMMIT")
+    replies = [
+        _send_multi(stage, 1, [b"PERSIST", key], [b"INCRBY", b"counter" + first, amount])
+        for key, amount in ((b"free" + second, b"1"), (second, b"10"), (b"free" + second, b"100"))
+    ]
+    _require_replies(stage, replies[-1], [b"INCRBY", b"counter" + first, b"0"])
+    stage.reconnect()
 
 
 # ---- reads ----

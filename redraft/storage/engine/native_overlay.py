@@ -59,7 +59,7 @@ class NativeOverlay(OverlayEngine):
             _idle.remove(tables)
         self._tables = tables or _Tables(member_bytes)
         self._tables.read_key = self._read_key
-        self.table = self._tables.cache
+        self.table = self.native_table = self._tables.cache
         self._slots: dict[int, None] = {}
         self._shared: dict[tuple[int, int], bytes] = {}
         """The keys of the stored collections that are in the table."""
@@ -91,7 +91,7 @@ class NativeOverlay(OverlayEngine):
         self._reset()
         self._tables.read_key = None
         _idle.append(self._tables)
-        del _idle[:-IDLE_TABLES_MAX], self._tables, self.table
+        del _idle[:-IDLE_TABLES_MAX], self._tables, self.table, self.native_table
 
     @property
     def written_bytes(self) -> int:

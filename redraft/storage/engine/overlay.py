@@ -54,7 +54,7 @@ class OverlayEngine:
     """For the methods see `redraft.storage.engine.interface.Engine`."""
 
     on_disk = False
-    native_table = None
+    native_table: Table | None = None
     expiry_queue = ExpiryQueue()
 
     def __init__(self, source: Source, member_bytes: int = WRITE_BYTES) -> None:

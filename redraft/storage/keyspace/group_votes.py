@@ -11,6 +11,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from redraft.base.configuration.entry_settings import EntrySettings
+
 CLAIM_MS: Final = 1000
 """How long a transaction that waits for keys keeps its place in the queue, unless it renews it."""
 
@@ -79,6 +81,8 @@ class Vote(msgspec.Struct, array_like=True):
     """The time of the vote, at which the commands are executed: nothing expires in between."""
     reply: bytes = b""
     """To COMMIT."""
+    terms: tuple[int, int, EntrySettings] | None = None
+    """COMMIT uses this semantics version, clock offset and settings.  A yes has them from release 0.4 on."""
 
 
 class Claim(msgspec.Struct, array_like=True):
@@ -123,8 +127,10 @@ class GroupVotes:
         "_shared_keys",
         "claims",
         "commits",
+        "contended_until_ms",
         "has_ended",
         "locked",
+        "new_votes",
         "releases",
         "votes",
     )
@@ -137,6 +143,10 @@ class GroupVotes:
         """How many transactions the group has executed."""
         self.releases = 0
         """How often keys were unlocked here, or a queue has moved on.  Not part of the replicated state."""
+        self.contended_until_ms = 0
+        """Commands may wait for locks until this time of the group.  Not part of the replicated state."""
+        self.new_votes: dict[int, Vote] = {}
+        """The last yes for each coordinator, until the node takes it.  Not part of the replicated state."""
         self.locked: set[int] = set()
         """The slots with locked keys."""
         self._shared: dict[int, int] = {}
@@ -279,10 +289,11 @@ class GroupVotes:
 
     def parts(self) -> Iterator[bytes]:
         """Yield the form for snapshots, in parts that are not much longer than the longest vote."""
-        votes: list[tuple[TransactionId, Vote]] = []
+        votes: list[tuple[TransactionId, object]] = []
         size = 0
         for transaction_id, vote in sorted(self.votes.items(), key=lambda item: item[0]):
-            votes.append((transaction_id, vote))
+            # A vote without terms has the same bytes as in older releases, whose digests must agree.
+            votes.append((transaction_id, vote if vote.terms else msgspec.structs.astuple(vote)[:-1]))
             size += len(msgspec.msgpack.encode(vote))
             if size > PART_BYTES:
                 yield msgspec.msgpack.encode((votes, [], self.commits))

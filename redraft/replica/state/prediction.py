@@ -1,0 +1,63 @@
+"""Predicts the replies to a prepared transaction, so that its clients need not wait for COMMIT.
+
+The keys are locked from the vote on, and COMMIT executes the commands with the vote's time and settings.  So
+any replica that has the vote gets the same replies by executing them on an overlay, whose writes are dropped.
+
+There is no prediction for commands that draw random numbers, cover whole slots, need data from a disk, or are
+so much work that executing them twice would take longer than another round.
+
+Nothing here changes a keyspace.  Only the transaction's coordinator uses the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from typing import Final
+
+from redraft.accel.native import NATIVE
+from redraft.base.limits import KIB, REQUEST_MEMORY_BYTES_MIN
+from redraft.replica.state import write_sets
+from redraft.replica.state.execute import execute_served
+from redraft.replica.state.group_transactions import runs_of
+from redraft.replica.state.rehearsal import StoredKeys, overlay_context
+from redraft.storage.engine.native_overlay import NativeOverlay
+from redraft.storage.engine.overlay import OverlayEngine
+from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.group_votes import Branch, Vote, locks_of
+from redraft.storage.keyspace.keyspace import Keyspace
+
+PREDICTED_KEYS_MAX: Final = 64
+"""A key counts once for each command that names it.  Like the other limits, this one is for each group."""
+PREDICTED_BYTES_MAX: Final = 64 * KIB
+"""This limits the requests, and separately their replies."""
+PREDICTED_STEPS_MAX: Final = 10_000
+
+
+def is_worth_predicting(branches: Sequence[Branch]) -> bool:
+    """Whether a group's branches are short, and are not a write set, whose reply is known anyway."""
+    keys = locks_of(branches)[1]
+    if keys is None or len(keys) > PREDICTED_KEYS_MAX:
+        return False
+    requests = [request for branch in branches for request in branch.requests]
+    return sum(map(len, requests)) <= PREDICTED_BYTES_MAX and write_sets.NAME not in b"".join(requests)
+
+
+def predict(keyspace: Keyspace, vote: Vote, left_out: Container[int]) -> list[bytes] | None:
+    """Return the replies that COMMIT will give, or None if they are uncertain.  May raise NotCachedError."""
+    if vote.terms is None:
+        return None
+    overlay = (OverlayEngine if NATIVE is None else NativeOverlay)(StoredKeys(keyspace.engine))
+    stage, replies = overlay_context(keyspace, overlay), []
+    stage.begin(now_ms=vote.clock_ms, write=True, reply_bytes_max=PREDICTED_BYTES_MAX)
+    stage.semantics, stage.clock_offset_ms, stage.keyspace.settings = vote.terms
+    stage.keyspace.budget = budget = Budget(PREDICTED_STEPS_MAX, REQUEST_MEMORY_BYTES_MIN)
+    try:
+        for proto, requests in runs_of(vote.branches, left_out):
+            replies += execute_served(stage, b"".join(requests), [(len(requests), proto)])
+    finally:
+        overlay.close()
+    return (
+        None
+        if stage.has_used_random or stage.bugs or budget.refusal or stage.reply_bytes_left < 0
+        else replies
+    )
