@@ -113,26 +113,24 @@ class ReadPath:
     # ---- at the leader ----
 
     def confirm(self, replica: Replica) -> None:
-        """Have this node's leadership confirmed for the reads that wait."""
-        queue = self.queue
-        if not (queue.has_room() and replica.raft.committed_in_term):
-            return
-        # Peers' reads wait for no answer: that may wait for theirs in turn.
-        if queue.followers or self.delay.is_over(
-            count_connections(queue.pending), alone=queue.from_peers > 0
-        ):
-            self._open(replica)
+        """Have this node's leadership confirmed for the reads that wait.
 
-    def _open(self, replica: Replica) -> None:
+        Reads wait for more clients only to share a round.  Those of peers don't wait for this node's
+        answers, because these may be waiting for theirs.
+        """
         context, queue, raft = self._context, self.queue, replica.raft
+        if not (queue.has_room() and raft.committed_in_term):
+            return
+        voters, outgoing, _learners = raft.configuration  # The topology has a learner on every node.
+        alone = len(voters) == 1 and raft.configuration.sole_voter == context.node_id
         index, clock_ms = raft.commit_index, self._heartbeat.group_clock_ms(replica)
-        alone = len(raft.configuration.voters) == 1 and raft.configuration.sole_voter == context.node_id
         if alone or (context.config.read_mode == "lease" and self._heartbeat.lease_holds(replica)):
             queue.begin(0, index, clock_ms, context.request_clock.now_ms())
             self._answer_followers(replica, queue.confirm(0))
             self.execute()
-        else:
-            voters, outgoing, _learners = raft.configuration  # the topology has a learner on every node
+        elif queue.followers or self.delay.is_over(
+            count_connections(queue.pending), alone=queue.from_peers > 0
+        ):
             number = self._rounds.join(self, {*voters, *outgoing}.difference(self._thrifty.spare(raft)))
             queue.begin(number, index, clock_ms, context.request_clock.now_ms())
 
