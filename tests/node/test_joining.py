@@ -16,7 +16,7 @@ from redraft.node.startup import joining
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.initial_cluster import InitialCluster
-from redraft.node.startup.joining import encode_join_info, join_cluster
+from redraft.node.startup.joining import join_cluster
 from redraft.node.transport.handshake import (
     Admitted,
     BootstrapStage,
@@ -65,7 +65,7 @@ class Process:
         topology, answer = apply(self.bootstrap.known_members.topology, command, 7)
         if not isinstance(answer, int):
             return Refusal(RefusalKind.CLUSTER, answer.reason)
-        return Admitted(answer, encode_join_info(self.bootstrap.join_info(topology)))
+        return Admitted(answer, msgspec.msgpack.encode(self.bootstrap.join_info(topology)))
 
     def close(self) -> None:
         self.directory.close()

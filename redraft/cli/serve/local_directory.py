@@ -81,6 +81,7 @@ class LocalDirectory:
         given = {name: value for name, value in flags.items() if value is not None}
         contents = _contents(path)
         self.path = path
+        self._secret = path / "secret"
         self._lock = _lock(path)
         try:
             saved = _read_shape(path)
@@ -132,10 +133,6 @@ class LocalDirectory:
             head = f"# Node {number} of {self.path.absolute()}, overwritten by each `redraft local`.\n"
             lines = [f"{name} = {_toml(value)}\n" for name, value in values.items()]
             _write(self.settings_of(number), head + "".join(lines))
-
-    @property
-    def _secret(self) -> Path:
-        return self.path / "secret"
 
     def _values(self, number: int, extra: Mapping[str, object]) -> dict[str, object]:
         addresses = self.shape.addresses

@@ -18,7 +18,6 @@ from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 from redraft.base.recent_log import RECENT_LOG, time_of
 
-LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 COLOURS = {
     "debug": "\x1b[2m",
     "info": "\x1b[32m",
@@ -128,7 +127,7 @@ def start_logging(config: Config) -> None:
     )
     logger = logging.getLogger("redraft")
     logger.handlers[:] = [handler, RECENT_LOG]
-    logger.setLevel(LEVELS[config.log_level])
+    logger.setLevel(config.log_level.upper())
     logger.propagate = False
 
 

@@ -17,8 +17,8 @@ import trio
 
 from redraft.base.configuration.config import Config
 from redraft.base.errors import DirectoryError, RedraftError, RemovedError, reason_of
-from redraft.node.runtime.questions import topology_question
 from redraft.node.startup.data_directory import DataDirectory, describe_failure
+from redraft.node.startup.joining import change_topology
 from redraft.node.transport.handshake import Refusal, RefusalKind, RemoteRefusalError
 from redraft.topology.state import Forget
 
@@ -63,15 +63,12 @@ class Rejoining:
 
     async def watch(self, node: Node, wake: Callable[[], None]) -> None:
         """Find out whether the node is a full member.  Its own copy of the topology may be outdated."""
-        send, replies = trio.open_memory_channel[bytes](1)
-        epoch: int | None = None
-        while epoch is None or node.topology.current.epoch < epoch:
+        reply = b""
+        while not reply.startswith(b":"):
             await trio.sleep(POLL_S)
-            if epoch is None:
-                node.requests.submit(topology_question(ASK_EPOCH, send.send_nowait))
-                wake()
-                reply = await replies.receive()
-                epoch = int(reply[1:]) if reply.startswith(b":") else None
+            reply = await change_topology(node.requests.submit, wake, ASK_EPOCH)
+        while node.topology.current.epoch < int(reply[1:]):  # noqa: ASYNC110 - no event tells of it
+            await trio.sleep(POLL_S)
         own = node.topology.current.node(node.context.node_id)
         self._was_full_member = own is not None and not own.leaving
 
@@ -80,8 +77,7 @@ class Rejoining:
         config, reason = self._config, reason_of(error)
         if not config.auto_join:
             return False
-        is_surplus = 0 < config.processes <= config.process
-        if isinstance(reason, RemovedError) and not (self._was_full_member or is_surplus):
+        if isinstance(reason, RemovedError) and not (self._was_full_member or config.is_surplus):
             what = "was removed from the cluster"
         elif isinstance(reason, RemoteRefusalError) and reason.kind == RefusalKind.OLDER_COPY:
             what = "was restored from an older copy"

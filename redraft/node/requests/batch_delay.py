@@ -21,8 +21,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from enum import Enum, auto
-from typing import Final
+from typing import Final, Literal
 
 from redraft.node.runtime.timers import Action, Timers
 
@@ -44,15 +43,6 @@ SKIPS_MAX: Final = 256
 """Each wait for nodes that fails doubles the number of entries that go without one, up to this."""
 
 
-class _WaitsFor(Enum):
-    ANSWERS = auto()
-    CLIENTS = auto()
-    NOTHING = auto()
-
-
-_ANSWERS, _CLIENTS, _NOTHING = _WaitsFor
-
-
 class BatchWindow:
     """What the queues of one kind share, such as those of a node's writes: their batches leave together."""
 
@@ -60,7 +50,7 @@ class BatchWindow:
         self._timers = timers
         self.now_ms = now_ms
         self.clients_max = clients_max
-        self.waits_for: _WaitsFor | None = None
+        self.waits_for: Literal["answers", "clients", "nothing"] | None = None
         """The same for all queues that ask, until a request, an answer or a retry comes; None after that."""
         self.waiting: dict[BatchDelay, Action] = {}
         """The queues that have to ask again, with their `retry`."""
@@ -103,12 +93,12 @@ class BatchWindow:
     def decide(self, now_ms: float) -> None:
         """Set `waits_for`, and see that the waiting queues ask again in time."""
         if self._unanswered and self._sent_clients >= CLIENTS_MIN and now_ms < self._answers_due_ms:
-            self.waits_for = _ANSWERS
+            self.waits_for = "answers"
         elif self._expects_clients(now_ms):
-            self.waits_for = _CLIENTS
+            self.waits_for = "clients"
             self.retry_soon()
         else:
-            self.waits_for = _NOTHING
+            self.waits_for = "nothing"
             self._unanswered.clear()
             self._sent_clients, self._answers_due_ms = 0, now_ms + ANSWER_MS_MAX
             if self.waiting:
@@ -129,7 +119,7 @@ class BatchWindow:
         self._timers.start_soon(self._retry)
 
     def _retry(self) -> None:
-        if self.waits_for is not _NOTHING:
+        if self.waits_for != "nothing":
             self.waits_for = None
         waiting, self.waiting = self.waiting, {}
         for retry in waiting.values():
@@ -167,7 +157,7 @@ class BatchDelay:
         now_ms = window.now_ms()
         if window.waits_for is None:
             window.decide(now_ms)
-        if window.waits_for is _CLIENTS or (window.waits_for is _ANSWERS and not alone):
+        if window.waits_for == "clients" or (window.waits_for == "answers" and not alone):
             window.delay(self, self._retry)
             return False
         if clients:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from functools import partial
 
 import msgspec
 import trio
@@ -18,7 +18,7 @@ import trio
 from redraft.base.address import Address
 from redraft.base.errors import PeerRefusedError
 from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS, PORT_MAX
-from redraft.node.runtime.questions import topology_question
+from redraft.node.runtime.questions import Submit, topology_question
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.initial_cluster import InitialCluster, JoinInfo
 from redraft.node.startup.replacement import being_removed, make_room
@@ -34,32 +34,17 @@ from redraft.node.transport.peers import Peers
 from redraft.replica.topology_applier import reason_of, topology_of
 from redraft.topology.state import Command, Join, Refused, Remove
 
-if TYPE_CHECKING:
-    from redraft.replica.request import Request
-
-_join_info = msgspec.msgpack.Decoder(JoinInfo)
-
 log = logging.getLogger("redraft.node")
-
-
-def encode_join_info(join_info: JoinInfo) -> bytes:
-    """Encode a `JoinInfo` for the handshake."""
-    return msgspec.msgpack.encode(join_info)
 
 
 class JoinHandler:
     """The member's side: submits requests to join to the topology group, and returns its decision."""
 
-    __slots__ = ("_bootstrap", "_peers", "_submit", "_wake")
-
-    def __init__(
-        self, submit: Callable[[Request], None], bootstrap: Bootstrap, peers: Peers, wake: Callable[[], None]
-    ) -> None:
+    def __init__(self, submit: Submit, bootstrap: Bootstrap, peers: Peers, wake: Callable[[], None]) -> None:
         """`submit` takes a request to the topology group, `wake` lets the node's cycle run."""
-        self._submit = submit
+        self._put = partial(change_topology, submit, wake)
         self._bootstrap = bootstrap
         self._peers = peers
-        self._wake = wake
 
     async def __call__(self, peer: NodeDescriptor) -> Admitted | Refusal:
         """Request the admission of a node.  Returns once that is decided, or timed out."""
@@ -82,7 +67,7 @@ class JoinHandler:
             return Refusal(RefusalKind.CLUSTER if decided else RefusalKind.NOT_READY, reason)
         topology = topology_of(reply)
         node_id = next(node.node_id for node in topology.nodes if node.hex_id == peer.hex_id)
-        return Admitted(node_id, encode_join_info(self._bootstrap.join_info(topology)))
+        return Admitted(node_id, msgspec.msgpack.encode(self._bootstrap.join_info(topology)))
 
     async def _make_room(self, peer: NodeDescriptor) -> str:
         """Remove the member that has a new node's address, if that is safe.  Returns why the node waits."""
@@ -107,11 +92,13 @@ class JoinHandler:
         alive = {self._bootstrap.initial_cluster.node_id, *self._peers.links}
         return make_room(members.topology, peer, alive, members.semantics)
 
-    async def _put(self, command: Command) -> bytes:
-        send, replies = trio.open_memory_channel[bytes](1)
-        self._submit(topology_question(command, send.send_nowait))
-        self._wake()
-        return await replies.receive()
+
+async def change_topology(submit: Submit, wake: Callable[[], None], command: Command) -> bytes:
+    """Submit a command to the topology group from a Trio task, and return its reply."""
+    send, replies = trio.open_memory_channel[bytes](1)
+    submit(topology_question(command, send.send_nowait))
+    wake()
+    return await replies.receive()
 
 
 async def join_cluster(bootstrap: Bootstrap, peers: Peers, member: Address) -> InitialCluster:
@@ -143,7 +130,7 @@ async def ask_to_join(bootstrap: Bootstrap, peers: Peers, member: Address) -> No
     """Ask a member once; this node is a member when it returns.  Raises OSError or PeerRefusedError."""
     admitted = await _ask(peers, member)
     try:
-        join_info = _join_info.decode(admitted.join_info)
+        join_info = msgspec.msgpack.decode(admitted.join_info, type=JoinInfo)
     except msgspec.MsgspecError as error:
         reason = f"{member} runs another version of redraft: {error}."
         raise LocalRefusalError(Refusal(RefusalKind.VERSION, reason)) from None
@@ -165,10 +152,8 @@ async def _ask(peers: Peers, member: Address) -> Admitted:
             continue
         try:
             return (await peers.join(member.host, port))[1]
-        except OSError as error:
-            failure = failure or error
-        except LocalRefusalError as error:
-            if error.kind:
+        except (OSError, LocalRefusalError) as error:
+            if isinstance(error, LocalRefusalError) and error.kind:
                 raise
             failure = failure or error
     assert failure is not None

@@ -132,9 +132,14 @@ class KnownMembers:
                 f"{self.cluster_id[:12]}: correct --cluster or --dir on the node that is wrong. {RESTART}",
             )
         member = self._by_id(peer.hex_id)
-        if member is not None:
-            return self._check_member(peer, member) or self._check_semantics(peer)
-        if purpose == Purpose.JOIN or (peer.cluster_id and peer.node_id >= self.topology.next_node_id):
+        if member is not None and peer.address != member.address and peer.semantics < semantics.RELEASE_0_2:
+            return Refusal(
+                RefusalKind.IDENTITY,
+                f"The node at {peer.address} is known as {member.address}: "
+                "start it with its previous address.",
+            )
+        is_newer = peer.cluster_id and peer.node_id >= self.topology.next_node_id
+        if member is not None or is_newer or purpose == Purpose.JOIN:
             return self._check_semantics(peer)
         if self.topology.was_removed(peer.node_id):
             return Refusal(
@@ -168,15 +173,6 @@ class KnownMembers:
             f"The cluster uses semantics version {self.semantics}, and {peer.address} supports only "
             f"{peer.semantics}: install the release that the other nodes run.",
         )
-
-    def _check_member(self, peer: NodeDescriptor, member: NodeRecord) -> Refusal | None:
-        if peer.address != member.address and peer.semantics < semantics.RELEASE_0_2:
-            return Refusal(
-                RefusalKind.IDENTITY,
-                f"The node at {peer.address} is known as {member.address}: "
-                "start it with its previous address.",
-            )
-        return None
 
     def _by_id(self, hex_id: str) -> NodeRecord | None:
         return next((node for node in self.topology.nodes if node.hex_id == hex_id), None)

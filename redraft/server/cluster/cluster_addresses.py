@@ -39,14 +39,9 @@ def replica_id(member: Member) -> str:
     return _derived_id(member, "replica")
 
 
-def client_id(member: Member) -> str:
-    """Return the 40-hex id of a node's client port."""
-    return _derived_id(member, "client")
-
-
 def id_of_port(member: Member, port: str) -> str:
     """Return the 40-hex id of one of a node's ports, by the port's name."""
-    return {"primary": member.hex_id, "replica": replica_id(member), "client": client_id(member)}[port]
+    return member.hex_id if port == "primary" else _derived_id(member, port)
 
 
 class NodeRoles:
@@ -112,7 +107,7 @@ def addresses(connection: Connection, roles: NodeRoles) -> Iterator[ClusterAddre
         if master is not None or myself:
             yield ClusterAddress(replica_id(member), member, ports.replica_port, master or member, (), myself)
         if here and asked_port == "client":
-            yield ClusterAddress(client_id(member), member, ports.client_port, member, (), True)
+            yield ClusterAddress(id_of_port(member, "client"), member, ports.client_port, member, (), True)
 
 
 def own_address(connection: Connection, roles: NodeRoles) -> ClusterAddress:

@@ -62,18 +62,14 @@ class MigrationHistory:
 
     def add_started(self, record: MigrationRecord) -> None:
         """Add a migration that this node has started, and that its topology may not have yet."""
-        if record.migration_id not in self._by_id:
-            self._by_id[record.migration_id] = Migration(record, _now_ms())
+        self._by_id.setdefault(record.migration_id, Migration(record, _now_ms()))
         self.refresh()
 
     def refresh(self) -> None:
         """Update everything from the node; to be called whenever the topology has changed."""
         now, running = _now_ms(), {record.migration_id: record for record in self._node.migrations}
         for number, record in running.items():
-            if number in self._by_id:
-                self._by_id[number].record = record
-            else:
-                self._by_id[number] = Migration(record, now)
+            self._by_id.setdefault(number, Migration(record, now)).record = record
         for number, known in self._by_id.items():
             if not known.ended_ms and number not in running and number <= self._node.cluster.epoch:
                 known.ended_ms = now

@@ -57,15 +57,13 @@ _HELP: Final = (
 class SentinelReplicaPort(ClientPort):
     """The client port under another role: it takes writes too."""
 
-    @property
-    def reported_role(self) -> str:
-        return "slave"
+    reported_role = "slave"
 
 
 class SentinelPort(ClientPort):
     """It has channels of its own, on which no client can publish."""
 
-    name = mode = role = "sentinel"
+    name = mode = role = reported_role = "sentinel"
 
     def __init__(self, node: NodeApi, leaders: KnownLeaders) -> None:
         super().__init__(leaders, node.config.proto_max_bulk_len)

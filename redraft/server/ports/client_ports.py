@@ -49,7 +49,8 @@ class Port:
     cluster_enabled = True
     splits_commands = False
     """Whether the keys of DEL and the like may be in several groups."""
-    role = "master"
+    role = reported_role = "master"
+    """ROLE, INFO and HELLO show `reported_role`, and `role` decides what the port allows."""
 
     def __init__(self, leaders: KnownLeaders, bulk_max: int) -> None:
         self.leaders = leaders
@@ -67,11 +68,6 @@ class Port:
     def limit_bulk(self, bulk_max: int) -> None:
         """Set the largest argument that is accepted, in bytes."""
         self.scanner.bulk_max = self.readonly_scanner.bulk_max = bulk_max
-
-    @property
-    def reported_role(self) -> str:
-        """The role in the replies to ROLE, INFO and HELLO."""
-        return self.role
 
     def scope(self) -> Collection[int]:
         """The groups whose slots are the whole keyspace to clients of this port, in order."""
@@ -146,7 +142,7 @@ class ReplicaPort(Port):
     """The slots that this node follows, for reads."""
 
     name = "replica"
-    role = "slave"
+    role = reported_role = "slave"
 
     def scope(self) -> Collection[int]:
         return self.leaders.followed
