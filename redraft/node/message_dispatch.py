@@ -59,8 +59,6 @@ from redraft.raft.messages import (
 
 if TYPE_CHECKING:
     from redraft.node.parts import NodeParts
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.requests.read_path import ReadRounds
     from redraft.replica.replica import Replica
 
 Handler: TypeAlias = Callable[[int, int, Any], None]
@@ -71,7 +69,6 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
     """Return a handler for each type of message."""
     gateways, blocked_keys = node.gateways, node.blocked_keys
     raft = RaftMessages(node)
-    liveness = LivenessMessages(node.heartbeat, node.read_rounds)
     called = blocked_keys.reservations.called
 
     def on_forward_batch(peer: int, group: int, message: ForwardBatch) -> None:
@@ -82,6 +79,14 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         called(peer, group)
         gateways[group].on_forward_read(peer, message)
 
+    def on_support(peer: int, group: int, message: Any) -> None:
+        node.heartbeat.step(peer, group, message)
+        node.heartbeat.flush()  # The answer does not wait for the end of the turn.
+
+    def on_pong(peer: int, group: int, message: Pong) -> None:
+        node.heartbeat.step(peer, group, message)
+        node.read_rounds.answered()
+
     return {
         **dict.fromkeys((AppendEntries, AppendReply, RequestVote, VoteReply, TimeoutNow), raft.on_message),
         InstallSnapshot: raft.on_install_snapshot,
@@ -89,9 +94,9 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         SnapshotOffer: raft.on_install_snapshot,
         SnapshotRefusal: node.snapshots.sender.on_refusal,
         SnapshotFloor: lambda _peer, _group, message: node.context.pacer.raise_floor(message.bytes_per_s),
-        **dict.fromkeys((LeaderClaims, Support, WithdrawSupport), liveness.on_message),
+        **dict.fromkeys((LeaderClaims, Support, WithdrawSupport), on_support),
         Ping: node.heartbeat.step,  # at the end of the turn one Pong answers all that came together
-        Pong: liveness.on_pong,
+        Pong: on_pong,
         Busy: lambda peer, _group, message: node.heartbeat.on_busy(peer, message),
         Missed: node.heartbeat.on_missed,
         ForwardBatch: on_forward_batch,
@@ -190,23 +195,3 @@ class RaftMessages:
             if replica.raft.on_install_snapshot_reply(peer, message, self._context.now_ms()):
                 self._snapshots.sender.on_reply(peer, group, message)
             self._work.stepped(replica)
-
-
-class LivenessMessages:
-    """Hands on what a peer says of itself, and of the leaders that it follows."""
-
-    __slots__ = ("_heartbeat", "_read_rounds")
-
-    def __init__(self, heartbeat: Heartbeat, read_rounds: ReadRounds) -> None:
-        self._heartbeat = heartbeat
-        self._read_rounds = read_rounds
-
-    def on_message(self, peer: int, group: int, message: Any) -> None:
-        """Take a message, and answer at once."""
-        self._heartbeat.step(peer, group, message)
-        self._heartbeat.flush()
-
-    def on_pong(self, peer: int, group: int, message: Pong) -> None:
-        """Take the answer to a round; reads may have waited for it."""
-        self._heartbeat.step(peer, group, message)
-        self._read_rounds.answered()

@@ -89,7 +89,7 @@ def replies_to_old_incarnation_accepted() -> Iterator[None]:
     take = WritePath.on_batch_reply
 
     def take_any(writes: WritePath, peer: int, message: Any) -> None:
-        take(writes, peer, replace(message, origin_incarnation=writes._context.incarnation))
+        take(writes, peer, replace(message, origin_incarnation=writes._node.context.incarnation))
 
     with replaced(WritePath, on_batch_reply=take_any):
         yield

@@ -16,7 +16,7 @@ from redis.cluster import ClusterNode, LoadBalancingStrategy, RedisCluster
 from redraft.accel.scan import key_slot
 from redraft.base.address import AnnouncedAddress
 from redraft.node.transport.reactor import Reactor
-from redraft.server.cluster.cluster_addresses import client_id, replica_id
+from redraft.server.cluster.cluster_addresses import id_of_port, replica_id
 from redraft.server.frontend import FrontEnd
 from redraft.topology.cluster_map import Member, initial_map
 from tests.server.fake_node import THREE, FakeNode, keyspaces
@@ -57,7 +57,9 @@ def test_nodes_at_the_client_port_has_that_address_too(shared: Site) -> None:
     lines = nodes_of(shared.client())
     (own,) = (line for line in lines if "myself" in line)
     one = THREE[0]
-    assert own == f"{client_id(one)} 127.0.0.1:6379@16379 myself,slave {one.hex_id} 0 0 1 connected"
+    assert (
+        own == f"{id_of_port(one, 'client')} 127.0.0.1:6379@16379 myself,slave {one.hex_id} 0 0 1 connected"
+    )
     assert len(lines) == 7
 
 
@@ -67,7 +69,7 @@ def test_each_port_has_an_id_and_its_masters_shard(shared: Site) -> None:
     ids = {port.name: shared.client(port).ask("CLUSTER", "MYID") for port in front.ports}
     assert ids["primary"] == b"$40\r\n%b\r\n" % THREE[0].hex_id.encode()
     assert ids["replica"] == b"$40\r\n%b\r\n" % replica_id(THREE[0]).encode()
-    assert ids["client"] == b"$40\r\n%b\r\n" % client_id(THREE[0]).encode()
+    assert ids["client"] == b"$40\r\n%b\r\n" % id_of_port(THREE[0], "client").encode()
     shards = {port.name: shared.client(port).ask("CLUSTER", "MYSHARDID") for port in front.ports}
     assert shards["primary"] == shards["client"] != shards["replica"]
     with Site(node_id=two.node_id) as other:

@@ -21,10 +21,7 @@ from redraft.replica.state.group_reads import keys_of_lookup
 from redraft.replica.state.request_slots import keys_of_requests
 
 if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.pending_work import GroupQueues, PendingWork
-    from redraft.node.runtime.context import NodeContext
+    from redraft.node.requests.pending_work import GroupQueues, PathServices
     from redraft.replica.replica import Replica
     from redraft.replica.request import Request
 
@@ -35,22 +32,11 @@ PATIENCE_MS: Final = 200.0
 class Expiry:
     """Removes the expired keys of one group."""
 
-    def __init__(
-        self,
-        group: GroupQueues,
-        submit: Submit,
-        *,
-        context: NodeContext,
-        links: Links,
-        heartbeat: Heartbeat,
-        work: PendingWork,
-    ) -> None:
+    def __init__(self, group: GroupQueues, submit: Submit, node: PathServices) -> None:
         self._group = group
         self._submit = submit
-        self._context = context
-        self._links = links
-        self._clock_ms = heartbeat.group_clock_ms
-        self._work = work
+        self._node = node
+        self._clock_ms = node.heartbeat.group_clock_ms
         self._task: Task | None = None
         self._keys_left = 0
         self._index = 0
@@ -68,7 +54,7 @@ class Expiry:
         if self._task is not None and not self._task.has_ended:
             self.writes_proposed.notify()
         elif replica.can_propose and replica.may_expire(self._clock_ms(replica)):
-            scheduler = self._context.scheduler
+            scheduler = self._node.context.scheduler
             self._task = scheduler.spawn(self._remove, replica, only_while=lambda: replica.can_propose)
 
     def _remove(self, replica: Replica) -> None:
@@ -82,7 +68,7 @@ class Expiry:
                     self._keys_left -= replica.expired_keys_per_entry
                     if replica.may_expire(clock_ms):  # Loading may have shown that nothing is due.
                         self.propose()
-                self._work.touch(self._group)
+                self._node.work.touch(self._group)
             wait(self.writes_proposed)
 
     def propose(self) -> None:
@@ -96,7 +82,7 @@ class Expiry:
         if self._index != replica.raft.last_index or not (self._group.proposals.pending or replica.batches):
             replica.propose_expiry(self._clock_ms(replica))
             self._index = replica.raft.last_index
-            self._work.touch(self._group)
+            self._node.work.touch(self._group)
 
     def reset(self) -> None:
         """Forget the entry under way, because the leader or the replica's state has changed."""
@@ -113,7 +99,7 @@ class Expiry:
         """
         data = bytes(read.data)
         named = keys_of_lookup(data) or keys_of_requests(data) or []
-        if self._context.semantics < RELEASE_0_3:
+        if self._node.context.semantics < RELEASE_0_3:
             named = []
         expired = (key for key in named if replica.is_expired(key, clock_ms))
         keys = list(islice(expired, replica.expired_keys_per_entry))
@@ -125,7 +111,7 @@ class Expiry:
 
     def _wait_for_entry(self, replica: Replica, read: Request, clock_ms: int, keys: list[bytes]) -> bool:
         """Wait for the entry that removes some keys, or for any entry if there are none."""
-        now_ms, removed = self._context.request_clock.now_ms, replica.expired_count
+        now_ms, removed = self._node.context.request_clock.now_ms, replica.expired_count
         watch, needs_leader = None, True
         if keys:
             watch = send(self._submit, self._group.group_id, encode_request([b"WATCH", *keys]), write=True)
@@ -136,7 +122,7 @@ class Expiry:
             has_applied = wait(self.applied, 0)
             if replica.expired_count != removed:  # KEYS may need many entries, but does not lack a leader.
                 read.submitted_ms, removed = now_ms(), replica.expired_count
-            if now_ms() - read.submitted_ms > self._context.config.leader_wait_ms:
+            if now_ms() - read.submitted_ms > self._node.context.config.leader_wait_ms:
                 return False
             if has_applied and (watch is None or watch.is_set):
                 return True
@@ -147,4 +133,4 @@ class Expiry:
         if replica.leads:
             self.propose()
         elif self._group.route is not None:
-            self._links.send(self._group.route[0], self._group.group_id, ExpireRequest(clock_ms))
+            self._node.links.send(self._group.route[0], self._group.group_id, ExpireRequest(clock_ms))

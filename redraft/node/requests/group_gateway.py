@@ -11,12 +11,10 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
-from msgspec import Struct
-
 from redraft.base.limits import APPLY_SLICE_BYTES
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.peer_replies import ForwardedRead
-from redraft.node.requests.pending_work import GroupQueues, PendingWork, Route
+from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.node.requests.replica_prefetch import DELAYED_WRITE_BYTES_MIN, prefetch_for
 from redraft.node.requests.write_path import WritePath
@@ -26,16 +24,11 @@ from redraft.replica.read_index import ReadIndexQueue
 from redraft.replica.request import Request, refuse_all
 
 if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
     from redraft.node.requests.batch_delay import BatchWindow
     from redraft.node.requests.prefetcher import Prefetcher
     from redraft.node.requests.read_executor import ReadExecutor
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
     from redraft.node.startup.steady_wall_clock import SteadyWallClock
     from redraft.node.transport.node_messages import ForwardRead
-    from redraft.raft.liveness import Liveness
     from redraft.replica.replica import Replica
     from redraft.topology.cluster_map import Group
 
@@ -52,15 +45,9 @@ class ChangePublisher(Protocol):
         """Pass on what a replica has recorded, and let it record from now on."""
 
 
-class GatewayServices(Struct, frozen=True):
-    """What the gateways of a node use of it."""
+class GatewayServices(PathServices, frozen=True):
+    """The parts of a node that its gateways use."""
 
-    context: NodeContext
-    links: Links
-    liveness: Liveness
-    heartbeat: Heartbeat
-    health: Health
-    work: PendingWork
     write_window: BatchWindow
     read_window: BatchWindow
     read_rounds: ReadRounds
@@ -94,35 +81,10 @@ class GroupGateway(GroupQueues):
             refuse=context.refused,
         )
         self.read_queue = ReadIndexQueue(unconfirmed_max=context.config.inflight_reads_max)
-        self.expiry = Expiry(
-            self,
-            self.submit,
-            context=context,
-            links=services.links,
-            heartbeat=services.heartbeat,
-            work=self._work,
-        )
-        self.writes = WritePath(
-            self,
-            context=context,
-            links=services.links,
-            heartbeat=services.heartbeat,
-            health=services.health,
-            work=self._work,
-            window=services.write_window,
-            step_aside=services.step_aside,
-        )
+        self.expiry = Expiry(self, self.submit, services)
+        self.writes = WritePath(self, services, services.write_window, services.step_aside)
         self.reads = ReadPath(
-            self,
-            self.expiry,
-            context=context,
-            links=services.links,
-            heartbeat=services.heartbeat,
-            health=services.health,
-            work=self._work,
-            window=services.read_window,
-            rounds=services.read_rounds,
-            executor=services.read_executor,
+            self, self.expiry, services, services.read_window, services.read_rounds, services.read_executor
         )
 
     # ---- requests ----

@@ -24,11 +24,8 @@ from redraft.replica.request import Request, count_connections, deliver_any
 
 if TYPE_CHECKING:
     from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
     from redraft.node.requests.expiry import Expiry
-    from redraft.node.requests.pending_work import GroupQueues, PendingWork, Route
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
+    from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
     from redraft.raft.core import Raft
     from redraft.raft.liveness import Liveness
     from redraft.replica.replica import Replica
@@ -45,7 +42,7 @@ class ReadRounds:
     """
 
     def __init__(self, heartbeat: Heartbeat, liveness: Liveness) -> None:
-        self.liveness = liveness
+        self._liveness = liveness
         self._heartbeat = heartbeat
         self.count = 0
         """The number of rounds that were opened for reads."""
@@ -60,7 +57,7 @@ class ReadRounds:
         """Let a group's reads wait for the next round, which asks these peers.  Return its number."""
         self._waiting[path] = None
         if self.open_round:
-            self.liveness.ping(peers)
+            self._liveness.ping(peers)
         else:
             self.count += 1
             self.open_round = self._heartbeat.open_read_round(peers)
@@ -85,29 +82,22 @@ class ReadPath:
         self,
         gateway: GroupQueues,
         expiry: Expiry,
-        *,
-        context: NodeContext,
-        links: Links,
-        heartbeat: Heartbeat,
-        health: Health,
-        work: PendingWork,
+        node: PathServices,
         window: BatchWindow,
         rounds: ReadRounds,
         executor: ReadExecutor,
     ) -> None:
         self._gateway = gateway
         self._expiry = expiry
-        self._context = context
-        self._links = links
-        self._heartbeat = heartbeat
-        self._health = health
-        self._work = work
+        self._node = node
         self._rounds = rounds
         self._executor = executor
         self.queue = gateway.read_queue
-        self._request_id = context.incarnation << INCARNATION_SHIFT
-        self.delay = BatchDelay(window, partial(work.touch, gateway))
-        self._thrifty = Thrifty(context, work.timers, self._answered_last_round, self._ask_spare_replicas)
+        self._request_id = node.context.incarnation << INCARNATION_SHIFT
+        self.delay = BatchDelay(window, partial(node.work.touch, gateway))
+        self._thrifty = Thrifty(
+            node.context, node.work.timers, self._answered_last_round, self._ask_spare_replicas
+        )
         self._confirmed_round = 0
 
     # ---- at the leader ----
@@ -118,13 +108,13 @@ class ReadPath:
         Reads wait for more clients only to share a round.  Those of peers don't wait for this node's
         answers, because these may be waiting for theirs.
         """
-        context, queue, raft = self._context, self.queue, replica.raft
+        context, queue, raft = self._node.context, self.queue, replica.raft
         if not (queue.has_room() and raft.committed_in_term):
             return
         voters, outgoing, _learners = raft.configuration  # The topology has a learner on every node.
         alone = len(voters) == 1 and raft.configuration.sole_voter == context.node_id
-        index, clock_ms = raft.commit_index, self._heartbeat.group_clock_ms(replica)
-        if alone or (context.config.read_mode == "lease" and self._heartbeat.lease_holds(replica)):
+        index, clock_ms = raft.commit_index, self._node.heartbeat.group_clock_ms(replica)
+        if alone or (context.config.read_mode == "lease" and self._node.heartbeat.lease_holds(replica)):
             queue.begin(0, index, clock_ms, context.request_clock.now_ms())
             self._answer_followers(replica, queue.confirm(0))
             self.execute()
@@ -137,7 +127,7 @@ class ReadPath:
     def _answered_last_round(self, raft: Raft) -> list[int]:
         """Return the followers that have answered the last round with a quorum."""
         acked_round, group, last = (
-            self._rounds.liveness.acked_round,
+            self._node.liveness.acked_round,
             self._gateway.group_id,
             self._confirmed_round,
         )
@@ -146,13 +136,13 @@ class ReadPath:
     def _ask_spare_replicas(self) -> None:
         replica = self._gateway.replica
         if replica is not None:
-            self._heartbeat.open_round(replica.raft.progress)  # its answers confirm the rounds before it
+            self._node.heartbeat.open_round(replica.raft.progress)  # its answers confirm the rounds before it
 
     def on_round_answered(self) -> bool:
         """A peer answered a round: find the reads that a quorum has confirmed; True while others wait."""
         queue, replica = self.queue, self._gateway.replica
         if queue.unconfirmed and replica is not None and replica.raft.role is LEADER:
-            self._confirmed_round = self._rounds.liveness.confirmed_round(
+            self._confirmed_round = self._node.liveness.confirmed_round(
                 self._gateway.group_id, replica.raft.configuration
             )
             confirmed = queue.confirm(self._confirmed_round)
@@ -162,7 +152,7 @@ class ReadPath:
                 self._answer_followers(replica, confirmed)
             self._rounds.confirmed[self] = None
             if confirmed or ((queue.pending or queue.followers) and queue.has_room()):
-                self._work.touch(self._gateway)
+                self._node.work.touch(self._gateway)
         return bool(queue.unconfirmed)
 
     def _answer_followers(self, replica: Replica, batches: list[ReadBatch]) -> None:
@@ -170,7 +160,7 @@ class ReadPath:
             for peer, request_id in batch.followers:
                 replica.raft.send_commit_index(peer)  # Otherwise its reads would wait for the next tick.
                 reply = ReadIndexReply(request_id, True, batch.read_index, batch.clock_ms)
-                self._links.send(peer, self._gateway.group_id, reply)
+                self._node.links.send(peer, self._gateway.group_id, reply)
 
     def on_read_index_request(self, peer: int, message: ReadIndexRequest) -> None:
         """A follower asks for the read index: answer once leadership is confirmed, or refuse at once.
@@ -182,43 +172,48 @@ class ReadPath:
         gateway = self._gateway
         replica = gateway.replica
         if replica is None or not replica.can_propose:
-            self._links.send(peer, gateway.group_id, ReadIndexReply(message.request_id, False, 0, 0))
+            self._node.links.send(peer, gateway.group_id, ReadIndexReply(message.request_id, False, 0, 0))
             return
         raft = replica.raft
         if replica.transactions.locked:
             replica.await_unlock.add(peer)
         if raft.committed_in_term and raft.configuration.is_quorum({raft.node_id, peer}):
-            clock_ms = self._heartbeat.group_clock_ms(replica)
+            clock_ms = self._node.heartbeat.group_clock_ms(replica)
             self._answer_followers(
                 replica, [ReadBatch(0, [], [(peer, message.request_id)], raft.commit_index, clock_ms)]
             )
             if raft.messages or raft.needs_snapshot:
-                self._work.to_collect[replica] = None
+                self._node.work.to_collect[replica] = None
         else:
             self.queue.followers.append((peer, message.request_id))
-            self._work.touch(gateway)
+            self._node.work.touch(gateway)
 
     # ---- away from the leader ----
 
     def ask(self, route: Route) -> None:
         """Ask the leader for its read index, or to execute the reads that wait."""
-        queue, gateway, now_ms = self.queue, self._gateway, self._context.request_clock.now_ms
+        queue, gateway, now_ms = self.queue, self._gateway, self._node.context.request_clock.now_ms
         if not queue.has_room():
             return
         self._request_id += 1
         replica = gateway.replica
-        if replica and replica.is_voter and not replica.applier.guard.set_aside and self._health.has_room(0):
+        if (
+            replica
+            and replica.is_voter
+            and not replica.applier.guard.set_aside
+            and self._node.health.has_room(0)
+        ):
             if self.delay.is_over(count_connections(queue.pending)):
                 queue.begin(self._request_id, 0, 0, now_ms())
-                self._links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
-        elif queue.pending and self._context.clients.over_memory:
+                self._node.links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
+        elif queue.pending and self._node.context.clients.over_memory:
             _restart_wait(queue.pending, now_ms())  # it is not for a leader
         elif queue.pending and self.delay.is_over(count_connections(queue.pending)):
             self._forward(route[0])  # there is no replica, or it can't keep up with the log
 
     def _forward(self, leader: int) -> None:
         """Send the leader the reads that wait, in a message for each protocol."""
-        queue, now_ms = self.queue, self._context.request_clock.now_ms()
+        queue, now_ms = self.queue, self._node.context.request_clock.now_ms()
         while queue.pending:
             pending, queue.pending = queue.pending, []
             requests, pieces, count, proto = [], [], 0, pending[0].proto
@@ -232,7 +227,7 @@ class ReadPath:
             self._request_id = number = self._request_id + 1
             queue.forwarded[number] = ReadBatch(number, requests, since_ms=now_ms)
             message = ForwardRead(number, ((count, proto),), b"".join(pieces))
-            self._links.send(leader, self._gateway.group_id, message)
+            self._node.links.send(leader, self._gateway.group_id, message)
 
     def on_read_index_reply(self, message: ReadIndexReply) -> None:
         """The leader's read index for a batch of this follower; after a refusal the next tick asks again."""
@@ -242,9 +237,9 @@ class ReadPath:
             self.queue.set_read_index(message.request_id, message.read_index, message.clock_ms)
             self._rounds.confirmed[self] = None
             if self.queue.pending:
-                self._work.touch(self._gateway)
+                self._node.work.touch(self._gateway)
         else:
-            self._context.scheduler.call_later(self._ask_again)
+            self._node.context.scheduler.call_later(self._ask_again)
 
     def _ask_again(self) -> None:
         replica = self._gateway.replica
@@ -256,10 +251,10 @@ class ReadPath:
         batch = self.queue.forwarded.pop(message.request_id, None)
         if batch is not None:
             self.delay.answered(count_connections(batch.requests))
-            if untouched := deliver_any(batch.requests, message.replies, self._context.refused):
-                _restart_wait(untouched, self._context.request_clock.now_ms())
+            if untouched := deliver_any(batch.requests, message.replies, self._node.context.refused):
+                _restart_wait(untouched, self._node.context.request_clock.now_ms())
                 self.queue.pending[:0] = untouched
-                self._work.touch(self._gateway)
+                self._node.work.touch(self._gateway)
 
     # ---- on every replica ----
 
@@ -273,7 +268,7 @@ class ReadPath:
     def restart_slow(self) -> None:
         """Make the reads pending again that have begun on a state which is gone."""
         slow = self._executor.take_back(self._gateway)
-        _restart_wait(slow, self._context.request_clock.now_ms())
+        _restart_wait(slow, self._node.context.request_clock.now_ms())
         self.queue.pending += slow
 
     def replica_removed(self) -> None:
@@ -286,7 +281,7 @@ class ReadPath:
 
     def time_out(self, now_ms: float) -> None:
         """Fail the reads that have waited too long for a leader, and ask again if an answer was lost."""
-        config, queue = self._context.config, self.queue
+        config, queue = self._node.context.config, self.queue
         queue.time_out(now_ms, config.leader_wait_ms)
         self.execute()  # A batch may have stood behind one that has timed out.
         if queue.unconfirmed and now_ms - queue.unconfirmed[0].since_ms > config.election_timeout_ms:

@@ -23,12 +23,8 @@ from redraft.replica.request_batch import batch_identity
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
     from redraft.node.requests.batch_delay import BatchWindow
-    from redraft.node.requests.pending_work import GroupQueues, PendingWork, Route
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
+    from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
     from redraft.raft.core import Raft
     from redraft.replica.apply import BatchResult
     from redraft.replica.replica import Replica
@@ -45,32 +41,25 @@ class WritePath:
     def __init__(
         self,
         gateway: GroupQueues,
-        *,
-        context: NodeContext,
-        links: Links,
-        heartbeat: Heartbeat,
-        health: Health,
-        work: PendingWork,
+        node: PathServices,
         window: BatchWindow,
         step_aside: Callable[[Group], bool],
     ) -> None:
         self._gateway = gateway
-        self._context = context
-        self._links = links
-        self._heartbeat = heartbeat
-        self._health = health
-        self._work = work
+        self._node = node
         self._step_aside = step_aside
         self.proposals = gateway.proposals
-        self.delay = BatchDelay(window, partial(work.touch, gateway))
-        self.returning = ReturningNodes(work.timers, partial(work.touch, gateway))
-        self._thrifty = Thrifty(context, work.timers, _has_all_entries, self._send_to_spare_replicas)
+        self.delay = BatchDelay(window, partial(node.work.touch, gateway))
+        self.returning = ReturningNodes(node.work.timers, partial(node.work.touch, gateway))
+        self._thrifty = Thrifty(
+            node.context, node.work.timers, _has_all_entries, self._send_to_spare_replicas
+        )
 
     # ---- on the way ----
 
     def propose(self, replica: Replica) -> bool:
         """At the leader: make entries of what waits; False when the group is being handed to another node."""
-        proposals, config, raft = self.proposals, self._context.config, replica.raft
+        proposals, config, raft = self.proposals, self._node.context.config, replica.raft
         while (proposals.pending or replica.batches) and self._may_propose(replica):
             if self.returning.missing and self._expects_nodes(replica):
                 break
@@ -82,8 +71,8 @@ class WritePath:
             while proposals.pending and (
                 replica.batches_bytes < config.entry_bytes_max or not proposals.inflight
             ):
-                batch = proposals.next_batch(self._context.request_clock.now_ms())
-                if not self._health.has_room_for(batch.data):
+                batch = proposals.next_batch(self._node.context.request_clock.now_ms())
+                if not self._node.health.has_room_for(batch.data):
                     if self._step_aside(replica.group):
                         return False  # the batch goes to the next leader
                     batch.sends = 1
@@ -94,17 +83,17 @@ class WritePath:
             if not replica.batches:
                 break
             self.returning.proposed()
-            heartbeat = self._heartbeat
+            heartbeat = self._node.heartbeat
             deny_oom = heartbeat.is_any_over_memory(replica.group.voters)
             replica.propose(
                 heartbeat.group_clock_ms(replica),
                 deny_oom,
                 config.entry_bytes_max,
                 config.entry_settings,
-                self._health.request_memory,
+                self._node.health.request_memory,
             )
             raft.defer(self._thrifty.spare(raft) if raft.own_match_index >= raft.commit_index else ())
-            replica.proposed.append((raft.log.last_index, self._context.now_ms()))
+            replica.proposed.append((raft.log.last_index, self._node.context.now_ms()))
         return True
 
     def _may_propose(self, replica: Replica) -> bool:
@@ -116,7 +105,7 @@ class WritePath:
         if replica.delays_writes:
             return False
         inflight = replica.raft.log.last_index - replica.raft.commit_index
-        config = self._context.config
+        config = self._node.context.config
         waiting = replica.batches_bytes + self.proposals.pending_bytes
         if waiting < SMALL_ENTRY_BYTES and replica.applier.applied_index < replica.raft.commit_index:
             return False  # the clients that are about to be answered should join these
@@ -126,7 +115,7 @@ class WritePath:
 
     def _expects_nodes(self, replica: Replica) -> bool:
         """Whether the next entry waits for the batches of more nodes; a large one does not."""
-        context, missing = self._context, self.returning.missing
+        context, missing = self._node.context, self.returning.missing
         if self.proposals.pending:
             missing.discard(context.node_id)
         waiting = replica.batches_bytes + self.proposals.pending_bytes
@@ -137,11 +126,11 @@ class WritePath:
     def _send_to_spare_replicas(self) -> None:
         if self._gateway.replica is not None:
             self._gateway.replica.raft.send_deferred()
-            self._work.touch(self._gateway)
+            self._node.work.touch(self._gateway)
 
     def forward(self, route: Route) -> None:
         """Away from the leader: send it what waits."""
-        proposals, config = self.proposals, self._context.config
+        proposals, config = self.proposals, self._node.context.config
         while proposals.pending and (
             (not proposals.inflight and self._is_gathered())
             or (
@@ -149,13 +138,13 @@ class WritePath:
                 and len(proposals.inflight) < config.inflight_parts_max
             )
         ):
-            batch = proposals.next_batch(self._context.request_clock.now_ms())
+            batch = proposals.next_batch(self._node.context.request_clock.now_ms())
             self._send(batch, route)
 
     def resend(self, route: Route) -> None:
         """There is another route to the leader: send it all that is not answered."""
         for batch in list(self.proposals.inflight.values()):
-            if route[0] == self._context.node_id and not self._health.has_room_for(batch.data):
+            if route[0] == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
                 batch.sends += 1  # tried here; if it was sent before, another leader may get it yet
                 self.proposals.refuse(batch.sequence, MISCONF)
             else:
@@ -163,12 +152,12 @@ class WritePath:
 
     def _send(self, batch: InflightBatch, route: Route) -> None:
         batch.sends += 1
-        if route[0] == self._context.node_id:
+        if route[0] == self._node.context.node_id:
             replica = self._gateway.replica
             assert replica is not None
             replica.enqueue(batch.data)
         else:
-            self._links.send(route[0], self._gateway.group_id, ForwardBatch(batch.data))
+            self._node.links.send(route[0], self._gateway.group_id, ForwardBatch(batch.data))
 
     def _is_gathered(self, *, alone: bool = False) -> bool:
         """Whether what waits should go now; otherwise the gateway is pumped again in time."""
@@ -178,7 +167,7 @@ class WritePath:
 
     def time_out(self, now_ms: float) -> None:
         """Answer what waited too long, and let the group forget replies that nobody asks for any more."""
-        config, proposals, route = self._context.config, self.proposals, self._gateway.route
+        config, proposals, route = self._node.context.config, self.proposals, self._gateway.route
         self._retry_postponed()
         proposals.time_out(now_ms, config.leader_wait_ms, config.request_timeout_ms)
         if proposals.owes_acknowledgement and route is not None:
@@ -188,7 +177,7 @@ class WritePath:
 
     def applied(self, results: list[BatchResult], *, leads: bool) -> None:
         """Batches were applied here: answer this node's clients, and at the leader the other nodes."""
-        context, replica = self._context, self._gateway.replica
+        context, replica = self._node.context, self._gateway.replica
         if leads and replica is not None and replica.raft.commit_index == replica.raft.log.last_index:
             self._thrifty.quorum_answered()
         for each in results:
@@ -210,8 +199,8 @@ class WritePath:
             self.delay.answered(answered)
 
     def _retry_postponed(self) -> None:
-        if self.proposals.postponed and not self._context.clients.over_memory:
-            self.proposals.retry_postponed(self._context.request_clock.now_ms())
+        if self.proposals.postponed and not self._node.context.clients.over_memory:
+            self.proposals.retry_postponed(self._node.context.request_clock.now_ms())
 
     def on_forward_batch(self, peer: int, message: ForwardBatch) -> None:
         """A peer forwards a batch, for it thinks that this node leads the group."""
@@ -224,7 +213,7 @@ class WritePath:
         known = replica.applier.sessions.replies_to(origin, incarnation, sequence)
         if known is not None:
             self._reply(peer, incarnation, sequence, _DONE, known)
-        elif not self._health.has_room_for(data):
+        elif not self._node.health.has_room_for(data):
             if self._step_aside(replica.group):
                 self._reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
             else:
@@ -233,17 +222,17 @@ class WritePath:
             replica.enqueue(data)
             self.returning.missing.discard(peer)
             self._thrifty.preferred = peer
-            self._work.touch(gateway)
+            self._node.work.touch(gateway)
 
     def _reply(
         self, peer: int, incarnation: int, sequence: int, status: ForwardStatus, replies: list[bytes]
     ) -> None:
         reply = BatchReply(incarnation, sequence, status, sendable(replies))
-        self._links.send(peer, self._gateway.group_id, reply)
+        self._node.links.send(peer, self._gateway.group_id, reply)
 
     def on_batch_reply(self, peer: int, message: BatchReply) -> None:
         """The leader answers a batch of this node."""
-        if message.origin_incarnation != self._context.incarnation:
+        if message.origin_incarnation != self._node.context.incarnation:
             return
         if message.status == _DONE:
             self._complete(message.sequence, message.replies)
@@ -254,14 +243,14 @@ class WritePath:
             and (route := self._gateway.route)
             and route[0] == peer
         ):
-            self._context.scheduler.call_later(self._forget_route)  # The peer does not lead, or not yet.
+            self._node.context.scheduler.call_later(self._forget_route)  # The peer does not lead, or not yet.
         if self.proposals.pending or message.status != _DONE:
-            self._work.touch(self._gateway)
+            self._node.work.touch(self._gateway)
 
     def _forget_route(self) -> None:
         """Let the next flush send all unanswered batches again."""
         self._gateway.route = None
-        self._work.touch(self._gateway)
+        self._node.work.touch(self._gateway)
 
 
 def _has_all_entries(raft: Raft) -> list[int]:
