@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 
 from benchmarks.load import HOST, LoadError
+from redraft.accel.scan import key_slot
 
 BATCH = 1_000
 ETCD_BATCH = 100  # puts in a transaction; etcd allows 128
@@ -38,7 +39,8 @@ def noise(number: int, size: int) -> bytes:
 def fill_redis(port: int, count: int, size: int, first: int = 0, *, is_random: bool = False) -> None:
     """SET keys `first`..`first + count` to values of `size` bytes, in pipelines of a thousand.
 
-    A random value is the `noise` of its key's number.
+    A random value is the `noise` of its key's number.  A pipeline is sorted by slots, so that it changes
+    between a cluster's groups only a few times.
     """
     plain = b"x" * size
     with socket.create_connection((HOST, port), TIMEOUT_S) as connection:
@@ -47,7 +49,7 @@ def fill_redis(port: int, count: int, size: int, first: int = 0, *, is_random: b
                 b"".join(
                     b"*3\r\n$3\r\nSET\r\n$16\r\n%s\r\n$%d\r\n%s\r\n"
                     % (key(first + number), size, noise(first + number, size) if is_random else plain)
-                    for number in batch
+                    for number in sorted(batch, key=lambda number: key_slot(key(first + number)))
                 )
             )
             left = len(OK) * len(batch)

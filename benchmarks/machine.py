@@ -73,6 +73,12 @@ def _number_in(path: Path, name: str) -> int:
     return next(int(line.split()[1]) for line in path.read_text().splitlines() if line.startswith(f"{name}:"))
 
 
+def stolen_s() -> float:
+    """Return for how long a hypervisor has kept the average core waiting since the machine started."""
+    ticks = int(Path("/proc/stat").read_text().split(maxsplit=9)[8])
+    return ticks / os.sysconf("SC_CLK_TCK") / (os.cpu_count() or 1)
+
+
 def disk_bytes(directory: Path) -> int:
     """Return the space that the files below a directory take; a file with several names counts once."""
     sizes = {}

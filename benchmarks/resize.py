@@ -5,6 +5,8 @@ of them read and write skewed keys at a fixed rate (`benchmarks.paced`), and che
 join; one of the first three is killed and removed; another node is drained and removed.  Each step lasts
 until the controller has nothing left to do.  Exits with 1 if a request has failed, a value is wrong, a node
 has died, or the replicas' digests differ.
+
+Latencies mean little on a virtual machine whose host steals more than a few percent of the CPU time.
 """
 
 from __future__ import annotations
@@ -55,6 +57,12 @@ class Drill:
         """Take all steps; raises ClickException if anything is wrong."""
         ports = [node.port for node in self._clients_at]
         self._step("fill", lambda: fill_at_once(ports * 2, self._keys, self._size))
+        wait_until(  # The compactions after the fill's splits would raise the latency before the changes.
+            lambda: not any(ask(node, "STATUS")["operations"] for node in self._cluster.nodes),
+            timeout_s=self._timeout_s,
+            what="the end of the compactions",
+            poll_s=POLL_S,
+        )
         with start_writer(ports, "0-16383", rate, self._keys, self._size, "--reads=0.5", "--skewed") as load:
             assert load.stdout is not None
             assert load.stdout.readline() == b"ready\n"
@@ -65,6 +73,8 @@ class Drill:
             seen = json.loads(load.communicate(b"\n")[0])
         for row in self.rows[1:]:
             row |= summary([took_ms for due, took_ms in seen["rows"] if row["began"] <= due <= row["ended"]])
+            row["p99_ratio"] = row["p99_ms"] / self.rows[1]["p99_ms"]
+        self._console.print(table_of(self.rows))  # The digests take long.
         self._step("compare digests, without load", lambda: self._admin("digest"))
         with connect(ports[0]) as client:
             missing = self._keys - client.dbsize()
@@ -97,7 +107,7 @@ class Drill:
         leaving.process.wait()
 
     def _step(self, name: str, begin: Callable[[], None]) -> None:
-        began = time.monotonic()
+        began, stolen_s = time.monotonic(), machine.stolen_s()
         begin()
         ended = self._wait_for_rest(name)
         living = [node for node in self._cluster.nodes if node.living]
@@ -106,6 +116,7 @@ class Drill:
             "step": name,
             "began": began,
             "ended": ended,
+            "stolen_percent": 100 * (machine.stolen_s() - stolen_s) / (time.monotonic() - began),
             "groups": len(ask(living[0], "STATUS")["groups"]),
             "disk_bytes": [machine.disk_bytes(node.directory) for node in living],
             "peak_bytes": max(machine.peak_resident_bytes(node.process.pid) for node in living),
@@ -162,7 +173,9 @@ def table_of(rows: list[dict[str, Any]]) -> Table:
         "s",
         "p50 ms",
         "p99 ms",
+        "p99 / before",
         "longest ms",
+        "CPU stolen, %",
         "groups",
         "GB on each disk",
         "peak MB",
@@ -173,7 +186,10 @@ def table_of(rows: list[dict[str, Any]]) -> Table:
         table.add_row(
             row["step"],
             f"{row['ended'] - row['began']:.0f}",
-            *(f"{row[name]:.1f}" if name in row else "" for name in ("p50_ms", "p99_ms", "longest_ms")),
+            *(
+                f"{row[name]:.1f}" if name in row else ""
+                for name in ("p50_ms", "p99_ms", "p99_ratio", "longest_ms", "stolen_percent")
+            ),
             str(row["groups"]),
             " ".join(f"{size / 1e9:.1f}" for size in row["disk_bytes"]),
             f"{row['peak_bytes'] / 1e6:.0f}",

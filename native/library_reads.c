@@ -35,7 +35,10 @@ static ssize_t redirected_pread(int fd, void *to, size_t size, off_t offset) {
         }
         /* The file system lacks the flag, or the read has failed.  Linux 5.9 and 5.10 may report a false end. */
     }
-    return pread(fd, to, size, offset);
+    void *thread = unlock_for_read();
+    ssize_t done = pread(fd, to, size, offset);
+    lock_again(thread);
+    return done;
 }
 
 /* A file is opened with all the reads that this takes, or not at all: RocksDB would do without a refused filter. */

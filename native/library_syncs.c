@@ -5,27 +5,51 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <link.h>
+#include <math.h>
+#include <pthread.h>
+#include <stdatomic.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
+#include <time.h>
 #include <unistd.h>
 
 typedef int sync_call(int);
 
-static _Thread_local int unlocks_in_syncs;
+enum {
+    LARGE_WRITE_BYTES = 512 << 10, /* This much is gathered before it goes to the disk. */
+    NAP_US = 10000,                /* A paced thread looks at its rate this often. */
+};
+
+static _Thread_local int unlocks_in_syncs, unlocks_in_reads;
+static _Thread_local size_t unflushed_bytes;
+static _Atomic double compaction_rate = INFINITY;
+static _Atomic uint64_t compacted_bytes;
+static _Atomic double hurry_until_s;
 
 /* Looked up by name, as PyGILState_Check is not part of the stable ABI. */
 static int (*holds_lock)(void);
 static void *(*release_lock)(void);
 static void (*acquire_lock)(void *);
 
-static int unlocked(sync_call *call, int fd) {
-    if (!unlocks_in_syncs || !holds_lock()) return call(fd);
-    void *thread = release_lock();
-    int result = call(fd), error = errno;
-    acquire_lock(thread);
+static void *unlock_if(int is_wanted) { return is_wanted && holds_lock && holds_lock() ? release_lock() : NULL; }
+
+void *unlock_for_read(void) { return unlock_if(unlocks_in_reads); }
+
+void lock_again(void *thread) {
+    int error = errno;
+    if (thread) acquire_lock(thread);
     errno = error;
+}
+
+static int unlocked(sync_call *call, int fd) {
+    void *thread = unlock_if(unlocks_in_syncs);
+    int result = call(fd);
+    lock_again(thread);
     return result;
 }
 
@@ -36,7 +60,67 @@ static int advise_without_dropping(int fd, off_t offset, off_t length, int advic
     return unlocks_in_syncs && advice == POSIX_FADV_DONTNEED ? 0 : posix_fadvise(fd, offset, length, advice);
 }
 
-void redraft_unlock_in_syncs(int unlocks) { unlocks_in_syncs = unlocks; }
+void redraft_unlock_in_syncs(int in_syncs, int in_reads) {
+    unlocks_in_syncs = in_syncs;
+    unlocks_in_reads = in_reads;
+}
+
+static int is_compaction_thread(void) {
+    char name[16];
+    return prctl(PR_GET_NAME, name) == 0 && strcmp(name, "rocksdb:low") == 0;
+}
+
+/* Only tables and blob files are written while RocksDB holds no mutex and no other write waits for its turn. */
+static int is_data_file(int fd) {
+    char link[32], path[PATH_MAX];
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    ssize_t length = readlink(link, path, sizeof path);
+    return length > 5 && (memcmp(path + length - 4, ".sst", 4) == 0 || memcmp(path + length - 5, ".blob", 5) == 0);
+}
+
+static double now_s(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
+}
+
+static double rate_now(void) { return now_s() < hurry_until_s ? INFINITY : compaction_rate; }
+
+/* The threads wait one after the other, so that they share the rate.  The time that they have worked counts. */
+static void wait_for_rate(size_t bytes) {
+    static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
+    static double owed_bytes, paid_s;
+    compacted_bytes += bytes;
+    pthread_mutex_lock(&turn);
+    for (owed_bytes += (double)bytes;; usleep(NAP_US)) {
+        double rate = rate_now(), now = now_s();
+        owed_bytes = isinf(rate) ? 0 : owed_bytes - rate * (now - paid_s);
+        paid_s = now;
+        if (owed_bytes <= rate * NAP_US / 1e6) break;
+    }
+    if (owed_bytes < 0) owed_bytes = 0;
+    pthread_mutex_unlock(&turn);
+}
+
+/* It only begins the writeback.  To wait for it would take away an error that the module's own sync has to get. */
+static ssize_t write_through(int fd, const void *data, size_t size) {
+    void *thread = unlock_if(unlocks_in_syncs && size >= LARGE_WRITE_BYTES);
+    ssize_t done = write(fd, data, size);
+    if (done > 0 && (unflushed_bytes += (size_t)done) >= LARGE_WRITE_BYTES) {
+        sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE);
+        if (is_compaction_thread() && is_data_file(fd)) wait_for_rate(unflushed_bytes);
+        unflushed_bytes = 0;
+    }
+    lock_again(thread);
+    return done;
+}
+
+uint64_t redraft_pace_compactions(double bytes_per_s) {
+    compaction_rate = bytes_per_s;
+    return atomic_exchange(&compacted_bytes, 0);
+}
+
+void redraft_hurry_compactions(int seconds) { hurry_until_s = now_s() + seconds; }
 
 typedef struct {
     const char *path;
@@ -114,5 +198,6 @@ void redraft_redirect_syncs(const char *path) {
     if (!holds_lock || !release_lock || !acquire_lock) return;
     redirect_calls(path, "fsync", (any_call *)unlocked_fsync);
     redirect_calls(path, "fdatasync", (any_call *)unlocked_fdatasync);
+    redirect_calls(path, "write", (any_call *)write_through);
     redirect_calls(path, "posix_fadvise", (any_call *)advise_without_dropping);
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterator
 from contextlib import closing
@@ -12,9 +13,12 @@ from unittest.mock import Mock
 import pytest
 from rocksdict import Options, Rdict
 
+from redraft.accel.library_syncs import hurry_compactions, pace_compactions
+from redraft.accel.native import NATIVE
 from redraft.storage.stores import rocksdb_compaction
 from redraft.storage.stores.rocksdb import RocksDBStore
 from redraft.storage.stores.rocksdb_compaction import LEVEL_0_FILES_MAX, PAUSED_WRITES_MAX, Compactions, Space
+from tests.cluster.wait import wait_until
 
 END = b"\xff"
 KEYS = 400
@@ -198,10 +202,12 @@ def is_paused(path: Path) -> bool:
 
 
 def test_compactions_pause_until_the_last_copy_is_sent(store: RocksDBStore, tmp_path: Path) -> None:
-    """The copy does not inherit the pause, and a closed store needs no end of it."""
+    """A copy is paused only when it is first opened, and a closed store needs no end of the pause."""
     store.pause_compactions()
     store.pause_compactions()
     store.copy_to(tmp_path / "copy")
+    with closing(RocksDBStore(tmp_path / "copy")):
+        assert is_paused(tmp_path / "copy")
     with closing(RocksDBStore(tmp_path / "copy")) as copy:
         assert not is_paused(tmp_path / "copy")
         copy.pause_compactions()
@@ -210,6 +216,14 @@ def test_compactions_pause_until_the_last_copy_is_sent(store: RocksDBStore, tmp_
     assert is_paused(tmp_path / "store")
     store.resume_compactions()
     assert not is_paused(tmp_path / "store")
+
+
+def test_first_pause_of_a_copy_ends_by_itself(store: RocksDBStore, tmp_path: Path) -> None:
+    store.copy_to(tmp_path / "copy")
+    with closing(RocksDBStore(tmp_path / "copy")) as copy:
+        for _ in range(PAUSED_WRITES_MAX + 1):
+            copy.write([(b"k", b"v")])
+        assert not is_paused(tmp_path / "copy")
 
 
 def test_pauses_do_not_starve_compactions(
@@ -242,3 +256,24 @@ def test_store_of_an_earlier_release_gets_blob_files(tmp_path: Path, queued: lis
     options = Options(raw_mode=True)
     with closing(Rdict(str(tmp_path), options, column_families={"default": options})) as old:
         assert dict(old.items()) == items
+
+
+@pytest.mark.skipif(NATIVE is None, reason="Only the C extension paces compactions.")
+@pytest.mark.parametrize("way_out", ["close", "debt"])
+def test_paced_compaction_holds_up_no_write_and_no_close(store: RocksDBStore, way_out: str) -> None:
+    """At a rate of 0 the compaction would never end."""
+    rng = random.Random(1)
+    hurry_compactions(0)
+    pace_compactions(0)
+    try:
+        for first in range(10):
+            store.write((b"%04d" % number, rng.randbytes(20_000)) for number in range(first, 200, 10))
+        wait_until(lambda: pace_compactions(0), timeout_s=30, what="a compaction writes")
+        assert not store._compactions.space.blobs
+        if way_out == "debt":
+            for _ in range(LEVEL_0_FILES_MAX):
+                store.write([(b"0100", b"v")])
+            wait_until(lambda: store._compactions.space.blobs, timeout_s=30, what="the compaction ends")
+        store.close()
+    finally:
+        pace_compactions(math.inf)

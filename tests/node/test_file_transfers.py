@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import math
 import random
 import shutil
 from collections.abc import Callable, Iterator
@@ -16,6 +17,7 @@ import pytest
 from redraft.base.limits import KIB
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.hosting import transfer_directories
+from redraft.node.runtime.pacer import REPAIR_BYTES_PER_S
 from redraft.node.snapshots import (
     outgoing_snapshot,
     received_files,
@@ -455,3 +457,21 @@ def test_uncached_reads_return_any_range(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(data)
     for offset, length in ((0, 4096), (5, 10_000), (16_384, 8192), (19_999, 1), (30_000, 5)):
         assert files.read_uncached(tmp_path / "file", length, offset) == data[offset : offset + length]
+
+
+@pytest.mark.parametrize("is_repair", [False, True])
+def test_only_a_repair_has_the_higher_floor(tmp_path: Path, is_repair: bool) -> None:
+    """The receiver has no clients, but is paced because the sender has."""
+    settings = SETTINGS | {"snapshot_bytes_per_s": 64 * KIB}
+    with closing(Mixed(path=tmp_path, engines=("rocksdb",), settings=settings)) as cluster:
+        cluster.elect()
+        cluster.call(1, [b"SET", b"large", random.Random(1).randbytes(600 * KIB)], write=True)
+        cluster.run(500)
+        cluster.join(1)
+        if is_repair:
+            cluster.crash(3)
+        cluster.change(1, Place(1, (1, 2, 4)))
+        cluster.run(5000, until=lambda: not cluster.ask(1, [b"INCR", b"n"], write=True))
+        pacer = cluster.nodes[4].context.pacer
+        assert pacer._rate < math.inf
+        assert (pacer._peer_floor == REPAIR_BYTES_PER_S) == is_repair

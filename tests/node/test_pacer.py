@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,7 +12,7 @@ from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 from redraft.base.histogram import Histogram
 from redraft.base.limits import MIB, TICK_MS
-from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S, PERIOD_MS, Pacer
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S, PERIOD_MS, REPAIR_BYTES_PER_S, ROUND_MS, Pacer
 from tests.node.cluster_in_memory import elected_cluster
 
 DISK_BYTES_PER_S = 400 * MIB
@@ -27,12 +28,18 @@ class Model:
     has_clients: bool = True
     log_bytes_per_s: int = 0
     cap: int = 0
+    unharmed: int = 0
+    """The number of further requests in a period, which are never delayed."""
     pins_log: bool = True
     now_ms: float = 1000.0
     times: dict[str, Histogram] = field(default_factory=lambda: {"commit": Histogram(), "sync": Histogram()})
 
     def __post_init__(self) -> None:
-        self.pacer = Pacer(lambda: self.now_ms, lambda: self.cap, self.times["commit"])
+        self.pacer = Pacer(
+            Mock(now_ms=lambda: self.now_ms, wall_ms=lambda: self.now_ms),
+            lambda: self.cap,
+            self.times["commit"],
+        )
         self.pacer.sync_times = lambda: self.times["sync"]
         self.times["loop"] = self.pacer.tick_delays
         self.budget = self.pacer.budget(pins_log=self.pins_log)
@@ -51,6 +58,7 @@ class Model:
             moved += piece
         factor = 10 if moved * 1000 / PERIOD_MS > self.harmless else 1
         self.times[self.signal].add(int(self.latency_ms * 1000 * factor))
+        self.times[self.signal].add(int(self.latency_ms * 1000), self.unharmed)
         self.pacer.end_period(self.has_clients, int(self.log_bytes_per_s * PERIOD_MS / 1000))
         return moved
 
@@ -66,6 +74,41 @@ def test_pacer_reaches_full_speed_if_clients_do_not_suffer() -> None:
 @pytest.mark.parametrize("signal", ["commit", "sync", "loop"])
 def test_pacer_stays_near_the_rate_that_does_no_harm(signal: str) -> None:
     assert 70 * MIB < Model(signal, harmless=100 * MIB).rate() < 110 * MIB
+
+
+def test_pacer_slows_down_for_delays_that_hardly_change_the_mean() -> None:
+    assert Model(harmless=100 * MIB, unharmed=50).rate() < 110 * MIB
+
+
+def test_pacers_pause_at_the_same_time() -> None:
+    """It does not matter when their work began."""
+    for began_ms in (1000, 2340):
+        model = Model(now_ms=began_ms)
+        model.rate()
+        model.now_ms += -model.now_ms % ROUND_MS
+        model.budget.spend(MIB)
+        assert not model.pacer.is_paused
+        model.pacer.tick(model.now_ms, {})
+        assert model.pacer.is_paused
+
+
+def test_receiver_is_paced_while_its_sender_has_clients() -> None:
+    model = Model("loop", has_clients=False, harmless=4 * MIB)
+    for _ in range(40):
+        model.pacer.raise_floor(REPAIR_BYTES_PER_S)
+        moved = model._period()
+    assert moved * 1000 / PERIOD_MS == pytest.approx(REPAIR_BYTES_PER_S, rel=0.01)
+    assert model.rate() == pytest.approx(DISK_BYTES_PER_S)
+
+
+@pytest.mark.parametrize(("log_rate", "expected"), [(0, FLOOR_BYTES_PER_S), (5 * MIB, 50 * MIB)])
+def test_compactions_are_paced_but_outrun_the_writes(log_rate: int, expected: int) -> None:
+    model = Model(harmless=4 * MIB, log_bytes_per_s=log_rate)
+    model.rate()
+    model.pacer.pace_compactions = pace = Mock(return_value=MIB)
+    model.pacer.tick(model.now_ms, {})
+    pace.assert_called_once_with(pytest.approx(expected))
+    assert model.pacer.spent_bytes == MIB
 
 
 def test_pacer_follows_a_baseline_that_changes_during_the_work() -> None:

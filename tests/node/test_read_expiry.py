@@ -10,6 +10,7 @@ import pytest
 
 from redraft.accel.words import split_request
 from redraft.node.requests.write_path import WritePath
+from redraft.node.runtime.pacer import Pacer
 from redraft.replica import request_batch
 from redraft.replica.apply import Applier
 from redraft.replica.state.group_reads import encode_lookup
@@ -133,3 +134,15 @@ def test_writes_take_turns_with_the_removals_that_a_read_waits_for(
         assert cluster.catch(1000, lambda: bool(write.replies))
         assert keys(cluster, 1) >= 65
         assert cluster.run(1000, until=lambda: read.replies == [b"*0\r\n"])
+
+
+def test_expiry_yields_to_clients_but_keeps_up_with_their_writes(cluster: Cluster) -> None:
+    with patch.object(Pacer, "limit", return_value=0):
+        cluster.run(300)
+        before = keys(cluster, 1)
+        cluster.run(500)
+        assert keys(cluster, 1) == before
+        for _ in range(10):
+            cluster.call(1, [b"DEL", b"absent"], write=True)
+            cluster.run(120)
+        assert keys(cluster, 1) <= before - 10

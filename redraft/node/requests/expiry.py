@@ -11,7 +11,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from redraft.base.limits import EXPIRE_KEYS_MAX
+from redraft.base.limits import EXPIRE_KEYS_MAX, KIB
 from redraft.base.resp import encode_request
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.runtime.questions import Submit, send
@@ -27,6 +27,10 @@ if TYPE_CHECKING:
 
 PATIENCE_MS: Final = 200.0
 """A WATCH that takes longer may be stuck, as on a full disk.  The leader's own entries are not."""
+ENTRY_BYTES: Final = 512 * KIB
+"""The pacer counts a full entry like moving this many bytes."""
+KEYS_PER_WRITE: Final = 2
+"""For each write, this many keys are removed without the pacer, so that expiry keeps up with new keys."""
 
 
 class Expiry:
@@ -38,7 +42,8 @@ class Expiry:
         self._node = node
         self._clock_ms = node.heartbeat.group_clock_ms
         self._task: Task | None = None
-        self._keys_left = 0
+        self._keys_left = self._paid_keys = 0
+        self._budget = node.context.pacer.budget(pins_log=False, is_capped=False)
         self._index = 0
         """The last entry that this leader has proposed.  The next one waits until it is applied."""
         self.writes_proposed: Event[None] = Event()
@@ -63,13 +68,23 @@ class Expiry:
             clock_ms, prefetch = self._clock_ms(replica), self._group.prefetch
             if not replica.may_expire(clock_ms):
                 return
-            if self._index <= replica.applier.applied_index:
+            if self._index <= replica.applier.applied_index and self._pay(replica):
                 if prefetch is None or prefetch.load_expiring(clock_ms):
                     self._keys_left -= replica.expired_keys_per_entry
                     if replica.may_expire(clock_ms):  # Loading may have shown that nothing is due.
                         self.propose()
                 self._node.work.touch(self._group)
             wait(self.writes_proposed)
+
+    def _pay(self, replica: Replica) -> bool:
+        """Charge the keys of the last entry to the pacer, and return whether it allows another entry."""
+        keys = replica.expired_count - KEYS_PER_WRITE * replica.applier.writes
+        entries = min((keys - self._paid_keys) / replica.expired_keys_per_entry, 1)
+        if entries > 0 and self._budget.available <= 0:
+            return False
+        self._paid_keys = keys
+        self._budget.spend(int(max(entries, 0) * ENTRY_BYTES))
+        return True
 
     def propose(self) -> None:
         """Propose an entry that removes expired keys, unless one is on its way or it is the writes' turn.

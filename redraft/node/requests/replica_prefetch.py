@@ -35,6 +35,8 @@ SAMPLE_KEYS: Final = 2
 """This many keys of a write are read to find out whether the store has become cold."""
 AHEAD_ENTRIES_MAX: Final = 16
 """Fetches begin this far beyond the applied entries."""
+SLICE_ENTRIES: Final = 16
+"""A replica that catches up applies this many entries in a turn, because each may read from the store."""
 AHEAD_BYTES_MAX: Final = 1 * MIB
 """One turn looks at this much of the log."""
 
@@ -59,7 +61,7 @@ class ReplicaPrefetch:
         self._by_index: dict[int, Prefetch] = {}
         self._seen_index = 0
         self._ends_slice = False
-        """Whether the last entry has removed expired keys: it is small, but takes long."""
+        """Whether the slice has had its entries, or one that removes expired keys and so takes long."""
         self.delays_apply = False
         """Whether the next entry waits for threads."""
 
@@ -227,7 +229,7 @@ class ReplicaPrefetch:
             return False
         is_loaded = self._load(entry)
         self.delays_apply = not is_loaded and entry.index in self._by_index
-        self._ends_slice = entry.kind == EntryKind.EXPIRE
+        self._ends_slice = entry.kind == EntryKind.EXPIRE or not entry.index % SLICE_ENTRIES
         return is_loaded
 
     def _load(self, entry: Entry) -> bool:

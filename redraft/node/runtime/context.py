@@ -139,9 +139,7 @@ class NodeContext:
         self.stopping = False
         self.share = MachineShare(node_id, lambda: self.config)
         self.measurements = Measurements()
-        self.pacer = Pacer(
-            clock.now_ms, lambda: self.config.snapshot_bytes_per_s, self.measurements.commit_times
-        )
+        self.pacer = Pacer(clock, lambda: self.config.snapshot_bytes_per_s, self.measurements.commit_times)
         self.awake = Awake()
         self.awake.on_remove.append(self.pacer.forget)
         self.clients: Clients = NoClients()

@@ -24,17 +24,23 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.node")
 
+BACKLOG_ENTRIES_MAX: Final = 64
 LARGE_EXCESS: Final = 0.1
 SHORTFALLS_MAX: Final = 4
 """For how many measurements a node may exceed its limit by that share, with too few keys to evict."""
 
 
+def has_backlog(replica: Replica) -> bool:
+    """Whether clients would wait for a replica to apply its log, as they would right after a snapshot."""
+    return replica.raft.commit_index - replica.applier.applied_index > BACKLOG_ENTRIES_MAX
+
+
 class Health:
-    """One node's."""
+    """Measures a node's health."""
 
     __slots__ = (
-        "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_replicas", "_shortfalls",
-        "_stored_bytes", "_used_bytes", "is_lagging", "over_memory", "request_memory",
+        "_committed", "_context", "_disk_full", "_has_backlog", "_log", "_rejected_bytes", "_replicas",
+        "_shortfalls", "_stored_bytes", "_used_bytes", "is_lagging", "over_memory", "request_memory",
     )  # fmt: skip
 
     def __init__(self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica]) -> None:
@@ -42,7 +48,7 @@ class Health:
         self._replicas = replicas
         self._stored_bytes = context.awake.total(attrgetter("stored_bytes"))
         self._used_bytes = context.awake.total(statistics.used_bytes)
-        self._disk_full = False
+        self._disk_full = self._has_backlog = False
         self._log = node_log
         self._rejected_bytes = 0
         """The size of the last batch that did not fit into the log, until one of that size does."""
@@ -80,8 +86,12 @@ class Health:
         return uses_reserve(batch) and self._log.has_reserved_room(len(batch))
 
     def measure(self) -> None:
-        """Measure the memory in use, and log when the disk became full or has room again."""
+        """Measure memory and backlogs, and log when the disk became full or has room again."""
         config = self._context.config
+        self._has_backlog = any(
+            not each.applier.guard.set_aside
+            for each in filter(has_backlog, self._context.awake.replicas.values())
+        )
         is_full = self.is_full
         if not is_full:
             self._rejected_bytes = 0
@@ -133,5 +143,5 @@ class Health:
             (OVER_MEMORY if self.over_memory else 0)
             | (DISK_FULL if self.is_full else 0)
             | (STOPPING if self._context.stopping else 0)
-            | (LAGGING if self.is_lagging else 0)
+            | (LAGGING if self.is_lagging or self._has_backlog else 0)
         )

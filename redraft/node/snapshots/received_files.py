@@ -23,7 +23,7 @@ from redraft.storage.stores.disk_store import DAMAGE_NOTE, IMMUTABLE_SUFFIXES
 
 WRITE_BYTES: Final = 1 * MIB
 """The bytes that one job of the worker writes."""
-SYNC_BYTES: Final = 8 * MIB
+SYNC_BYTES: Final = 2 * MIB
 """The bytes between two syncs, which then leave the page cache.  One large sync would delay the log's."""
 FILES_MAX: Final = 100_000
 _FILE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")

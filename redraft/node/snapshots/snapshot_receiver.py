@@ -204,7 +204,7 @@ class SnapshotReceiver:
         path = receive_files(incoming, listed, storage.incoming)
         try:
             for count in check_copy(storage.sent_store(group), path, storage.incoming, is_own=False):
-                self._budget.spend(count)
+                self._budget.spend(count // 2)  # Reading costs less than receiving and writing.
                 wait_until(lambda: self._budget.available > 0)
                 incoming.answer()
             incoming.is_installing = True

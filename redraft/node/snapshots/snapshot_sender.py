@@ -26,7 +26,7 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
+from redraft.node.runtime.pacer import REPAIR_BYTES_PER_S
 from redraft.node.runtime.scheduler import defer
 from redraft.node.snapshots.log_compactor import tail_bytes
 from redraft.node.snapshots.outgoing_snapshot import (
@@ -63,6 +63,15 @@ class _Follower(Struct):
     @property
     def key(self) -> tuple[int, int]:
         return self.replica.group.group_id, self.peer
+
+
+def _lacks_a_voter(replica: Replica) -> bool:
+    """Whether a voter is unreachable or needs a snapshot, so that the group's transfers are repairs."""
+    return any(
+        not progress.reachable or progress.state is ProgressState.SNAPSHOT
+        for peer, progress in replica.raft.progress.items()
+        if replica.raft.configuration.is_voter(peer)
+    )
 
 
 class SnapshotSender:
@@ -198,10 +207,12 @@ class SnapshotSender:
         return has_room and now_ms >= follower.retry_ms
 
     def announce_floor(self) -> None:
-        """Tell the followers how fast they must take their snapshots to outrun this node's logs."""
-        floor = self._context.pacer.log_floor
-        for group, peer in self._transfers:
-            if floor > FLOOR_BYTES_PER_S and self._links.semantics(peer) >= RELEASE_0_3:
+        """Tell the followers that clients are being served, and how fast their snapshots must be anyway."""
+        pacer = self._context.pacer
+        for (group, peer), transfer in self._transfers.items() if pacer.has_clients else ():
+            floor = max(pacer.log_floor, REPAIR_BYTES_PER_S if _lacks_a_voter(transfer.source.replica) else 0)
+            pacer.raise_floor(floor)
+            if self._links.semantics(peer) >= RELEASE_0_3:
                 self._links.send(peer, group, SnapshotFloor(floor))
 
     # ---- pins ----

@@ -54,7 +54,7 @@ class SnapshotRefusal(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SnapshotFloor(msgspec.Struct, frozen=True, array_like=True):
-    """The follower should take snapshots at this rate at least, or the sender's logs outgrow their limit."""
+    """The sender serves clients, so the follower should pace its work, but not below this rate."""
 
     bytes_per_s: _Number
 

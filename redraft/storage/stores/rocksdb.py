@@ -18,7 +18,7 @@ import importlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from rocksdict import (
     AccessType,
@@ -37,7 +37,7 @@ from rocksdict import (
 )
 
 from redraft.accel import library_reads
-from redraft.accel.library_syncs import redirect_syncs, unlocked_syncs
+from redraft.accel.library_syncs import hurry_compactions, redirect_syncs, unlocked_syncs
 from redraft.base.files import fsync_path
 from redraft.base.read_gate import ReadGate
 from redraft.storage.stores.disk_store import (
@@ -68,8 +68,6 @@ It avoids reading most files: a new key costs 5.7 us, without it 12.2.
 """
 CACHE_BYTES: Final = 64 << 20
 """The size of the block cache until a node's budget sets it."""
-SYNC_BYTES: Final = 1 << 20
-"""Files are written back in steps of this size: dirty pages count against a container's limit."""
 INFO_LOG_BYTES_MAX: Final = 1 << 20
 """RocksDB's own log of messages; it keeps two."""
 MANIFEST_BYTES_MAX: Final = 1 << 20
@@ -80,6 +78,8 @@ LAYOUT: Final = 1
 """Rises when an earlier release could not use a store: for its options, or the keys of `disk_engine`."""
 READAHEAD_BYTES: Final = 256 << 10
 """Of a view: files that are not in the page cache are read three times as fast."""
+CLOSING_S: Final = 3600
+"""No compaction is paced while a store closes: it waits for its own, which may be queued behind others."""
 BATCH: Final = "batch.new"
 """The file of a batch that is being written."""
 
@@ -87,16 +87,12 @@ REFUSALS_MAX: Final = 256
 """Of the reads for one page; then it is read with the interpreter's lock, however long that takes."""
 AHEAD_BYTES_PER_ROW: Final = 128
 """What is read ahead for a page, after a refused read."""
-VERIFIED_ROWS: Final = 1000
-"""In one step of `verify_copy`: about a millisecond with the interpreter's lock."""
+VERIFIED_ROWS: Final = 4000
+"""A step of `verify_copy` reads this many rows, or `PAGE_BYTES_MAX`."""
 VERIFIED_CACHE_BYTES: Final = 1 << 20
 """`verify_copy` has its own cache: in the shared one a block of the original stands in for the copy's."""
-VERIFIED_AHEAD_BYTES: Final = 1 << 20
-"""What `verify_copy` reads ahead in a file, so that the disk works while it verifies."""
 _IO_ERRORS: Final = ("IO error", "Shutdown in progress", "(os error ")
 """In RocksDB's messages, and in those of rocksdict about the file that it writes itself."""
-
-T = TypeVar("T")
 
 _LIBRARY: Final = importlib.import_module("rocksdict.rocksdict")
 redirect_syncs(_LIBRARY)
@@ -136,7 +132,7 @@ def _options(files_max: int = STORE_FILES_MIN, cache: Cache = BLOCK_CACHE.cache)
     options.set_write_buffer_size(BUFFER_BYTES)
     options.set_max_write_buffer_number(4)
     options.set_avoid_unnecessary_blocking_io(True)
-    options.set_bytes_per_sync(SYNC_BYTES)
+    options.set_max_file_opening_threads(1)  # Others would be awaited with the interpreter's lock.
     options.set_paranoid_checks(True)
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX)
     options.set_manifest_preallocation_size(0)  # 4 MiB of disk for each store by default
@@ -184,21 +180,23 @@ class RocksDBStore:
         path.mkdir(parents=True, exist_ok=True)
         (path / BATCH).unlink(missing_ok=True)
         self._path = path
+        is_new_copy = (path / "CURRENT").exists() and not (path / "LOG").exists()
         self._filled = 0
         self._write_options = WriteOptions()
         vars_of: Any = self._write_options  # the type stub declares it as a method
         vars_of.disable_wal = True
-        with _errors(path):
+        with _errors(path), unlocked_syncs(reads_too=True):
             # Without options for the column family rocksdict reads them from the store, but loses some.
             try:
-                options = _options(OPEN_FILES.take(path))
-                self._db = Rdict(str(path), options, column_families={"default": _options()})
+                options, family = _options(OPEN_FILES.take(path)), _options()
+                family.set_disable_auto_compactions(is_new_copy)
+                self._db = Rdict(str(path), options, column_families={"default": family})
             except BaseException:
                 OPEN_FILES.release(path)
                 raise
             self.tells_waits = _READS_ARE_REDIRECTED and library_reads.tells_waits(path / "CURRENT")
         self._gate = ReadGate()
-        self._compactions = Compactions(self._db, path)
+        self._compactions = Compactions(self._db, path, is_paused=is_new_copy)
 
     @property
     def file_format(self) -> str:
@@ -241,6 +239,7 @@ class RocksDBStore:
 
     def write(self, batch: Iterable[Write]) -> None:
         """See `DiskStore.write`."""
+        _library_version()  # The first call takes 30 ms, which the loop would spend on the first transfer.
         path = self._path / BATCH
         with _errors(self._path), unlocked_syncs():
             self._compactions.delay_write()
@@ -321,7 +320,7 @@ class RocksDBStore:
         blamed, access = self._path if is_own else path, AccessType.read_only()
         cache = Cache(VERIFIED_CACHE_BYTES)
         try:
-            with _errors(path, of_copy=True):
+            with _errors(path, of_copy=True), unlocked_syncs(reads_too=True):
                 db = Rdict(str(path), _options(cache=cache), {"default": _options(cache=cache)}, access)
         except StoreCorruptionError as error:
             if not is_own:
@@ -329,15 +328,16 @@ class RocksDBStore:
             if ".sst" in str(error) or ".blob" in str(error):
                 raise note_damage(blamed, str(error.__cause__)) from error
             return
-        scan = _Scan(db)
+        steps = _read_all(db)
         try:
-            is_last = False
-            while not is_last:
-                with _errors(blamed, of_copy=not is_own):
-                    is_last = _read_unlocked(scan.step, VERIFIED_AHEAD_BYTES, tells_waits=self.tells_waits)
-                yield scan.take_bytes()
+            while True:
+                with _errors(blamed, of_copy=not is_own), unlocked_syncs(reads_too=True):
+                    count = next(steps, None)
+                if count is None:
+                    return
+                yield count
         finally:
-            scan.close()
+            steps.close()
             with contextlib.suppress(Exception):  # it tries to flush
                 db.close()
 
@@ -350,6 +350,7 @@ class RocksDBStore:
             self._filled += self._put(batch)
             if self._filled > FILL_BYTES:
                 self._db.flush(False)
+                self._compactions.hurry_if_behind()
                 self._filled = 0
 
     def finish_bulk_load(self) -> None:
@@ -372,9 +373,11 @@ class RocksDBStore:
     def close(self) -> None:
         """See `DiskStore.close`: an unfinished bulk load may be lost."""
         self._gate.close()
+        hurry_compactions(CLOSING_S)
         self._compactions.close()
         with contextlib.suppress(OSError, StoreCorruptionError), _errors(self._path):
             self._db.close()
+        hurry_compactions(0)
         OPEN_FILES.release(self._path)
 
     def _put(self, writes: Iterable[Write]) -> int:
@@ -415,62 +418,34 @@ class RocksDBView:
         self._iterator = None
 
 
-class _Scan:
-    """Reads all keys and values of a store, and keeps none."""
-
-    __slots__ = ("_bytes", "_db", "_iterator", "_last")
-
-    def __init__(self, db: Rdict) -> None:
-        self._db = db
-        self._iterator: Any = None
-        self._last: bytes | None = None
-        self._bytes = 0
-
-    def step(self) -> bool:
-        """Read on; return whether that was all.  After an error it goes on with a new iterator."""
-        iterator, self._iterator = self._iterator, None
-        if iterator is None:
-            options: Any = ReadOptions()
-            options.fill_cache(False)
-            iterator = self._db.iter(options)
-            iterator.seek(b"" if self._last is None else self._last + b"\0")
-        valid, key, value, advance = iterator.valid, iterator.key, iterator.value, iterator.next
+def _read_all(db: Rdict) -> Generator[int, None, None]:
+    """Read all keys and values of a store, keep none, and yield the bytes of each step."""
+    options: Any = ReadOptions()
+    options.fill_cache(False)
+    iterator: Any = db.iter(options)
+    iterator.seek_to_first()
+    valid, key, value, advance = iterator.valid, iterator.key, iterator.value, iterator.next
+    while valid():
+        count = 0
         for _ in range(VERIFIED_ROWS):
-            if not valid() or self._bytes >= PAGE_BYTES_MAX:
-                break
-            self._last = last = key()
-            self._bytes += len(last) + len(value())
+            count += len(key()) + len(value())
             advance()
-        if valid():
-            self._iterator = iterator
-            return False
-        iterator.status()
-        return True
-
-    def take_bytes(self) -> int:
-        """Return how much was read since the last call."""
-        count, self._bytes = self._bytes, 0
-        return count
-
-    def close(self) -> None:
-        """Release the store."""
-        self._iterator = None
+            if count >= PAGE_BYTES_MAX or not valid():
+                break
+        yield count
+    iterator.status()
 
 
 def _read_page(db: Rdict, request: PageRequest, *, wait: bool, tells_waits: bool) -> Page:
+    """Wait for the disk without the interpreter's lock, and then go on where the read was refused."""
     fill = functools.partial(_fill_page, db, request, [])
     if tells_waits and not wait:
         return library_reads.without_waiting(fill)
-    return _read_unlocked(fill, request.rows_max * AHEAD_BYTES_PER_ROW, tells_waits=tells_waits)
-
-
-def _read_unlocked(read: Callable[[], T], ahead_bytes: int, *, tells_waits: bool) -> T:
-    """Call a function that goes on where it was refused; wait for the disk without the interpreter's lock."""
     for _ in range(REFUSALS_MAX if tells_waits else 0):
         with contextlib.suppress(BlockingIOError):
-            return library_reads.without_waiting(read, may_open=True)
-        library_reads.wait_for_refused(ahead_bytes)
-    return read()
+            return library_reads.without_waiting(fill, may_open=True)
+        library_reads.wait_for_refused(request.rows_max * AHEAD_BYTES_PER_ROW)
+    return fill()
 
 
 def _fill_page(db: Rdict, request: PageRequest, rows: list[tuple[bytes, bytes]]) -> Page:

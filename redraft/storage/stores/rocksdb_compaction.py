@@ -6,6 +6,8 @@ switched on only for a *cleaning*: a compaction of the whole store, which emptie
 
 One thread makes these compactions for all stores of a process, a step of each in turn.  It only waits for
 RocksDB's threads, without the interpreter's lock.  Nothing here changes what a store contains.
+
+All compactions write at the rate of the node's pacer, except while a store is close to delaying its writes.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from rocksdict import BottommostLevelCompaction, CompactOptions, DBCompressionType, Options
 
-from redraft.accel.library_syncs import unlocked_syncs
+from redraft.accel.library_syncs import hurry_compactions, unlocked_syncs
 from redraft.storage.stores.disk_store import KeyRange
 
 BLOB_BYTES_MIN: Final = 1000
@@ -67,6 +69,9 @@ PAUSED_WRITES_MAX: Final = 4
 """A pause of RocksDB's own compactions ends after so many writes."""
 PAUSED_DEBT_MAX: Final = 0.5
 """With more debt none begins, so pauses in a row never delay a write."""
+PACED_DEBT_MAX: Final = 0.7
+HURRY_S: Final = 10
+"""After a write that finds more debt than `PACED_DEBT_MAX`, no compaction is paced for this long."""
 STALL_FILES: Final = 64
 """Files in level 0 at which RocksDB delays a bulk load, which keeps the interpreter's lock meanwhile."""
 _EVERYTHING: Final = (b"", b"\xff" * 16)
@@ -126,14 +131,15 @@ class Space(NamedTuple):
 
 
 class Compactions:
-    """One store's.  The thread that writes to the store calls the methods."""
+    """Compacts one store.  The thread that writes to the store calls the methods."""
 
     __slots__ = (
         "_batches", "_closed", "_db", "_deleted", "_failed", "_failure", "_is_queued", "_levels", "_path",
         "_paused_writes", "_pauses", "_reclaimed", "_requested", "_running", "_state", "_steps", "changing",
     )  # fmt: skip
 
-    def __init__(self, db: Any, path: Path) -> None:
+    def __init__(self, db: Any, path: Path, *, is_paused: bool = False) -> None:
+        """A copy is opened with RocksDB's compactions paused, because a split closes it again at once."""
         self._db = db.get_column_family("default")  # rocksdict can't close a handle that a thread is using
         self._path = path
         self.changing = threading.Lock()
@@ -154,8 +160,10 @@ class Compactions:
         """Held during a step."""
         self._closed = threading.Event()
         self._pauses = 0
-        self._paused_writes: int | None = None
+        self._paused_writes: int | None = 0 if is_paused else None
         """Those since RocksDB's own compactions were switched off; None while they are on."""
+        if is_paused and self.debt > PAUSED_DEBT_MAX:
+            self._end_pause()
 
     def _number(self, name: str) -> int:
         return int(self._db.property_value(f"rocksdb.{name}"))
@@ -184,6 +192,11 @@ class Compactions:
             space.garbage / (space.total / 2 + CLEANED_BYTES_MIN) if is_cleaning else 0,
         )
 
+    def hurry_if_behind(self) -> None:
+        """Suspend the pacing before the debt delays writes.  All stores share RocksDB's threads."""
+        if self.debt > PACED_DEBT_MAX:
+            hurry_compactions(HURRY_S)
+
     def delay_write(self) -> None:
         """Wait while compaction is behind: RocksDB ingests files at any rate.
 
@@ -193,6 +206,7 @@ class Compactions:
             self._paused_writes += 1
             if self._paused_writes > PAUSED_WRITES_MAX:
                 self._end_pause()
+        self.hurry_if_behind()
         waited_s = 0.0
         while waited_s < (self.debt - 1) * DELAY_S and not self._closed.wait(DELAY_STEP_S):
             waited_s += DELAY_STEP_S
