@@ -83,6 +83,10 @@ class NodeApi:
         applier = replica.applier
         return applier.begin_reads(self.heartbeat.group_clock_ms(replica)), applier.clock_offset_ms
 
+    def expire_keys(self, group: int) -> None:
+        """Remove the expired keys of a group that this node leads now, instead of at the next tick."""
+        self._node.gateways[group].expire_keys()
+
     def refusal_of(self, group: int) -> bytes:
         """Return the reply to all requests for a group that is set aside; it is empty for other groups."""
         gateway = self._node.gateways.get(group)

@@ -36,8 +36,9 @@ BUSY_MS: Final = 200.0
 BUSY_KEYS_MAX: Final = 4096
 CONTENDED_MS: Final = 200
 """A group counts as contended for this long after a command has met one of its locks."""
-BREAK_MS, BREAK_EVERY_MS = 25, 500
-"""All groups regularly count as contended for a tick, because expiry and eviction skip locked slots."""
+BREAK_EVERY_MS: Final = 500
+BREAK_MS: Final = 25
+"""All groups regularly count as contended for this long, because expiry and eviction skip locked slots."""
 
 Keys = Collection[bytes] | None
 """None: all keys of the slots."""
@@ -58,6 +59,8 @@ class LockWaits:
         self._newly_busy: set[bytes] = set()
         self._contends_at_ms: dict[int, float] = {}
         """When this node may send each group its next CONTEND."""
+        self._expires_at_ms: dict[int, float] = {}
+        """When each group's expired keys may next be removed between two transactions."""
         self.voted: Event[None] = Event()
         """This is notified when a replica has applied a yes for this node."""
 
@@ -161,9 +164,13 @@ class LockWaits:
     def applied(self, replica: Replica) -> Sequence[int]:
         """Wake the transactions whose turn it is now; return the followers at which commands may wait."""
         group, votes = replica.group.group_id, replica.transactions
-        peers = self._take_new_votes(replica) if votes.new_votes else []
+        has_locked = bool(votes.new_votes)
+        peers = self._take_new_votes(replica) if has_locked else []
         if votes.releases != self._releases.get(group, 0):
             self._releases[group] = votes.releases
+            if not has_locked and replica.leads and self._node.now_ms() >= self._expires_at_ms.get(group, 0):
+                self._expires_at_ms[group] = self._node.now_ms() + BREAK_MS
+                self._node.expire_keys(group)  # At the next tick, the slots may be locked again.
             if group in self._released:
                 self._released[group].notify()
             if (votes.claims or replica.await_unlock) and replica.leads:

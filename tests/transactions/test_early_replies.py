@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from redraft.base.limits import TICK_MS
+from redraft.node.node_api import NodeApi
 from redraft.node.requests import latches
+from redraft.node.requests.group_gateway import GroupGateway
 from redraft.replica.state.prediction import PREDICTED_BYTES_MAX
 from redraft.transactions import commit, lock_waits
 from tests.server.served_cluster import ServedCluster
@@ -108,12 +110,17 @@ def test_commit_does_not_keep_a_blocked_client_waiting(site, waits, adds):
 
 
 def test_keys_expire_in_a_slot_that_one_transaction_after_another_locks(site, monkeypatch):
-    monkeypatch.setattr(lock_waits, "BREAK_MS", 5 * TICK_MS)
+    """No tick finds the slot unlocked, so the leader has to use the gap between two transactions."""
+    monkeypatch.setattr(lock_waits, "BREAK_MS", lock_waits.BREAK_EVERY_MS)
     client = site.client()
     client.call("SET", "{b}brief", 1, "PX", 200)
-    for _ in range(30):
-        execute(client)
-        site.run(TICK_MS)
+    gateway, expire_keys = site.cluster.nodes[site.cluster.leader(1)].gateways[1], GroupGateway.expire_keys
+    monkeypatch.setattr(GroupGateway, "expire_keys", lambda _gateway: None)
+    monkeypatch.setattr(NodeApi, "expire_keys", lambda _node, _group: expire_keys(gateway))
+    site.run(300)
+    assert client.info("expired_keys") == "0"
+    execute(client)
+    site.run(3 * TICK_MS)
     assert client.info("expired_keys") == "1"
 
 

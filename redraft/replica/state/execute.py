@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from itertools import islice
 from typing import Final
 
@@ -73,6 +73,8 @@ def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) ->
     `ctx.reply_bytes_left` is negative, and the remaining requests are not executed and have no replies.  The
     first one always is.
     """
+    if ctx.write and data.startswith(group_transactions.MARK, len(b"*4\r\n$7")):  # C would stop at once.
+        return execute_guarded(ctx, data, runs, execute_served, _execute_step)
     table = native_table(ctx)
     if table is None or (ctx.write and not _is_open_for_writes(ctx)):  # refused requests must not open it
         return _execute_checked(ctx, data, runs)
@@ -138,9 +140,11 @@ def _open_keyspace(ctx: Context) -> None:
         keyspace.counts_expired = ctx.semantics >= semantics.RELEASE_0_3
         if keyspace.recent_writes.precision < (precision := _precision_of(ctx.semantics)):
             keyspace.raise_precision(precision)
-        keyspace.open_modified()
+        if keyspace.modified is None:
+            keyspace.open_modified()
 
 
+@cache
 def _precision_of(version: int) -> Precision:
     if version >= semantics.RELEASE_0_3:
         return Precision.KEY
@@ -286,14 +290,15 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
     """Execute a step of a transaction over several groups, as a request of its own."""
     _open_keyspace(ctx)
     ctx.slot, ctx.proto = -1, 2
+    long_replies, ctx.long_replies = ctx.long_replies, -1  # The step needs its commands' replies whole.
     reply = _execute(ctx, _REDRAFT, words)
+    ctx.long_replies = long_replies
     ctx.reply_bytes_left = _room_after(ctx, ctx.reply_bytes_left, reply)
     return reply
 
 
 def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
-    with ctx.whole_replies():
-        return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow, _admit)
+    return group_transactions.execute_step(ctx, words, _execute_segment, _may_grow, _admit)
 
 
 def _lookup(ctx: Context, words: list[bytes]) -> bytes:

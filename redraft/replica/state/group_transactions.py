@@ -59,8 +59,8 @@ Why all groups end a transaction in the same way:
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Sequence
-from itertools import groupby
-from operator import itemgetter
+from itertools import chain, groupby
+from operator import attrgetter, itemgetter
 from typing import Final
 
 import msgspec
@@ -110,6 +110,7 @@ MayGrow = Callable[[bytes], bool]
 Admit = Callable[[Context, bytes], None]
 """Raises CommandError if requests exceed the budget together."""
 
+_REQUESTS, _WHOLE_SLOTS = attrgetter("requests"), attrgetter("whole_slots")
 _decode_branches: Final = msgspec.msgpack.Decoder(list[Branch]).decode
 _decode_replies: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
@@ -184,9 +185,9 @@ def execute_step(
         if len(words) > 7 and ctx.now_ms > int(words[6]):
             return CHANGED
         branches = _decode_branches(words[-1])
-        if ctx.deny_oom and any(may_grow(request) for branch in branches for request in branch.requests):
+        if ctx.deny_oom and any(map(may_grow, chain.from_iterable(map(_REQUESTS, branches)))):
             return error(OVER_MEMORY)
-        for request in (request for branch in branches if branch.whole_slots for request in branch.requests):
+        for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
             if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
                 check_size(ctx, on_slots[3:])
         return _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches, admit)
@@ -246,8 +247,11 @@ def _prepare(
     else:
         (slots, keys), clock_ms = locks_of(branches), ctx.now_ms
         taken = branches
-        shared = SharedLocks(ctx.keyspace) if ctx.semantics >= semantics.RELEASE_0_2 else None
-        if refusal := _refusal(ctx, transaction_id, branches, (slots, keys), shared):
+        is_guarded = ctx.keyspace.transactions.claims or (
+            (guarded := ctx.keyspace.guarded) is not None and not guarded.isdisjoint(slots)
+        )
+        shared = SharedLocks(ctx.keyspace) if is_guarded and ctx.semantics >= semantics.RELEASE_0_2 else None
+        if is_guarded and (refusal := _refusal(ctx, transaction_id, branches, (slots, keys), shared)):
             if mode == ALL:
                 return refusal
             free = [
@@ -260,7 +264,7 @@ def _prepare(
                 return refusal
         if objection := _check(ctx, taken):
             return objection
-        admit(ctx, b"".join([request for branch in taken for request in branch.requests]))
+        admit(ctx, b"".join(chain.from_iterable(map(_REQUESTS, taken))))
     vote = Vote(Phase.PREPARED, slots, keys, groups, branches, left_out, clock_ms)
     if ctx.semantics >= semantics.RELEASE_0_4:
         vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
@@ -379,11 +383,9 @@ def _keep_locked(ctx: Context, transaction_id: TransactionId, vote: Vote) -> Non
 
 def _end(ctx: Context, transaction_id: TransactionId) -> None:
     """Forget a transaction, and unlock its keys."""
-    vote = ctx.keyspace.transactions.votes.get(transaction_id)
-    if vote is not None:
-        ctx.keyspace.transactions.remove(transaction_id)
-        if vote.phase is not Phase.COMMITTED:
-            ctx.keyspace.keys_unlocked(vote.slots)
+    vote = ctx.keyspace.transactions.remove(transaction_id)
+    if vote is not None and vote.phase is not Phase.COMMITTED:
+        ctx.keyspace.keys_unlocked(vote.slots)
 
 
 def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:

@@ -51,6 +51,9 @@ _MODIFIED: Final = SlotNumbers()
 _WEIGHTS: Final = SlotWeights()
 """They count their bytes here, and nobody reads that either."""
 _REDRAFT: Final = COMMAND_IDS[b"redraft"]
+_COSTS: Final = {number | flag: row.cost for number, row in enumerate(COMMANDS) for flag in (0, LOOSE)}
+_NOT_LIGHT: Final = frozenset(number for number, cost in _COSTS.items() if not cost.is_light)
+_NOT_PLAIN: Final = frozenset(number for number, cost in _COSTS.items() if cost != costs.PLAIN)
 
 
 class StoredKeys:
@@ -106,10 +109,9 @@ def _is_light(requests: bytes) -> bool:
     numbers = scan_args(requests)[0][::3]
     if numbers == [_REDRAFT]:  # a script's writes, or one command on some slots
         return True
-    kinds = {COMMANDS[number & (LOOSE - 1)].cost for number in set(numbers) if number >= 0}
     if len(numbers) <= SHORT_TRANSACTION_COMMANDS:
-        return all(cost.is_light for cost in kinds)
-    return len(numbers) <= PIPELINE_COMMANDS_MAX and kinds <= {costs.PLAIN}
+        return _NOT_LIGHT.isdisjoint(numbers)
+    return len(numbers) <= PIPELINE_COMMANDS_MAX and _NOT_PLAIN.isdisjoint(numbers)
 
 
 def _commands(requests: bytes) -> Iterator[tuple[int, Command, list[bytes]]]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import IntEnum
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 import msgspec
@@ -106,11 +107,12 @@ class TransactionId(NamedTuple):
         """Return it as the word in a request."""
         return b"%d.%d.%d" % self
 
-    @classmethod
-    def decode(cls, word: bytes) -> TransactionId:
+    @staticmethod
+    @lru_cache(maxsize=256)  # Every step in every group names it again.
+    def decode(word: bytes) -> TransactionId:
         """Read what `encode` returned; raises ValueError."""
         origin, incarnation, number = map(int, word.split(b"."))
-        return cls(origin, incarnation, number)
+        return TransactionId(origin, incarnation, number)
 
 
 NOBODY: Final = 0
@@ -184,17 +186,19 @@ class GroupVotes:
 
     def set(self, transaction_id: TransactionId, vote: Vote) -> None:
         """Keep a vote, in place of an earlier one."""
-        self.remove(transaction_id)
+        if transaction_id in self.votes:
+            self.remove(transaction_id)
         self.votes[transaction_id] = vote
         if vote.phase in LOCKING:
             self.releases += self.claims.pop(transaction_id, None) is not None  # the next may share its keys
             self._lock(vote)
 
-    def remove(self, transaction_id: TransactionId) -> None:
-        """Forget a transaction, and unlock its keys."""
+    def remove(self, transaction_id: TransactionId) -> Vote | None:
+        """Forget a transaction, unlock its keys, and return its vote."""
         vote = self.votes.pop(transaction_id, None)
         if vote is not None and vote.phase in LOCKING:
             self._unlock(vote)
+        return vote
 
     def _lock(self, vote: Vote) -> None:
         for slot in self.locked.intersection(vote.slots):
