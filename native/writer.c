@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <pthread.h>
+#include <semaphore.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -26,9 +27,10 @@ typedef struct job {
 struct redraft_writer {
     pthread_t thread;
     pthread_mutex_t lock;
-    pthread_cond_t queued;
     job *first, *last; /* under the lock */
-    int stopping;      /* under the lock */
+    /* This is posted when a job enters the empty queue, and once more to stop the thread.  A condition variable
+     * would cost another system call after each wait. */
+    sem_t queued;
     _Atomic uint64_t durable;
     _Atomic int error;
     _Atomic uint64_t sync_counts[REDRAFT_SYNC_BUCKETS], sync_usec;
@@ -96,13 +98,13 @@ static int write_jobs(redraft_writer *writer, const job *jobs) {
 
 static void *run(void *argument) {
     redraft_writer *writer = argument;
-    pthread_mutex_lock(&writer->lock);
     for (;;) {
-        while (writer->first == NULL && !writer->stopping) pthread_cond_wait(&writer->queued, &writer->lock);
+        while (sem_wait(&writer->queued) < 0) continue; /* It fails only when it is interrupted. */
+        pthread_mutex_lock(&writer->lock);
         job *jobs = writer->first;
-        if (jobs == NULL) break;
         writer->first = writer->last = NULL;
         pthread_mutex_unlock(&writer->lock);
+        if (jobs == NULL) return NULL;
         if (atomic_load(&writer->error) == 0) {
             int error = write_jobs(writer, jobs);
             if (error != 0) atomic_store(&writer->error, error);
@@ -113,10 +115,7 @@ static void *run(void *argument) {
             free(jobs);
             jobs = next;
         }
-        pthread_mutex_lock(&writer->lock);
     }
-    pthread_mutex_unlock(&writer->lock);
-    return NULL;
 }
 
 redraft_writer *redraft_writer_start(int event_fd, uint64_t durable, uint32_t chain) {
@@ -127,14 +126,14 @@ redraft_writer *redraft_writer_start(int event_fd, uint64_t durable, uint32_t ch
     atomic_init(&writer->durable, durable);
     atomic_init(&writer->error, 0);
     pthread_mutex_init(&writer->lock, NULL);
-    pthread_cond_init(&writer->queued, NULL);
+    sem_init(&writer->queued, 0, 0);
     sigset_t all, before; /* the interpreter handles signals, not this thread */
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
     int error = pthread_create(&writer->thread, NULL, run, writer);
     pthread_sigmask(SIG_SETMASK, &before, NULL);
     if (error != 0) {
-        pthread_cond_destroy(&writer->queued);
+        sem_destroy(&writer->queued);
         pthread_mutex_destroy(&writer->lock);
         free(writer);
         return NULL;
@@ -148,13 +147,14 @@ int redraft_writer_submit(redraft_writer *writer, int fd, uint64_t offset, uint8
     if (added == NULL) return ENOMEM;
     *added = (job){.fd = fd, .restart = restart, .offset = offset, .batch = batch, .length = length, .seed = seed};
     pthread_mutex_lock(&writer->lock);
-    if (writer->last != NULL)
-        writer->last->next = added;
-    else
+    const int was_empty = writer->last == NULL;
+    if (was_empty)
         writer->first = added;
+    else
+        writer->last->next = added;
     writer->last = added;
     pthread_mutex_unlock(&writer->lock);
-    pthread_cond_signal(&writer->queued); /* after the unlock, or the thread wakes up only to wait for the lock */
+    if (was_empty) sem_post(&writer->queued); /* after the unlock, or the thread wakes up only to wait for the lock */
     return 0;
 }
 
@@ -169,14 +169,11 @@ uint64_t redraft_writer_sync_times(redraft_writer *writer, uint64_t *counts) {
 }
 
 int redraft_writer_stop(redraft_writer *writer, uint64_t *durable) {
-    pthread_mutex_lock(&writer->lock);
-    writer->stopping = 1;
-    pthread_cond_signal(&writer->queued);
-    pthread_mutex_unlock(&writer->lock);
+    sem_post(&writer->queued);
     pthread_join(writer->thread, NULL);
     int error = atomic_load(&writer->error);
     *durable = atomic_load(&writer->durable);
-    pthread_cond_destroy(&writer->queued);
+    sem_destroy(&writer->queued);
     pthread_mutex_destroy(&writer->lock);
     free(writer);
     return error;

@@ -12,8 +12,8 @@ import gc
 import logging
 import math
 import random
-import select
 from collections.abc import Callable
+from select import EPOLLET, EPOLLIN
 from typing import Protocol
 
 import trio
@@ -73,8 +73,10 @@ class Driver:
         """The longest time between the last tick and the next that is no delay."""
         self.clients_are_quiet: Callable[[], bool] = lambda: True
         self._ticks: list[Callable[[], None]] = [node.tick]
-        reactor.register(node_log.fileno(), lambda _mask: node.on_durable(), select.EPOLLIN, filtered=False)
-        reactor.register(worker.fileno(), lambda _mask: worker.take_done(), select.EPOLLIN)
+        reactor.register(
+            node_log.fileno(), lambda _mask: node.on_durable(), EPOLLIN | EPOLLET, filtered=False
+        )
+        reactor.register(worker.fileno(), lambda _mask: worker.take_done(), EPOLLIN)
         reactor.add_flush(self._flush)
         node.context.pacer.sync_times = node_log.sync_times
 

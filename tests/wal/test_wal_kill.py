@@ -20,8 +20,8 @@ from redraft.storage.wal import WriteAheadLog
 from tests.wal.small_log import append
 from tests.wal.test_wal_kill import OPTIONS
 log = WriteAheadLog.open(Path(sys.argv[1]), OPTIONS)
-ready = select.poll()
-ready.register(log.fileno(), select.POLLIN)
+ready = select.epoll()
+ready.register(log.fileno(), select.EPOLLIN | select.EPOLLET)
 reached = {}
 while True:
     for _ in range(3):

@@ -44,18 +44,18 @@ def test_append_is_visible_at_once_and_durable_later() -> None:
     assert log.take_durable() == sequence
 
 
-def test_fileno_is_readable_when_a_batch_becomes_durable() -> None:
-    """The descriptor becomes readable when a batch is durable, until take_durable is called."""
+def test_fileno_signals_each_durable_batch_once() -> None:
+    """An edge-triggered epoll gets one event for each sync, although nobody reads the descriptor."""
     log = opened(FaultyFileSystem())
-    log.take_durable()
-    ready = select.poll()
-    ready.register(log.fileno(), select.POLLIN)
-    append(log, 1)
-    assert not ready.poll(0)
-    log.step()
-    assert ready.poll(0)
-    log.take_durable()
-    assert not ready.poll(0)
+    with select.epoll() as ready:
+        ready.register(log.fileno(), select.EPOLLIN | select.EPOLLET)
+        ready.poll(0)
+        for _ in range(3):
+            sequence = append(log, 1)
+            assert not ready.poll(0)
+            log.step()
+            assert ready.poll(0)
+            assert log.take_durable() == sequence
 
 
 def test_flush_writes_all_groups_in_one_write() -> None:

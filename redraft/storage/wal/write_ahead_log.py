@@ -1,7 +1,7 @@
 """The write-ahead log of a node: entries, terms and votes of all groups, in one sequence of segments.
 
 Use it from one thread.  `GroupLog.append` and `GroupLog.save` add records to the pending batch.  `flush`
-passes the batch to the writer and returns its sequence number.  When `fileno` becomes readable,
+passes the batch to the writer and returns its sequence number.  When `fileno` is signalled,
 `take_durable` returns the last durable sequence number.  Only `open`, `sync` and `close` wait for the disk.
 
 Invariants:
@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 from collections import deque
 from pathlib import Path
 from typing import NamedTuple
@@ -87,7 +86,7 @@ class WriteAheadLog:
         self._cache.next_sequence = self._sequence + 1
         self._batch = self._move_batch(recovery.address)
         self._end = recovery.address  # address after the last batch that has a segment
-        self._event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._event_fd = os.eventfd(0, os.EFD_CLOEXEC)
         self._writer = files.start_writer(self._event_fd, self._durable, recovered.chain, options.threads)
         self._allocator = SegmentAllocator(
             files, directory, self._event_fd, retry_s=options.retry_s, threaded=options.threads
@@ -161,18 +160,17 @@ class WriteAheadLog:
         return self._sequence
 
     def fileno(self) -> int:
-        """Return the descriptor that becomes readable when `take_durable` should be called."""
+        """Return the eventfd that is signalled when `take_durable` should be called.
+
+        Watch it with EPOLLET.  It stays readable, because clearing it would cost a system call for each sync.
+        """
         return self._event_fd
 
     def take_durable(self) -> int:
-        """Return the last durable sequence number, and clear the eventfd.
+        """Return the last durable sequence number.
 
         Raises StorageFailedError once a write, an fdatasync or the creation of a segment has failed.
         """
-        try:  # noqa: SIM105 - runs for every entry, and `suppress` takes three calls
-            os.eventfd_read(self._event_fd)
-        except BlockingIOError:
-            pass
         durable = self._writer.durable()
         if durable < self._submitted or self._allocator.failure is not None:  # else nothing has failed
             self._check()
@@ -346,8 +344,6 @@ class WriteAheadLog:
     def sync(self) -> int:
         """Flush, wait until everything is durable, and return the sequence number."""
         sequence = self.flush()
-        ready = select.poll()
-        ready.register(self._event_fd, select.POLLIN)
         while self.take_durable() < sequence:
             if self._waiting and self._allocator.full:
                 raise StorageFailedError(
@@ -355,7 +351,7 @@ class WriteAheadLog:
                     "space"
                 )
             if self._options.threads:
-                ready.poll()
+                os.eventfd_read(self._event_fd)
             else:
                 self.step()
         return sequence
