@@ -61,6 +61,8 @@ class Clock:
     def cpu_ms(self) -> float:
         return 0.0
 
+    busy_ms = cpu_ms
+
 
 def node_of(nodes: int, groups: int, clock: Clock) -> Node:
     """Node 1 of a founded cluster that has not elected anybody yet."""

@@ -50,12 +50,14 @@ class Group:
     """A Raft group: the slots it owns and its voters, the preferred leader first.
 
     `initial` has the slots that it owned before its first entry, None while `slots` are still the same.
+    `primary` is the node that cluster clients are sent to while groups share a leader, and otherwise 0.
     """
 
     group_id: int
     slots: SlotRanges
     voters: tuple[int, ...]
     initial: SlotRanges | None = None
+    primary: int = 0
 
     @property
     def initial_slots(self) -> list[int]:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import NamedTuple
+
+from msgspec import UNSET
 
 from redraft.topology.changes import edit_of
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import GROUP_ID, GroupRecord, NodeRecord, Topology
-from redraft.topology.slots import owner_table, owner_table_after
+from redraft.topology.slots import owner_table, owner_table_after, slot_count
 from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
 
 
@@ -38,10 +41,12 @@ def build_map(
     else:
         members = before.map.members
     if before is None:
-        groups = tuple(map(_group, topology.groups))
+        groups = tuple(_group(topology, record) for record in topology.groups)
         owners = owner_table([(group.group_id, group.slots) for group in groups])
     else:
         groups, owners = _updated(topology, before)
+        if topology.gathering.leader != before.topology.gathering.leader:
+            groups = tuple(_group(topology, record) for record in topology.groups)
     return ClusterMap(topology.epoch, cluster_id, members, groups, owners)
 
 
@@ -52,7 +57,7 @@ def topology_group(topology: Topology) -> Group:
 
 def _updated(topology: Topology, before: MappedTopology) -> tuple[tuple[Group, ...], list[int]]:
     """Return the groups and the owner table, reusing what has not changed since `before`."""
-    edit = edit_of(before.topology.groups, topology.groups, GROUP_ID).converted(_group)
+    edit = edit_of(before.topology.groups, topology.groups, GROUP_ID).converted(partial(_group, topology))
     known, owners = before.map.groups, before.map.group_of_slot
     if not edit:
         return known, owners
@@ -64,8 +69,19 @@ def _updated(topology: Topology, before: MappedTopology) -> tuple[tuple[Group, .
     return tuple(groups), owner_table_after(owners, lost, owned) if owned or any(lost) else owners
 
 
-def _group(record: GroupRecord) -> Group:
-    return Group(record.group_id, record.slots, record.voters, record.initial)
+def _group(topology: Topology, record: GroupRecord) -> Group:
+    """Put the shared leader first, if there is one.  The first voter of the placement remains the primary.
+
+    A group whose replicas move keeps its own leader, so that many nodes send snapshots at a time.  So does a
+    group with a single slot, which hardly any plain client uses.
+    """
+    leader = topology.gathering.leader
+    if leader is UNSET or record.reconfiguring:
+        return Group(record.group_id, record.slots, record.voters, record.initial)
+    voters = record.voters
+    if slot_count(record.slots) != 1:
+        voters = tuple(sorted(voters, key=lambda voter: voter != leader))
+    return Group(record.group_id, record.slots, voters, record.initial, record.voters[0])
 
 
 def _member(node: NodeRecord, met: Member | None) -> Member:

@@ -145,7 +145,7 @@ class MigrationRecord(msgspec.Struct, frozen=True):
 
 
 class Gathering(msgspec.Struct, frozen=True):
-    """What the controller has to remember of gathering slots (`redraft.node.balancer.gathering`)."""
+    """The layout that the controller has chosen (`redraft.node.balancer.layout`)."""
 
     home: int = 0
     """The group in which slots are gathered; 0 while they are spread."""
@@ -155,6 +155,9 @@ class Gathering(msgspec.Struct, frozen=True):
     """The Unix time at which gathering or spreading last began, or the leader followed its clients."""
     changes: int = 0
     """How often slots were gathered or the leader has moved, less what calm times have taken back."""
+    leader: int | msgspec.UnsetType = msgspec.UNSET
+    """The node that leads all groups that it has a replica of, from the semantics of release 0.4 on.  It is 0
+    while the groups return to their own leaders, and unset afterwards."""
 
 
 class Topology(msgspec.Struct, frozen=True):
@@ -176,7 +179,7 @@ class Topology(msgspec.Struct, frozen=True):
     settings: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
     """What CONFIG SET has stored for all nodes; not encoded until then."""
     stored_gathering: Gathering | msgspec.UnsetType = field(name="gathering", default=msgspec.UNSET)
-    """Not encoded until the controller first sets it, which needs the semantics of release 0.3."""
+    """Not encoded until it is first set, which needs release 0.3 on all nodes."""
 
     @property
     def gathering(self) -> Gathering:

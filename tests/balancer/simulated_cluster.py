@@ -7,22 +7,24 @@ is given up; no replica or slot moves back; and leaders are more even after each
 
 from __future__ import annotations
 
+import math
 import random
 from collections import Counter
 
 from msgspec.structs import replace
 
-from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts, RangeFacts
+from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.plan import Action, Decision, DecisionKind, Plan
 from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.slot_choice import median_slot
 from redraft.node.balancer.thresholds import Thresholds
-from redraft.topology.group_changes import MergeGroups, SplitGroup
+from redraft.topology.group_changes import CreateGroup, MergeGroups, SplitGroup
 from redraft.topology.placement import place_replicas
 from redraft.topology.records import FORMAT, GroupRecord, MigrationRecord, NodeRecord, Topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, contiguous_ranges, ranges_of, slots_in
-from redraft.topology.state import Place, Refused, Settled, apply
+from redraft.topology.state import Place, Refused, SetGathering, Settled, apply
 
 Load = list[float]
 """Bytes, requests per second, keys."""
@@ -97,12 +99,15 @@ class SimulatedCluster:
         self.died_ms: dict[int, float] = {}
         self.draining: set[int] = set()
         self.cpu: dict[int, float] = {}
+        self.traffic: Traffic | None = None
+        """What the clients of each node send."""
+        self.maxmemory = math.inf
         self.full: set[int] = set()
         self.slot_load: dict[int, Load] = {}
         """By slot; slots that are not in it are empty."""
         self.noise: random.Random | None = None
         self.noise_share = 0.0
-        self.reports_ranges = self.reports_medians = False
+        self.reports_medians = False
         self.in_place = self.adaptive = self.on_disk = False
         """As `ClusterFacts.splits_in_place`, `may_gather` and `on_disk`."""
         self.disks: dict[int, float] = {}
@@ -160,6 +165,9 @@ class SimulatedCluster:
                 self.now_ms - self.died_ms[node.node_id] + 1 if node.node_id in self.died_ms else 0.0,
                 self.cpu.get(node.node_id, 0.1),
                 node.node_id in self.full,
+                self.traffic,
+                self.traffic,
+                recent_cpu=self.cpu.get(node.node_id, 0.1),
                 stored_bytes=stored[node.node_id],
                 free_bytes=self.disks[node.node_id] - stored[node.node_id] if self.disks else None,
             )
@@ -181,6 +189,7 @@ class SimulatedCluster:
             self.adaptive,
             splits_in_place=self.in_place,
             on_disk=self.on_disk,
+            maxmemory=self.maxmemory,
         )
 
     def _told(self, group: GroupRecord) -> GroupFacts:
@@ -191,19 +200,11 @@ class SimulatedCluster:
             requests *= self.noise.uniform(1 - self.noise_share, 1 + self.noise_share)
             held *= self.noise.uniform(1 - self.noise_share, 1 + self.noise_share)
         steady = self.now_ms - self.changed_ms.get(group.group_id, -1e9)
-        ranges: tuple[RangeFacts, ...] = ()
-        if self.reports_ranges:
-            ranges = tuple(
-                RangeFacts(slot, slot, load[2], load[0], load[1])
-                for first, last in group.slots
-                for slot in range(first, last + 1)
-                if (load := self.slot_load.get(slot)) is not None
-            )
         median = (0, 0.0)
         if self.reports_medians:
             slots = sorted(slots_in(group.slots))
             median = median_slot(slots, [self.slot_load.get(slot, (0, 0, 0))[2] for slot in slots])
-        return GroupFacts(group.group_id, leader, keys, held, requests, steady, ranges, voters, *median)
+        return GroupFacts(group.group_id, leader, keys, held, requests, steady, voters, *median)
 
     # ---- actions ----
 
@@ -284,13 +285,19 @@ class SimulatedCluster:
             case Place():
                 self._place(kind, action)
             case BeginMigration():
-                if kind is not DecisionKind.SPLIT:  # a step to equal shares has several, of any size
+                if kind is DecisionKind.SLOTS:  # The layout rule begins several, of any size.
                     assert self._busy().isdisjoint(self._nodes_of({action.source, action.target}))
                     assert len(slots_in(action.slots)) <= self.thresholds.slots_per_move_max
                     self._begin_change({action.source, action.target}, set())
                 self._move(action.slots, action.source, action.target)
             case SplitGroup():
                 self._split(action)
+            case SetGathering() | CreateGroup():
+                topology = replace(self.topology, next_group_id=max(self.configuration) + 1)
+                self.topology, _answer = apply(topology, action, topology.epoch + 1)
+                for group in self.topology.groups:
+                    self.configuration.setdefault(group.group_id, group.voters)
+                self.weigh()
             case MergeGroups():
                 self._merge(action)
             case CancelMigration():
@@ -369,7 +376,7 @@ class SimulatedCluster:
         self._begin_change({action.group_id}, set(action.voters))
         parent = self.topology.group(action.group_id)
         assert parent is not None
-        assert action.voters == parent.voters
+        assert set(action.voters) == set(parent.voters)
         assert set() < slots_in(action.slots) < slots_in(parent.slots)
         assert len(self.topology.groups) < self.thresholds.groups_max
         new = GroupRecord(max(self.configuration) + 1, (), action.voters)

@@ -9,15 +9,14 @@ from msgspec.structs import replace
 
 from redraft.base.limits import GIB, MIB
 from redraft.node.balancer.cluster_state import ClusterState
-from redraft.node.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
+from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic, decode_report, encode_report
 from redraft.node.balancer.plan import DecisionKind
-from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.remaining import remaining
 from redraft.node.balancer.slot_choice import median_slot
 from redraft.node.balancer.thresholds import Thresholds
-from redraft.topology.records import Gathering, MigrationRecord
+from redraft.node.startup.initial_cluster import with_gathered_slots
+from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import SLOTS
-from redraft.topology.state import SetGathering
 from tests.balancer.simulated_cluster import SimulatedCluster, fewest_replica_moves, rotated, topology_of
 from tests.campaign import seeds
 
@@ -174,7 +173,7 @@ def test_one_huge_slot_does_not_cause_endless_splits(keys: int) -> None:
     cluster.run(300)
     cluster.check_slots()
     assert kinds(cluster).count(DecisionKind.SPLIT) <= (14 if keys == 1 else 0)
-    assert len(cluster.topology.groups) == 3
+    assert len(cluster.topology.groups) <= (5 if keys == 1 else 3), "the first ones, and a primary's last"
     assert any("in one slot" in each for each in cluster.plan().held)
 
 
@@ -192,19 +191,45 @@ def test_emptied_groups_are_merged_down_to_the_first_number() -> None:
     assert len(cluster.topology.groups) == 3
 
 
+def gathered(nodes: int, total: float) -> SimulatedCluster:
+    cluster = large(nodes, 0)
+    cluster.topology = with_gathered_slots(cluster.topology)
+    cluster.load(even(total))
+    return cluster
+
+
 def test_gathered_slots_that_outgrow_their_group_are_split_not_migrated() -> None:
-    """The gathering ends, and the groups that have kept one slot are merged."""
-    cluster = large(3, 0)
-    slots = [((0, 99), (102, SLOTS - 1)), ((100, 100),), ((101, 101),)]
-    cluster.topology = topology_of(3, rotated(3, 3), slots)  # type: ignore[arg-type]
-    cluster.load(even(1.2 * GIB))
-    facts = cluster.facts()
-    gathered = replace(facts, topology=replace(facts.topology, stored_gathering=Gathering(home=1)))
-    assert [each.action for each in make_plan(gathered, cluster.thresholds).decisions] == [
-        SetGathering(Gathering())
-    ]
+    """The first groups remain, and each node becomes the primary of some data."""
+    cluster = gathered(3, 1.2 * GIB)
     cluster.run(100)
-    assert [load[0] for load in cluster.loads.values()] == pytest.approx([0.3 * GIB] * 4, rel=0.05)
+    sizes = [load[0] / GIB for load in cluster.loads.values()]
+    assert sizes == pytest.approx([0.3, 0, 0, 0.3, 0.3, 0.3], rel=0.05)
+    assert {each.voters[0] for each in cluster.topology.groups if cluster.loads[each.group_id][0]} == {
+        1,
+        2,
+        3,
+    }
+    assert not cluster.bytes_moved
+
+
+def test_added_nodes_take_data_before_maxmemory_is_reached() -> None:
+    """Six nodes hold more than one could, and no slot with data migrates."""
+    cluster = gathered(6, 0)
+    cluster.on_disk, cluster.maxmemory, cluster.strict = False, 100 * MIB, False
+    for megabytes in range(10, 170, 15):
+        cluster.load(even(megabytes * MIB))
+        cluster.run(100)
+        assert max(cluster.stored().values()) < cluster.maxmemory
+    assert not cluster.bytes_moved
+
+
+@pytest.mark.parametrize(("traffic", "splits"), [(Traffic(9000, cluster=9000), 1), (Traffic(90_000), 0)])
+def test_large_group_is_split_for_load_only_if_more_leaders_help(traffic: Traffic, splits: int) -> None:
+    cluster = gathered(3, GIB)
+    cluster.on_disk, cluster.traffic, cluster.cpu = False, traffic, {1: 0.9}
+    for _ in range(10):
+        cluster.step()
+    assert kinds(cluster).count(DecisionKind.SPLIT) == splits
     assert not cluster.bytes_moved
 
 

@@ -1,4 +1,4 @@
-"""Machines with several processes: one replica on each at most, and equal shares for all processes."""
+"""Machines with several processes: one replica on each at most, and equal shares when the load needs them."""
 
 from __future__ import annotations
 
@@ -10,9 +10,12 @@ import msgspec
 import pytest
 
 from redraft.base.limits import GIB, MIB
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.plan import DecisionKind
 from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.thresholds import Thresholds
+from redraft.node.startup.initial_cluster import with_gathered_slots
 from redraft.topology.group_changes import CreateGroup, SplitGroup
 from redraft.topology.machines import by_machine, machine_of, processes_of
 from redraft.topology.records import Topology, decode_topology, encode_topology
@@ -46,7 +49,7 @@ def with_process(topology: Topology, beside: int) -> Topology:
 
 def machines(*processes: int) -> Topology:
     """Return a new cluster; the processes 0 are nodes 1, 2, ..."""
-    topology = new_topology(len(processes))
+    topology = with_gathered_slots(new_topology(len(processes)))
     for first, count in enumerate(processes, start=1):
         for _ in range(count - 1):
             topology = with_process(topology, first)
@@ -157,18 +160,37 @@ def test_last_machine_is_not_removed() -> None:
     "processes", [(2,), (3,), (4,), (7,), (16,), (2, 2), (4, 4, 4), (4, 1, 2), (2, 3, 2, 2)]
 )
 @pytest.mark.parametrize("cpu", [0.1, 1.0])
-def test_processes_get_equal_shares_of_an_empty_cluster(processes: tuple[int, ...], cpu: float) -> None:
-    """Also if clients keep all of them busy from the start."""
-    cluster = cluster_of(*processes)
-    cluster.cpu = dict.fromkeys(range(1, sum(processes) + 1), cpu)
+def test_processes_get_one_slot_each_until_the_leader_is_saturated(
+    processes: tuple[int, ...], cpu: float
+) -> None:
+    """All are primaries before the slots are spread, even if clients keep them busy from the start."""
+    cluster, nodes = cluster_of(*processes), range(1, sum(processes) + 1)
+    cluster.cpu, cluster.traffic = dict.fromkeys(nodes, cpu), Traffic(9000)
     cluster.run(100)
-    assert len(cluster.topology.groups) == (4 if sum(processes) == 2 else sum(processes))
+    assert [slot_count(each.slots) for each in cluster.topology.groups[1:]] == [1] * max(2, len(nodes) - 1)
+    assert set(cluster.leads()) == set(nodes)
+    cluster.cpu, cluster.traffic = dict.fromkeys(nodes, 1.0), Traffic(9000, cluster=9000)
+    cluster.run(100)
+    assert not cluster.topology.gathering.home
+    cluster.cpu = {}
+    cluster.run(100)
     check_equal_shares(cluster)
 
 
-def test_shares_follow_the_number_of_processes() -> None:
+@pytest.mark.parametrize(("processes", "spreads"), [(2, False), (4, True)])
+def test_plain_clients_spread_the_slots_only_if_the_leader_works_for_idle_processes(
+    processes: int, spreads: bool
+) -> None:
+    cluster = cluster_of(processes)
+    cluster.run(100)
+    cluster.cpu, cluster.traffic = {1: 0.9}, Traffic(9000)
+    for _ in range(10):
+        cluster.step()
+    assert (not cluster.topology.gathering.home) == spreads
+
+
+def test_primaries_follow_the_number_of_processes() -> None:
     cluster = cluster_of(4, 4, 4)
-    cluster.load({slot: [MIB, 0.0, 100.0] for slot in range(0, SLOTS, 64)})
     cluster.run(100)
     before = cluster.topology.groups
     cluster.topology = after(cluster.topology, Remove(11, together=(12,)))
@@ -176,22 +198,34 @@ def test_shares_follow_the_number_of_processes() -> None:
         assert set(new.voters) - set(old.voters) <= {3, 10}
     cluster.run(100)
     cluster.topology = after(after(cluster.topology, Forget(11)), Forget(12))
-    check_equal_shares(cluster)
+    cluster.run(100)
+    assert list(cluster.leads().values()) == [1] * 10
     for _ in range(4):
         cluster.topology = with_process(cluster.topology, 3)
     cluster.run(100)
-    check_equal_shares(cluster)
+    assert list(cluster.leads().values()) == [1] * 14
 
 
-def test_shares_wait_for_more_processes_and_respect_the_operator() -> None:
+def test_processes_get_no_groups_against_the_operator() -> None:
     cluster = cluster_of(4)
     facts, limits = cluster.facts(), cluster.thresholds
-    assert not make_plan(msgspec.structs.replace(facts, members_steady_ms=500.0), limits).decisions
     for plan in (
-        make_plan(msgspec.structs.replace(facts, layout_is_fixed=True), limits),
+        make_plan(msgspec.structs.replace(facts, may_gather=False), limits),
         make_plan(facts, replace(limits, groups_max=3)),
     ):
         assert {decision.kind for decision in plan.decisions} == {DecisionKind.REPLICAS}
+
+
+@pytest.mark.parametrize(("megabytes", "fits"), [(30, True), (60, False)])
+def test_process_can_take_more_than_an_even_share_of_maxmemory(megabytes: int, fits: bool) -> None:
+    """Its machine must have the room."""
+    cluster = cluster_of(10)
+    cluster.maxmemory = 100 * MIB
+    cluster.load({0: [megabytes * MIB, 0.0, 100.0]})
+    facts = cluster.facts()
+    nodes = {node: msgspec.structs.replace(each, free_memory=10 * MIB) for node, each in facts.nodes.items()}
+    state = ClusterState(msgspec.structs.replace(facts, nodes=nodes), cluster.thresholds)
+    assert state.has_space(2, state.by_id[1]) == fits
 
 
 def test_replicas_of_a_dead_process_stay_on_its_machine_and_of_a_dead_machine_wait() -> None:

@@ -152,15 +152,13 @@ def loads(rng: random.Random, skew: float) -> dict[int, list[float]]:
     return result
 
 
-@pytest.mark.parametrize("by_slot", [False, True])
 @pytest.mark.parametrize("seed", seeds(1, 4))
-def test_slots_move_until_groups_are_balanced(seed: int, by_slot: bool) -> None:
+def test_slots_move_until_groups_are_balanced(seed: int) -> None:
     """No more bytes move than groups had above the mean, and each slot moves at most once."""
     print(f"seed {seed}")
     rng = random.Random(seed)
     nodes, groups = rng.randint(4, 12), rng.randint(4, 40)
     cluster = SimulatedCluster(topology_of(nodes, rotated(nodes, groups)), Thresholds(split_bytes=1e18))
-    cluster.reports_ranges = by_slot
     cluster.load(loads(rng, rng.uniform(3, 20)))
     mean = sum(load[0] for load in cluster.loads.values()) / groups
     surplus = sum(max(0.0, load[0] - mean) for load in cluster.loads.values())
@@ -209,15 +207,13 @@ def test_noise_during_migrations_moves_nothing_back(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(1, 4))
-def test_large_and_busy_groups_are_split(seed: int) -> None:
+def test_large_groups_are_split(seed: int) -> None:
     """With room for more groups; no node leads too many in the end."""
     print(f"seed {seed}")
     rng = random.Random(seed)
     nodes = rng.randint(6, 12)
     cluster = SimulatedCluster(topology_of(nodes, rotated(nodes, 3)))
-    cluster.thresholds = Thresholds(
-        split_bytes=4096 * MIB, bytes_per_move_max=2048 * MIB, split_requests=8000
-    )
+    cluster.thresholds = Thresholds(split_bytes=4096 * MIB, bytes_per_move_max=2048 * MIB)
     cluster.load(loads(rng, 3))
     cluster.run(4000)
     cluster.check_slots()

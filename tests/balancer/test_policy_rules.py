@@ -267,7 +267,7 @@ def test_node_without_a_group_gets_half_of_the_largest() -> None:
     assert decision.kind is DecisionKind.SPLIT
     assert isinstance(decision.action, SplitGroup)
     assert decision.action.group_id == 2
-    assert decision.action.voters == topology.groups[1].voters
+    assert decision.action.voters == (4, 2, 3)
     assert "node 4 is the preferred leader of no groups" in decision.reason
     small = dict.fromkeys(sizes, 2 * LIMITS.least_bytes - 1)
     assert not plan_of(topology, sizes=small).decisions

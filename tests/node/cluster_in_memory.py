@@ -241,6 +241,8 @@ class AdjustableClock:
     def cpu_ms(self) -> float:
         return self.cluster.now * self.busy
 
+    busy_ms = cpu_ms
+
 
 class MetadataInMemory:
     """What a node stores besides its log and its snapshots; durable at once."""

@@ -41,6 +41,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
             previous: Address | None = None,
             joins: bool = False,
             auto_join: bool = False,
+            gathers: bool = False,
         ) -> Bootstrap:
             name = f"{number}{life}"
             if name in running:
@@ -59,6 +60,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
                 previous=previous,
                 joins=joins,
                 auto_join=auto_join,
+                gathers=gathers,
             )
 
         yield begin
@@ -325,6 +327,33 @@ def test_a_refused_copy_stays_down_until_the_operator_decides(start: Start, tmp_
         start(0)
     (tmp_path / "0" / "duplicate").unlink()
     assert introduce(start(0), nodes[1]) == ""
+
+
+@pytest.mark.parametrize("last_gathers", [False, True])
+def test_cluster_begins_gathered_only_if_all_founders_ask_for_it(start: Start, last_gathers: bool) -> None:
+    """An older release never asks.  A restart with other settings does not change what was promised."""
+    first, second, third = start(0, gathers=True), start(1, gathers=True), start(2, gathers=last_gathers)
+    introduce(first, second)
+    introduce(first, third)
+    nodes = [start(0), second, start(2, gathers=not last_gathers)]
+    form(nodes)
+    topology = nodes[0].initial_cluster.topology
+    assert (topology.groups[1].slots == ((8191, 8191),)) == bool(topology.gathering.home) == last_gathers
+    joiner = start(2, "new", joins=True)
+    older = replace(joiner.descriptor(), semantics=NEWEST - 1)
+    assert (second.check_peer(older, Purpose.JOIN) is not None) == last_gathers
+    joiner.complete_join(second.join_info(topology), 4)
+    assert all(node.initial_cluster.topology == topology for node in (*nodes, joiner))
+
+
+def test_founders_that_have_promised_different_layouts_form_no_cluster(start: Start) -> None:
+    first, second = start(0, gathers=True), start(1, gathers=True)
+    introduce(first, second)
+    introduce(first, start(2, gathers=True))
+    introduce(second, third := start(2))
+    for left, right in [(first, second), (first, third), (second, third)] * 3:
+        introduce(left, right)
+    assert not any(node.is_formed for node in (first, second, third))
 
 
 @pytest.mark.parametrize("oldest", [NEWEST - 1, NEWEST])

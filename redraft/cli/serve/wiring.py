@@ -250,6 +250,10 @@ def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) ->
         groups=config.groups,
         replication_factor=config.replication_factor,
         groups_given=config.groups_given,
+        gathers=config.controller
+        and not config.groups_given
+        and config.controller_layout != "fixed"
+        and {"gather", "spread"}.isdisjoint(config.controller_off),
         joins=config.join is not None,
         auto_join=config.auto_join,
         has_users=users is not None and tuple(users.values()) != INITIAL_ACL.users,

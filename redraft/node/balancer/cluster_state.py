@@ -29,6 +29,7 @@ from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import can_forget_group
 from redraft.topology.records import GroupRecord, MigrationRecord, Topology
+from redraft.topology.slots import slot_count
 
 NODES_PER_LEADER_CHANGES: Final = 8
 """`leader_changes_at_once` is for so many nodes."""
@@ -53,21 +54,11 @@ class NodeFacts(msgspec.Struct, frozen=True):
     memory: float = 0.0
     """The share of `maxmemory` in use, 0 without that limit."""
     recent_cpu: float = 0.0
-    """As `cpu`, but the median of the same seconds as `lasting`."""
+    """The share of the time in which its event loop was not idle, as the median of the same seconds."""
     free_bytes: float | None = None
     """On its disk; None if that is not known."""
     free_memory: float | None = None
     """So many more bytes of keys fit under `maxmemory`; None if that setting does not limit the replicas."""
-
-
-class RangeFacts(msgspec.Struct, frozen=True):
-    """The size and load of adjacent slots of a group; `last` is inclusive."""
-
-    first: int
-    last: int
-    keys: float
-    bytes: float
-    requests: float
 
 
 class GroupFacts(msgspec.Struct, frozen=True):
@@ -81,8 +72,6 @@ class GroupFacts(msgspec.Struct, frozen=True):
     requests: float = 0.0
     steady_ms: float = float("inf")
     """For how long it has owned the same slots: rates measured before mean nothing."""
-    ranges: tuple[RangeFacts, ...] = ()
-    """Size and load by slots, if known; () assumes that they are spread evenly over the group's slots."""
     configuration: tuple[int, ...] = ()
     """The voters of its Raft configuration (of both halves while joint), () if unknown."""
     median_slot: int = 0
@@ -102,19 +91,17 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     leader_locality: str = ""
     """Where leaders should be, "" if anywhere."""
     may_gather: bool = False
-    """Whether slots may be gathered and spread (`redraft.node.balancer.gathering`)."""
+    """Whether slots may be gathered and spread (`redraft.node.balancer.layout`)."""
     may_follow: bool = False
-    """Whether the leader of a group that has all slots may follow its clients."""
+    """Whether groups may share a leader, which follows the clients."""
     wall_ms: float = 0.0
     """The Unix time."""
     splits_in_place: bool = False
     """Whether a split copies nothing."""
     on_disk: bool = False
     """Whether the engine keeps its data on disk."""
-    layout_is_fixed: bool = False
-    """Whether an operator has fixed the layout of slots."""
-    members_steady_ms: float = float("inf")
-    """For how long no node has joined or begun to leave."""
+    maxmemory: float = math.inf
+    """The limit on the data of one machine, if `maxmemory` sets one."""
 
 
 class ClusterState:
@@ -134,11 +121,20 @@ class ClusterState:
         )
         """All groups but those that are about to be forgotten."""
         self.by_id = {record.group_id: record for record in self.groups}
+        self.main_groups = [record for record in self.groups if slot_count(record.slots) > 1]
+        """The groups with more than one slot.  The others only keep their nodes known to cluster clients."""
+        self.layout = facts.topology.gathering
         machines = {node.machine for node in facts.topology.nodes if not node.leaving}
         self.replication_factor = min(facts.topology.replication_factor, len(machines))
         """The replicas that a group should have: no more than there are machines."""
         self._classify_nodes()
         self.domains = failure_domains(facts.topology.nodes, self._preferred_nodes())
+        self.may_lead = self.domains.preferred or frozenset(self.regular)
+        """The nodes that should lead groups; some may not answer at the moment."""
+        self.has_spare_nodes = len(self.regular) > self.replication_factor
+        """Whether there are more nodes than a group has replicas, so that more groups can use more cores."""
+        self.has_spare_machines = len(machines) > self.replication_factor
+        """Whether there are also more machines, so that more groups can use more memory and disks."""
         self._count_replicas()
         self._weigh_replicas()
         self._find_changes()
@@ -152,6 +148,8 @@ class ClusterState:
         present: list[NodeFacts] = [known[node] for node in members if node in known]
         limit, busy = self.thresholds.dead_after_ms, self.thresholds.busy_cpu
         self.alive = {node.node_id for node in known.values() if node.dead_ms <= 0}
+        self.busy = {node: known[node].recent_cpu for node in self.alive}
+        """The share of the last seconds in which each living node was not idle."""
         self.dead = {node.node_id for node in present if node.dead_ms >= limit}
         """Members that have not answered for `dead_after_ms`: they are taken to be lost."""
         self.draining = [node.node_id for node in present if node.node_id in drained]
@@ -203,12 +201,16 @@ class ClusterState:
         self.sizes = {each.group_id: sizes.get(each.group_id, mean) for each in self.groups}
         """By group: its bytes, or the mean if they are not known."""
         self.total_bytes = mean * len(self.groups)
+        self.large_bytes = min(limits.large_bytes, limits.large_memory * self.facts.maxmemory)
+        """With more data than this, migrations would take too long or need too much memory."""
         self.is_large = (
             self.facts.splits_in_place
-            and self.total_bytes > limits.large_bytes
+            and self.total_bytes > self.large_bytes
             and (self.facts.may_gather or len(self.groups) < limits.groups_max)
         )
         """Whether replicas are balanced by their bytes.  Otherwise migrations keep groups about equal."""
+        self.is_gathered = self.layout.home in self.by_id and self.total_bytes <= self.large_bytes
+        """Whether the layout rule is in charge of the slots, so that other rules leave them alone."""
         self.weights = dict.fromkeys(self.sizes, 1.0)
         """By group: what a replica counts for; 1 for a typical one."""
         if self.is_large:
@@ -232,7 +234,7 @@ class ClusterState:
         """
         if not self.domains.has_shared_machines or self.total_bytes > self.thresholds.large_bytes:
             return False
-        leads = [self.leads[node] for node in self.usable & (self.domains.preferred or self.usable)]
+        leads = [self.leads[node] for node in self.usable & self.may_lead]
         return bool(leads) and max(leads) - min(leads) >= self.thresholds.leaders_apart
 
     def _find_changes(self) -> None:
@@ -276,8 +278,13 @@ class ClusterState:
                     self._room[each] = self._largest_replica(each)
 
     def _largest_replica(self, node: int) -> float:
-        memory = self.facts.nodes[node].free_memory
-        return min(self._disk_room(node), math.inf if memory is None else memory - self.incoming_bytes[node])
+        """A process can also use the free memory of its machine, because its share grows with its slots."""
+        free, processes = self.facts.nodes[node].free_memory, self.domains.processes[node]
+        memory = math.inf if free is None else free - self.incoming_bytes[node]
+        if len(processes) > 1 and self.facts.maxmemory < math.inf:
+            coming = sum([self.incoming_bytes[each] for each in processes])
+            memory = max(memory, self.facts.maxmemory - self.on_machine[node] - coming)
+        return min(self._disk_room(node), memory)
 
     def _disk_room(self, node: int) -> float:
         """Return what a node can take so that as much again, and `disk_reserve` of its data, stay free."""

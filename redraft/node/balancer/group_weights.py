@@ -41,16 +41,6 @@ class Weights(NamedTuple):
         full = max(fill * mean, mean + self.least[measure] / 2)
         return max(0.0, full - self.by_group[group][measure])
 
-    def move(self, source: int, target: int, weight: Weight) -> None:
-        """Count what a decision moves."""
-        for group, sign in ((source, -1), (target, 1)):
-            has = self.by_group[group]
-            self.by_group[group] = (
-                has[0] + sign * weight[0],
-                has[1] + sign * weight[1],
-                has[2] + sign * weight[2],
-            )
-
 
 def weigh_groups(cluster: ClusterState) -> Weights | None:
     """Return the weights of all groups; None while one is unknown, as the means would be wrong."""

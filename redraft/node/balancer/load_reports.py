@@ -49,7 +49,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     commands: float = 0.0
     """With those inside transactions and scripts."""
     compound: float = 0.0
-    """Those that use keys together: transactions, scripts, and commands like MSET and LMOVE."""
+    """Only release 0.3 counts and uses this: the commands with several keys."""
     cluster: float = 0.0
     """Those of cluster clients."""
 
@@ -69,7 +69,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     memory: float = 0.0
     """The share of `maxmemory` in use, 0 without that limit."""
     recent_cpu: float = 0.0
-    """As `cpu`, but only since the last report."""
+    """The share of the time since the last report in which its event loop was not idle."""
     free_bytes: int | None = None
     """On its disk."""
     free_memory: int | None = None

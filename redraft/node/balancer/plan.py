@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from redraft.base.configuration.settings import CONTROLLER_KINDS
-from redraft.topology.group_changes import MergeGroups, SplitGroup
+from redraft.topology.group_changes import CreateGroup, MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.state import Place, SetGathering
 
@@ -22,11 +22,11 @@ class DecisionKind(StrEnum):
     LOCALITIES = "localities"
     """Replicas of a group share a failure domain, or its leader is not where leaders should be."""
     SPREAD = "spread"
-    """Gathered slots need more than one leader."""
+    """One leader is not enough for the load."""
     GATHER = "gather"
     """The clients of a small cluster would be faster if one group had its slots."""
     FOLLOW = "follow"
-    """The group that has the slots is not led where its clients are."""
+    """The groups are not led where most of their clients are."""
     REPLICAS = "replicas"
     """Some nodes have more replicas than others."""
     LEADERS = "leaders"
@@ -34,7 +34,7 @@ class DecisionKind(StrEnum):
     SLOTS = "slots"
     """Some groups are larger, or get more requests, than others."""
     SPLIT = "split"
-    """A group is too large, or gets too many requests, for one leader; or a node leads no group."""
+    """A group is too large or saturates its leader, or a node has no group."""
     MERGE = "merge"
     """A group has become nearly empty."""
 
@@ -42,7 +42,7 @@ class DecisionKind(StrEnum):
 assert tuple(DecisionKind) == CONTROLLER_KINDS, "the setting that switches kinds off knows all of them"
 
 
-Action = Place | BeginMigration | CancelMigration | SplitGroup | MergeGroups | SetGathering
+Action = Place | BeginMigration | CancelMigration | CreateGroup | SplitGroup | MergeGroups | SetGathering
 """Commands on the topology."""
 
 

@@ -3,14 +3,11 @@
 The rules are tried by priority, and the plan has the decisions of the first one that has any:
 
     restore    replace the replicas of dead nodes; rules below wait while some can't be replaced yet
+    layout     use as few groups and leaders as the load allows (the kinds spread, gather and follow)
     split      split groups that are too large
     drain      move replicas off drained nodes
     localities move replicas apart that share a failure domain, and leaders to where they should be
-    spread     give gathered slots back to all groups, when one leader is not enough
-    gather     move the slots of a small cluster to one group
-    follow     let the node that has the clients lead that group
-    split      give the processes of machines equal shares of the slots
-    split      split groups that are too busy for one leader, and give nodes without a group one to lead
+    split      split a group that saturates its leader, and give nodes without a group one
     replicas   spread replicas evenly over the nodes
     leaders    spread preferred leaders evenly over the nodes, while no replica or slot is moving
     slots      move slots from groups with much data or load to groups with little
@@ -18,7 +15,7 @@ The rules are tried by priority, and the plan has the decisions of the first one
 
 A group has one change at a time: a replica that moves, a migration of slots, or a split.  Replicas move at
 once as far as each node may send and receive them (`sends_per_node`, `receives_per_node`); migrations share
-no node with other changes, except in a step of gathering, spreading or sharing.  While the nodes are busy,
+no node with other changes, except in a step of gathering or spreading.  While the nodes are busy,
 nothing is drained or balanced.  Equal facts give equal plans, ties included.
 
 A plan is small and soon out of date.  Whoever carries it out asks for the next one with new facts; a decision
@@ -34,14 +31,13 @@ from typing import Final
 
 from redraft.base.plurals import counted
 from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
-from redraft.node.balancer.gathering import follow, gather, is_gathered, spread
+from redraft.node.balancer.layout import adapt_layout
 from redraft.node.balancer.load_balance import move_slots
 from redraft.node.balancer.localities import follow_localities
 from redraft.node.balancer.plan import DecisionKind, Plan, RuleResult
-from redraft.node.balancer.processes import share_slots
 from redraft.node.balancer.repair import restore
 from redraft.node.balancer.replica_balance import drain, spread_leaders, spread_replicas
-from redraft.node.balancer.split import merge, split_for_leaders, split_large
+from redraft.node.balancer.split import merge, split_for_idle_node, split_large
 from redraft.node.balancer.thresholds import Thresholds
 
 _Rule = Callable[[ClusterState], RuleResult]
@@ -52,7 +48,7 @@ def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
     cluster = ClusterState(facts, thresholds)
     held: list[str] = []
     for kind, rule in _RULES:
-        if kind in thresholds.switched_off or (kind in _UNDO_GATHERING and is_gathered(cluster)):
+        if kind in thresholds.switched_off or (kind in _UNDO_GATHERING and cluster.is_gathered):
             continue
         reason = "" if kind is DecisionKind.RESTORE else _why_wait(cluster, rule)
         if reason:
@@ -75,17 +71,14 @@ def _why_wait(cluster: ClusterState, rule: _Rule) -> str:
 
 
 _UNDO_GATHERING: Final = (DecisionKind.SLOTS, DecisionKind.SPLIT)
-_WHILE_BUSY: Final = (split_large, follow_localities, spread, gather, follow, share_slots)
-_RULES: Final[tuple[tuple[DecisionKind, _Rule], ...]] = (
+_WHILE_BUSY: Final = (split_large, follow_localities, adapt_layout)
+_RULES: Final[tuple[tuple[DecisionKind | None, _Rule], ...]] = (
     (DecisionKind.RESTORE, restore),
+    (None, adapt_layout),  # It makes decisions of three kinds, and checks which are switched off.
     (DecisionKind.SPLIT, split_large),
     (DecisionKind.DRAIN, drain),
     (DecisionKind.LOCALITIES, follow_localities),
-    (DecisionKind.SPREAD, spread),
-    (DecisionKind.GATHER, gather),
-    (DecisionKind.FOLLOW, follow),
-    (DecisionKind.SPLIT, share_slots),
-    (DecisionKind.SPLIT, split_for_leaders),
+    (DecisionKind.SPLIT, split_for_idle_node),
     (DecisionKind.REPLICAS, spread_replicas),
     (DecisionKind.LEADERS, spread_leaders),
     (DecisionKind.SLOTS, move_slots),

@@ -97,6 +97,8 @@ class ReplicaMove(NamedTuple):
     """How much the target has."""
     lightness: int
     """Large replicas even the nodes out with the fewest moves."""
+    is_home: bool
+    """The group has the gathered slots, and should stay near its clients."""
     leads: bool
     """The source is the group's preferred leader, and should stay it to keep leaders even."""
     shared: int
@@ -216,7 +218,10 @@ def _best_move(
         keeps = record.voters[0] == source and cluster.leads[source] <= cluster.leads[target] + 1
         size, partners = cluster.sizes[record.group_id], cluster.partners(target)
         shared = sum([partners.get(voter, 0) for voter in record.voters if voter != source])
-        moves.append(ReplicaMove(load[target], -round(weight), keeps, shared, size, record.group_id, target))
+        is_home = cluster.is_gathered and record.group_id == cluster.layout.home
+        moves.append(
+            ReplicaMove(load[target], -round(weight), is_home, keeps, shared, size, record.group_id, target)
+        )
     possible = (
         each for each in sorted(moves) if cluster.can_move(cluster.by_id[each.group_id], source, each.target)
     )
@@ -301,27 +306,13 @@ def _shortest_path(
     source: int, ends: set[int], edges: Callable[[int], dict[int, GroupRecord]], leads: dict[int, int]
 ) -> list[tuple[GroupRecord, int]]:
     """Breadth-first search; nodes that are preferred by the fewest groups are visited first."""
-    reached_from: dict[int, tuple[int, GroupRecord]] = {}
+    paths: dict[int, list[tuple[GroupRecord, int]]] = {source: []}
     queue = deque([source])
     while queue:
         node = queue.popleft()
-        to = edges(node)
-        for voter in sorted(to, key=lambda each: (leads[each], each)):
-            if voter == source or voter in reached_from:
-                continue
-            reached_from[voter] = (node, to[voter])
+        for voter in sorted(edges(node).keys() - paths.keys(), key=lambda each: (leads[each], each)):
+            paths[voter] = [*paths[node], (edges(node)[voter], voter)]
             if voter in ends:
-                return _path(source, voter, reached_from)
+                return paths[voter]
             queue.append(voter)
     return []
-
-
-def _path(
-    source: int, end: int, reached_from: dict[int, tuple[int, GroupRecord]]
-) -> list[tuple[GroupRecord, int]]:
-    path: list[tuple[GroupRecord, int]] = []
-    while end != source:
-        node, record = reached_from[end]
-        path.append((record, end))
-        end = node
-    return path[::-1]

@@ -4,25 +4,27 @@ A split leaves both groups on the nodes of the old one, and copies nothing.  Mov
 (`redraft.node.balancer.replica_balance`) then gives them other disks and cores.  A group is split
 
 - when it is larger than `split_size`, before anything but lost replicas is moved;
-- when it gets more requests than one leader can serve, while there are few groups for each node;
-- when there are fewer groups than nodes, and half of it is worth another leader.
+- when its leader is saturated while another node is idle, and there are few groups for each node;
+- when there are fewer groups than nodes, and half of its data is worth moving to another node.
 
 It ends: each split by size leaves both groups a good part (`split_part`), so a slot that is too large by
 itself is left alone.  No merge undoes a split: it takes a smaller part (`merge_part`), makes no group that
-is near a reason for a split, and leaves as many groups as nodes; more where `redraft.node.balancer.processes`
-would split them again.
+is near the size for a split, waits while any node is under load, and leaves as many groups as nodes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-from redraft.base.plurals import counted, plural
+from msgspec import UNSET
+
+from redraft.base.plurals import counted
 from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.demand import bottleneck, demand_of
 from redraft.node.balancer.group_weights import format_amount, is_steady
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
-from redraft.node.balancer.slot_choice import BYTES, REQUESTS, upper_half, weight_of
+from redraft.node.balancer.slot_choice import BYTES, upper_half, weight_of
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.records import GroupRecord
 from redraft.topology.slots import merge_ranges, slot_count
@@ -30,7 +32,7 @@ from redraft.topology.slots import merge_ranges, slot_count
 TOO_LARGE: Final = "is too large"
 """What a plan says of a group that should be split and can't be."""
 MERGED_MAX: Final = 0.875
-"""A merge makes no group with more than this share of the size or the requests at which it would be split."""
+"""A merge makes no group with more than this share of the size at which it would be split."""
 
 
 def split_size(cluster: ClusterState) -> float:
@@ -40,15 +42,10 @@ def split_size(cluster: ClusterState) -> float:
         return limits.split_bytes
     nodes = max(len(cluster.regular), cluster.replication_factor)
     per_node = cluster.total_bytes * cluster.replication_factor / nodes
-    has_use = facts.on_disk or nodes > cluster.replication_factor
-    least = limits.split_bytes_min if has_use else limits.split_bytes_min_in_memory
+    least = limits.split_bytes_min if facts.on_disk else limits.split_bytes_min_in_memory
+    if cluster.has_spare_machines:
+        least = min(limits.split_bytes_min, cluster.large_bytes)
     return min(limits.split_bytes, max(least, per_node / limits.replicas_per_node))
-
-
-def is_too_large(cluster: ClusterState, record: GroupRecord) -> bool:
-    """Whether a group should be split for its size, and can be."""
-    facts, size = cluster.facts.groups.get(record.group_id), split_size(cluster)
-    return facts is not None and facts.bytes >= size and not _why_whole(cluster, record, size)
 
 
 def _why_whole(cluster: ClusterState, record: GroupRecord, size: float) -> str:
@@ -77,10 +74,10 @@ def split_large(cluster: ClusterState) -> RuleResult:
     parents = {each.source for each in cluster.facts.topology.migrations if each.in_place}
     dividing = {node for record in cluster.groups if record.group_id in parents for node in record.voters}
     soon = False
-    for ratio, record, _measure in _groups_above(cluster, {BYTES: size}):
+    for record in _groups_above(cluster, size):
         if why := _why_whole(cluster, record, size):
             whole.setdefault(why, []).append(record.group_id)
-        elif cluster.facts.topology.gathering.home or not cluster.is_stable(record):
+        elif not cluster.is_stable(record):
             continue
         elif cluster.facts.groups[record.group_id].steady_ms < limits.sized_after_ms or not (
             dividing.isdisjoint(record.voters)
@@ -88,8 +85,8 @@ def split_large(cluster: ClusterState) -> RuleResult:
             soon = True
         elif len(decisions) < room and cluster.can_reconfigure(record):
             dividing.update(record.voters)
-            has = format_amount(cluster.sizes[record.group_id], BYTES)
-            decisions += _split(cluster, record, f"{has}, {ratio:.2f} times the limit")
+            why = f"{cluster.sizes[record.group_id] / size:.2f} times the limit"
+            decisions += _split(cluster, record, why)
     held = [
         f"group {groups[0]} {TOO_LARGE}, with {format_amount(cluster.sizes[groups[0]], BYTES)}"
         f"{f' ({len(groups)} such groups)' if len(groups) > 1 else ''}, but is not split: {why}."
@@ -98,70 +95,65 @@ def split_large(cluster: ClusterState) -> RuleResult:
     return RuleResult(decisions, held, urgent=soon)
 
 
-def split_for_leaders(cluster: ClusterState) -> RuleResult:
-    """Split a group that is too busy for one leader, or the largest one if a node has none to lead.
+def split_for_idle_node(cluster: ClusterState) -> RuleResult:
+    """Split the largest group if a node has none, or else the busiest group of a saturated leader.
 
     Urgent like `split_large`: replicas that move before a split may have to move again after it.
     """
     limits, located = cluster.thresholds, cluster.domains.best(cluster.usable, ())
-    node = min(
-        cluster.unloaded.intersection(located), key=lambda node: (cluster.leads[node], node), default=0
-    )
-    if not node or len(cluster.groups) >= limits.groups_max or cluster.facts.topology.gathering.home:
+    idle = [node for node in cluster.unloaded.intersection(located) if cluster.busy[node] <= limits.light_cpu]
+    if not idle or len(cluster.groups) >= min(limits.groups_max, limits.groups_led_max * len(located)):
         return RuleResult()
-    found = []
-    if len(cluster.groups) < limits.groups_led_max * len(located) and len(located) > 1:
-        found += _groups_above(cluster, {REQUESTS: limits.split_requests})
-    if not cluster.leads[node] and len(cluster.groups) < len(located):
-        least = (limits.least_bytes, limits.least_requests, limits.least_keys)
-        found += _groups_above(cluster, {at: 2 * worth for at, worth in enumerate(least)})
-    if cluster.changes:
-        return RuleResult(
-            urgent=bool(found) and any(each.in_place for each in cluster.facts.topology.migrations)
-        )
-    for _ratio, record, measure in found:
-        facts = cluster.facts.groups[record.group_id]
-        if not cluster.is_stable(record) or (measure == REQUESTS and not is_steady(cluster, record)):
-            continue
-        if facts.steady_ms < limits.sized_after_ms:
+    node = min(idle, key=lambda node: (cluster.leads[node], node))
+    lacks_group = not cluster.leads[node] and len(cluster.groups) < len(located)
+    for record in _groups_above(cluster, 2 * limits.least_bytes) if lacks_group else ():
+        if cluster.changes:
+            return RuleResult(urgent=any(each.in_place for each in cluster.facts.topology.migrations))
+        if cluster.facts.groups[record.group_id].steady_ms < limits.sized_after_ms:
             return RuleResult(urgent=True)
-        has = format_amount(weight_of(facts)[measure], measure)
-        leads = cluster.leads[node]
-        why = f"{has}, and node {node} is the preferred leader of {leads or 'no'} {plural(leads, 'group')}"
-        if decisions := _split(cluster, record, why):
+        if decisions := _split(cluster, record, f"and node {node} is the preferred leader of no groups"):
             return RuleResult(decisions)
-    return RuleResult()
+    return RuleResult(_split_busiest(cluster))
 
 
-def _groups_above(cluster: ClusterState, bounds: Mapping[int, float]) -> list[tuple[float, GroupRecord, int]]:
-    """Return (ratio, group, measure) for groups at or above a measure's bound, the highest ratio first."""
-    found = [
-        (weight_of(facts)[measure] / bound, record, measure)
-        for record in cluster.groups
-        if (facts := cluster.facts.groups.get(record.group_id)) is not None
-        for measure, bound in bounds.items()
-        if weight_of(facts)[measure] >= bound
-    ]
-    return sorted(found, key=lambda each: (-each[0], each[1].group_id, each[2]))
+def _split_busiest(cluster: ClusterState) -> list[Decision]:
+    """Split for load, once the existing groups have had leaders of their own for a while."""
+    node, known = bottleneck(cluster, demand_of(cluster, lasting=True)), cluster.facts.groups
+    led = [each for each in cluster.main_groups if each.voters[0] == node]
+    if not led or cluster.layout.leader is not UNSET or not all(is_steady(cluster, each) for each in led):
+        return []
+    record = max(led, key=lambda each: known[each.group_id].requests)
+    return _split(cluster, record, f"and node {node} is busy {cluster.busy[node]:.0%} of the time")
+
+
+def _groups_above(cluster: ClusterState, size: float) -> list[GroupRecord]:
+    """Return the groups that are known to have at least this many bytes, the largest first."""
+    found = sorted((-each.bytes, group) for group, each in cluster.facts.groups.items() if each.bytes >= size)
+    return [cluster.by_id[group] for _size, group in found if group in cluster.by_id]
 
 
 def _split(cluster: ClusterState, record: GroupRecord, why: str) -> list[Decision]:
+    """Split off the upper half.  A voter that is the primary of only single slots becomes its primary."""
     slots, share = upper_half(record.slots, cluster.facts.groups[record.group_id])
-    if not slots or not set(cluster.draining).isdisjoint(record.voters):
+    if not slots or not cluster.is_stable(record) or not set(cluster.draining).isdisjoint(record.voters):
         return []
-    count = slot_count(slots)
-    part = f"{count} {plural(count, 'slot')} with {share:.0%} of the group"
-    reason = f"group {record.group_id} has {why}: split off {part}"
+    unused = cluster.may_lead.difference(each.voters[0] for each in cluster.main_groups)
+    voters = cluster.prefer(record.voters, min(unused.intersection(record.voters), default=record.voters[0]))
+    reason = (
+        f"group {record.group_id} has {format_amount(cluster.sizes[record.group_id], BYTES)}, {why}: "
+        f"split off {counted(slot_count(slots), 'slot')} with {share:.0%} of the group"
+    )
     cluster.begin_change(record.voters, record.group_id)
-    return [Decision(DecisionKind.SPLIT, SplitGroup(record.group_id, slots, record.voters), reason)]
+    return [Decision(DecisionKind.SPLIT, SplitGroup(record.group_id, slots, voters), reason)]
 
 
 def merge(cluster: ClusterState) -> RuleResult:
-    """Merge a nearly empty group into another one, by a migration of the few keys that it has."""
+    """Merge a nearly empty group into another one, by a migration of the few keys that it has.
+
+    The first groups of the cluster stay, and so does the last group of a primary.
+    """
     facts, limits = cluster.facts, cluster.thresholds
-    per_node = limits.groups_led_max if cluster.domains.has_shared_machines else 1
-    fewest = max(limits.groups_min, per_node * len(facts.topology.nodes))
-    if not facts.may_gather or cluster.changes or len(cluster.groups) <= fewest:
+    if not facts.may_gather or cluster.changes or len(cluster.groups) <= len(facts.topology.nodes):
         return RuleResult()
     size = split_size(cluster)
     small = (min(limits.least_bytes, limits.merge_part * size), limits.least_requests, limits.least_keys)
@@ -171,7 +163,9 @@ def merge(cluster: ClusterState) -> RuleResult:
         if (
             all(has < bound for has, bound in zip(weight, small, strict=True))
             and is_steady(cluster, record)
-            and record.group_id != facts.topology.gathering.home
+            and limits.groups_min < record.group_id != cluster.layout.home
+            and cluster.leads[record.voters[0]] > 1
+            and max(cluster.busy.values()) <= limits.light_cpu
             and (target := _merge_target(cluster, record, stable, size))
         ):
             has = format_amount(weight[BYTES], BYTES)
@@ -194,7 +188,6 @@ def _merge_target(
             and cluster.usable.issuperset(record.voters)
             and facts.steady_ms >= limits.sized_after_ms
             and facts.bytes + added.bytes <= MERGED_MAX * size
-            and facts.requests + added.requests <= MERGED_MAX * limits.split_requests
         )
 
     def cost(record: GroupRecord) -> tuple[bool, float, int]:

@@ -53,7 +53,11 @@ class Thresholds:
 
     busy_cpu: float = 0.75
     """A node that uses this share of its core is busy: it is given nothing but replicas of dead nodes.  While
-    the living nodes use as much on average, nothing is balanced or drained."""
+    the living nodes use as much on average, nothing is balanced or drained.  A leader whose event loop runs
+    or waits for a core for this share of the time is saturated."""
+
+    light_cpu: float = 0.375
+    """A load of up to this share of the time clearly fits one node.  It is half of `busy_cpu`."""
 
     replicas_apart: int = 2
     """A replica moves between nodes whose numbers differ by this much; below 2 it would move back."""
@@ -91,9 +95,13 @@ class Thresholds:
     bytes_per_move_max: float = 1 * GIB
     """Bytes in one migration, except that one slot always fits."""
 
-    large_bytes: float = 1 * GIB
+    large_bytes: float = 512 * MIB
     """With more data than this, in all groups together, a cluster whose groups can be split is balanced by
-    the bytes of its replicas, and no longer by migrations."""
+    the bytes of its replicas, and no longer by migrations.  Slots are gathered only up to half of this."""
+
+    large_memory: float = 0.4
+    """A cluster is also large with this share of `maxmemory`.  Up to there, a node has room for all keys
+    twice, which the migration of one large slot can need."""
 
     split_bytes: float = 8 * GIB
     """A group of this size is split."""
@@ -105,7 +113,7 @@ class Thresholds:
     """But not below this size: more groups make batches smaller, and more transactions distributed."""
 
     split_bytes_min_in_memory: float = 2 * GIB
-    """The same while all nodes have all groups in memory.  More groups would give them nothing, and when a
+    """The same while all machines have all groups in memory.  More groups would give them nothing, and when a
     node joins there are no files to be cleaned after a split."""
 
     split_part: float = 0.125
@@ -120,64 +128,35 @@ class Thresholds:
     splits_at_once: int = 4
     """Splits by size are begun while fewer splits and migrations than this are in progress."""
 
-    split_requests: float = 50_000.0
-    """A group with this many requests per second is split, if there are nodes with few groups: its leader is
-    one process on one core."""
-
     groups_led_max: int = 4
-    """Groups are split for their requests only while there are fewer than this many for each node."""
-
-    groups_per_process: int = 2
-    """Processes of machines get equal shares of the slots while there are fewer groups for each than this."""
-
-    share_tolerance: float = 0.0625
-    """No slots migrate for that while all groups would be within this part of their share."""
-
-    members_after_ms: float = 2000.0
-    """Nor until the members have been the same for this long: processes join one after the other."""
+    """Groups are split for their load only while there are fewer than this many for each node."""
 
     groups_max: int = GROUPS_MAX
     """Groups are split only while there are fewer than this."""
 
     groups_min: int = GROUPS_MAX
-    """Groups are merged only while there are more than this, and more than nodes."""
+    """The number of groups at bootstrap.  These first groups are never merged into others."""
 
     least_commands: float = 20.0
     """Fewer commands per second, in the whole cluster, are no reason to gather, spread or follow."""
 
-    gather_node_share: float = 0.75
-    """Slots are gathered, and led at a node, if its clients send this share of the commands."""
-
-    gather_compound_share: float = 0.02
-    """They are also gathered if this share of the commands uses several keys together."""
-
     gather_cluster_share: float = 0.1
-    """But only while cluster clients send no more than this share."""
+    """Slots and leaders come together only while cluster clients send at most this share of the commands."""
 
-    gather_bytes: float = 512 * MIB
-    """And while the cluster has no more data than this.  At twice as much they are spread."""
+    gather_node_share: float = 0.75
+    """With more nodes than a group has replicas, groups share a leader if one node gets this share."""
 
-    gather_keys: float = 2_000_000.0
-    """As `gather_bytes`, in keys."""
-
-    gather_memory: float = 0.2
-    """As `gather_bytes`, as a share of `maxmemory`.  When slots are spread, at twice that, a node has room
-    for all keys twice: one migrating slot may have them all."""
+    follow_margin: float = 0.25
+    """Another node becomes the shared leader if its share exceeds that of the present one by this much."""
 
     spread_cluster_share: float = 0.5
-    """Gathered slots are spread if cluster clients send this share of the commands."""
+    """More leaders help a saturated one if cluster clients send this share of the commands."""
 
     spread_node_share: float = 0.6
-    """They are also spread if their leader is busy and no node's clients send more than this share."""
+    """Plain clients gain from more leaders only if no node gets more than this share of the commands."""
 
-    spread_compound_share: float = 0.005
-    """But only if no more than this share of the commands uses several keys together."""
-
-    kept_slot_share: float = 0.05
-    """A slot that was not gathered is exchanged for another if it gets this share of the requests."""
-
-    step_bytes: float = 256 * MIB
-    """About so much is gathered or spread at a time."""
+    spread_own_share: float = 0.3
+    """They also gain only if the saturated leader gets at most this share from its own clients."""
 
     rest_ms: float = 2500.0
     """After a change of the layout nothing is gathered and no leader follows for this long, doubled for each
@@ -201,15 +180,11 @@ class Thresholds:
         _require(
             self.gather_cluster_share < self.spread_cluster_share
             and self.gather_node_share > max(0.5, self.spread_node_share)
-            and self.gather_compound_share > self.spread_compound_share,
+            and self.light_cpu < self.busy_cpu,
             "the thresholds for gathering and for spreading must leave a gap, or slots would move back.",
         )
         _require(
             self.merge_part < self.split_part, "merge_part must be below split_part, or splits are undone."
-        )
-        _require(
-            self.groups_per_process <= self.groups_led_max,
-            "groups_per_process must not be above groups_led_max, or splits are undone.",
         )
         _require(self.least_commands > 0, "least_commands must be more than 0.")
         _require(0 < self.busy_cpu <= 1, "busy_cpu is a share of a core: it must be between 0 and 1.")

@@ -14,7 +14,7 @@ from collections import deque
 from statistics import fmean, median_low
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 
 from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
@@ -40,12 +40,6 @@ IDLE_CPU: Final = 0.1
 class _Received(NamedTuple):
     ms: float
     report: NodeReport
-
-
-class _Second(NamedTuple):
-    ms: float
-    traffic: Traffic
-    cpu: float
 
 
 class _Steady(NamedTuple):
@@ -74,7 +68,7 @@ class ClusterStats:
         self._known_members = known_members
         self._heartbeat = heartbeat
         self._reports: dict[int, _Received] = {}
-        self._traffic: dict[int, deque[_Second]] = {}
+        self._traffic: dict[int, deque[_Received]] = {}
         self._steady: dict[int, _Steady] = {}
         self._steady_as_of: Topology | None = None
         self._news = 0
@@ -85,9 +79,7 @@ class ClusterStats:
         """A node reports its load."""
         before, self._reports[node_id] = self._reports.get(node_id), _Received(now_ms, report)
         self._news += before is None or _is_news(before.report, report)
-        if report.traffic is not None:
-            seconds = self._traffic.setdefault(node_id, deque(maxlen=TRAFFIC_REPORTS))
-            seconds.append(_Second(now_ms, report.traffic, report.recent_cpu))
+        self._traffic.setdefault(node_id, deque(maxlen=TRAFFIC_REPORTS)).append(self._reports[node_id])
 
     def stop_watching(self) -> None:
         """This node does not lead the topology group: it counts from zero when it does again."""
@@ -145,25 +137,20 @@ class ClusterStats:
         return facts
 
     def _node(self, node_id: int, report: NodeReport, now_ms: float) -> NodeFacts:
-        seconds = [each for each in self._traffic.get(node_id, ()) if now_ms - each.ms <= TRAFFIC_MS]
-        facts = NodeFacts(
+        recent = [each.report for each in self._traffic[node_id] if now_ms - each.ms <= TRAFFIC_MS]
+        sent = [astuple(each.traffic) for each in recent if each.traffic is not None]
+        columns = list(zip(*sent, strict=True)) if 2 * len(sent) > TRAFFIC_REPORTS else []
+        return NodeFacts(
             node_id,
-            0.0,
-            report.cpu,
-            report.full,
+            cpu=report.cpu,
+            memory_full=report.full,
+            traffic=Traffic(*map(fmean, columns)) if columns else None,
+            lasting=Traffic(*map(median_low, columns)) if columns else None,
             stored_bytes=report.stored_bytes,
             memory=report.memory,
+            recent_cpu=median_low([each.recent_cpu for each in recent]),
             free_bytes=report.free_bytes,
             free_memory=report.free_memory,
-        )
-        if 2 * len(seconds) <= TRAFFIC_REPORTS:
-            return facts
-        columns = list(zip(*[astuple(each.traffic) for each in seconds], strict=True))
-        return replace(
-            facts,
-            traffic=Traffic(*map(fmean, columns)),
-            lasting=Traffic(*map(median_low, columns)),
-            recent_cpu=median_low([each.cpu for each in seconds]),
         )
 
     def _groups(

@@ -12,6 +12,7 @@ Every decision is logged with its reason, and the last ones are kept, to be show
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -22,7 +23,7 @@ import msgspec
 from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
-from redraft.node.balancer.gathering import describe
+from redraft.node.balancer.layout import describe
 from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.node.balancer.plan import Decision, DecisionKind
 from redraft.node.balancer.policy import make_plan
@@ -35,7 +36,7 @@ from redraft.node.runtime.questions import ask
 from redraft.node.runtime.scheduler import wait_until
 from redraft.node.transport.node_messages import NO_GROUP, LoadReport
 from redraft.replica.topology_applier import reason_of, topology_request
-from redraft.topology.state import TOPOLOGY_GROUP, Remove, apply
+from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings, Command, Remove, SetGathering, apply
 
 if TYPE_CHECKING:
     from redraft.base.configuration.config import Config
@@ -107,8 +108,6 @@ class Controller:
         self._unanswered = self._moving = 0
         self._has_arrival = False
         self._last_report: NodeReport | None = None
-        self._members: list[int] = []
-        self._members_since_ms = 0.0
         self.recent: deque[DecisionRecord] = deque(maxlen=DECISIONS_KEPT)
         self.held: tuple[str, ...] = ()
         """What the last plan has put off, and why."""
@@ -216,28 +215,36 @@ class Controller:
 
     def _facts(self, now_ms: float) -> ClusterFacts:
         config, adapts = self._context.config, self.adapts
-        members = [node.node_id for node in self._topology.current.nodes if not node.leaving]
-        if members != self._members:
-            self._members, self._members_since_ms = members, now_ms
+        limits_data = config.maxmemory and (config.engine == "hash" or self._context.evicts)
         return msgspec.structs.replace(
             self._stats.facts(now_ms),
             leader_locality=config.leader_locality,
             may_gather=adapts and (config.controller_layout == "adaptive" or not self._startup.groups_chosen),
-            may_follow=adapts,
+            may_follow=adapts and self._context.semantics >= RELEASE_0_4,
             wall_ms=self._context.clock.wall_ms(),
             splits_in_place=self._context.semantics >= RELEASE_0_3,
             on_disk=config.engine != "hash",
-            layout_is_fixed=config.controller_layout == "fixed",
-            members_steady_ms=now_ms - self._members_since_ms,
+            maxmemory=config.maxmemory if limits_data else math.inf,
         )
 
     @property
     def adapts(self) -> bool:
-        """Whether slots or leaders may be placed by what clients do (`controller_layout`)."""
+        """Whether slots or leaders may be placed by what clients do (`controller_layout`).
+
+        Release 0.3 did not record manual placements in a cluster with several chosen groups.
+        """
         layout, startup = self._context.config.controller_layout, self._startup
-        is_default = startup.founding_semantics >= RELEASE_0_3 and startup.groups_chosen <= 1
+        is_default = startup.founding_semantics >= (RELEASE_0_4 if startup.groups_chosen > 1 else RELEASE_0_3)
         is_wanted = layout == "adaptive" or (layout == "auto" and is_default)
         return is_wanted and self._context.semantics >= RELEASE_0_3
+
+    def commands_to_fix_layout(self) -> list[Command]:
+        """Return the commands that make an operator's placement stand, even while the controller is off."""
+        layout = self._topology.current.gathering
+        commands: list[Command] = [ChangeSettings((("controller_layout", "fixed"),))] if self.adapts else []
+        if layout.leader:
+            commands.append(SetGathering(msgspec.structs.replace(layout, leader=0)))
+        return commands
 
     def _thresholds(self) -> Thresholds:
         founded = len(self._startup.initial_topology.groups)
@@ -337,6 +344,7 @@ def thresholds_of(config: Config) -> Thresholds:
         restores_at_once=config.controller_restores_at_once,
         changes_at_once=config.controller_changes_at_once,
         busy_cpu=config.controller_busy_percent / 100,
+        light_cpu=config.controller_busy_percent / 200,
     )
     size = config.controller_split_bytes
     if not size:
@@ -347,7 +355,6 @@ def thresholds_of(config: Config) -> Thresholds:
         split_bytes_min=size,
         split_bytes_min_in_memory=size,
         large_bytes=min(thresholds.large_bytes, size),
-        gather_bytes=min(thresholds.gather_bytes, size / 2),
     )
 
 

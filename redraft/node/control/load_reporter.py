@@ -55,11 +55,11 @@ class _Median(NamedTuple):
 
 
 class LoadReporter:
-    """One node's measurements."""
+    """Measures the load of this node and of its replicas."""
 
     __slots__ = (
-        "_context", "_cpu", "_cpu_ms", "_fills", "_health", "_loads", "_measured_ms", "_medians", "_replicas",
-        "_reports", "_stored_bytes", "_unsettled",
+        "_busy_ms", "_context", "_cpu", "_cpu_ms", "_fills", "_health", "_loads", "_measured_ms", "_medians",
+        "_replicas", "_reports", "_stored_bytes", "_unsettled",
     )  # fmt: skip
 
     def __init__(
@@ -70,7 +70,7 @@ class LoadReporter:
         self._health = health
         self._fills = fills
         self._measured_ms, self._cpu_ms = context.now_ms(), context.clock.cpu_ms()
-        self._cpu = 0.0
+        self._cpu, self._busy_ms = 0.0, context.clock.busy_ms()
         self._loads: dict[int, ReplicaLoad] = {}
         self._medians: dict[int, _Median] = {}
         self._reports: dict[int, GroupReport] = {}
@@ -103,7 +103,8 @@ class LoadReporter:
             return NodeReport(*head)
         rates = (round(each * 1000 / passed_ms, 1) for each in (sent.commands, sent.compound, sent.cluster))
         stored = self._stored_bytes()
-        recent = round(min(1.0, used), 4)
+        before_ms, self._busy_ms = self._busy_ms, self._context.clock.busy_ms()
+        recent = round(min(1.0, (self._busy_ms - before_ms) / passed_ms), 4)
         return NodeReport(
             *head,
             Traffic(*rates),

@@ -122,7 +122,8 @@ class MemoryBudget:
         config = self._context.config
         self.bytes = self.system.budget(config.memory_budget, max(1, config.processes))
         buffers = self.bytes * LOG_CACHE_PERCENT // 100 if config.engine == "hash" else self.bytes
-        self._context.share.room_bytes = config.share(min(self.system)) - PROCESS_BYTES - buffers
+        share = self._context.share
+        share.room_bytes = share.by_slots(min(self.system)) - PROCESS_BYTES - buffers
         self._replicas_bytes = self._fixed_bytes()
         fixed_bytes = self._replicas_bytes + self._withheld_bytes
         self._shared_bytes = self.bytes - min(fixed_bytes, self.bytes * FIXED_PERCENT_MAX // 100)

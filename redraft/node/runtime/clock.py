@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
+from pathlib import Path
 from typing import Protocol
 
 from redraft.accel import clock
@@ -23,15 +25,25 @@ class Clock(Protocol):
         """CPU time used by this process."""
         ...
 
+    def busy_ms(self) -> float:
+        """The time in which the calling thread has run, or has waited for a core."""
+        ...
+
 
 class SystemClock:
     """The machine's clocks.  CLOCK_BOOTTIME makes a lease expire while the machine is suspended."""
 
-    __slots__ = ("now_ms", "wall_ms")
+    __slots__ = ("_queued_ns", "now_ms", "wall_ms")
 
     def __init__(self) -> None:
         self.now_ms = clock.now_ms
         self.wall_ms = clock.wall_ms
+        self._queued_ns = 0
 
     def cpu_ms(self) -> float:
         return time.process_time() * 1000.0
+
+    def busy_ms(self) -> float:
+        with suppress(OSError, IndexError):  # Some kernels keep no statistics of the scheduler.
+            self._queued_ns = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
+        return (time.thread_time_ns() + self._queued_ns) / 1e6

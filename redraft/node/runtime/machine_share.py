@@ -47,11 +47,15 @@ class MachineShare:
     @property
     def maxmemory(self) -> int:
         """The bytes that its keys may take, at least an even part; 0 for no limit."""
+        return self.by_slots(self._config().maxmemory)
+
+    def by_slots(self, total: int) -> int:
+        """Return this process's part of a machine's memory: that of its slots, and at least an even one."""
         config = self._config()
-        if config.processes < 2 or not config.maxmemory or self._topology is None:
-            return config.maxmemory
+        if config.processes < 2 or not total or self._topology is None:
+            return total
         own, machine = self._count_slots(self._topology())
-        return max(config.share(config.maxmemory), config.maxmemory * own // max(1, machine))
+        return max(config.share(total), total * own // max(1, machine))
 
     def _count_slots(self, topology: Topology) -> tuple[int, int]:
         """Return how many slots this process has, and how many its machine has."""

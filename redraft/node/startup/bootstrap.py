@@ -22,7 +22,7 @@ from redraft import __version__
 from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.commands import semantics
-from redraft.node.startup.data_directory import DUPLICATE, DataDirectory, PeerStart
+from redraft.node.startup.data_directory import DUPLICATE, FORMAT, GATHERED_FORMAT, DataDirectory, PeerStart
 from redraft.node.startup.initial_cluster import (
     InitialCluster,
     JoinInfo,
@@ -57,6 +57,7 @@ class Bootstrap:
         groups: int,
         replication_factor: int,
         groups_given: bool = False,
+        gathers: bool = False,
         joins: bool = False,
         auto_join: bool = False,
         has_users: bool = False,
@@ -66,6 +67,7 @@ class Bootstrap:
     ) -> None:
         """Raises DirectoryError if the directory belongs to another node or cluster.
 
+        With `gathers` it asks that a new cluster begin with its slots gathered.
         With `joins` a new node does not form a cluster, but waits until one admits it (`complete_join`).
         With `auto_join` it finds out by itself which of the two it has to do (`stages`).
         `has_users`: its settings have users; then those of all founders must, or one of them would be open.
@@ -82,6 +84,7 @@ class Bootstrap:
         )
         self._machine = "" if machine == directory.identity.hex_id else machine
         self._process = process
+        self._gathers = gathers
         self._peer_starts = directory.peer_starts
         self._known_members: KnownMembers | None = None
         self.stages = Stages(directory, self._wanted, self.descriptor)
@@ -160,6 +163,7 @@ class Bootstrap:
             auto_join=self._wanted.auto_join,
             withdrawn_from=self.stages.withdrawn_from,
             abandoned=identity.abandoned,
+            gathers=self._gathers,
         )
 
     def _seen_starts(self) -> tuple[tuple[str, int, str], ...]:
@@ -291,6 +295,7 @@ class Bootstrap:
         self._directory.save(
             msgspec.structs.replace(
                 self._directory.identity,
+                format=GATHERED_FORMAT if join_info.gathered else FORMAT,
                 stage=BootstrapStage.FORMED.value,
                 cluster_id=join_info.cluster_id,
                 groups=join_info.groups,
@@ -321,6 +326,7 @@ class Bootstrap:
             identity.protected,
             identity.founded_with_users,
             identity.founding_semantics,
+            identity.format == GATHERED_FORMAT,
         )
 
     def _check_join(self, peer: NodeDescriptor) -> Refusal | None:
@@ -328,6 +334,10 @@ class Bootstrap:
         member, new = (peer.stage, self.stage) if self.is_joining else (self.stage, peer.stage)
         if member != BootstrapStage.FORMED:
             return Refusal(RefusalKind.NOT_READY, "The cluster is not formed yet, so no node can join it.")
+        if self._directory.identity.format == GATHERED_FORMAT and peer.semantics < semantics.RELEASE_0_4:
+            return Refusal(
+                RefusalKind.SETTINGS, f"{peer.address} runs an older release than the cluster: upgrade it."
+            )
         if new != BootstrapStage.NEW:
             return Refusal(
                 RefusalKind.CLUSTER,

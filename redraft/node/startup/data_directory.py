@@ -53,6 +53,9 @@ from redraft.replica.witness import Incident
 from redraft.topology.records import Topology
 
 FORMAT: Final = 1
+GATHERED_FORMAT: Final = 2
+"""The format of an identity whose cluster began with its slots gathered.  It has the same fields, but
+releases before 0.4 must refuse it, because they would compute another initial topology."""
 LOCK, IDENTITY, LOG, SNAPSHOTS = "lock", "identity", "log", "snapshots"
 ENGINE: Final = "engine"
 RESERVE: Final = "reserve"
@@ -503,10 +506,10 @@ def _read(path: Path) -> Identity:
         raise DirectoryError(
             f"{path / IDENTITY} was written by another version of redraft: {error}."
         ) from None
-    if identity.format != FORMAT:
+    if identity.format not in (FORMAT, GATHERED_FORMAT):
         raise DirectoryError(
-            f"{path / IDENTITY} has format {identity.format}, but this version reads {FORMAT}: use the "
-            "release that wrote it, or a newer one."
+            f"{path / IDENTITY} has format {identity.format}, but this version reads up to "
+            f"{GATHERED_FORMAT}: use the release that wrote it, or a newer one."
         )
     return identity
 

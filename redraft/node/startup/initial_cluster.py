@@ -11,12 +11,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import msgspec
+from msgspec.structs import replace
 
 from redraft.base.address import Address
-from redraft.node.startup.data_directory import DataDirectory, Identity, MemberRecord
+from redraft.node.startup.data_directory import GATHERED_FORMAT, DataDirectory, Identity, MemberRecord
 from redraft.node.startup.known_members import KnownMembers
 from redraft.topology.cluster_map import Member, initial_map
-from redraft.topology.records import Topology
+from redraft.topology.records import Gathering, Topology
+from redraft.topology.slots import SLOTS, subtract_ranges
 from redraft.topology.state import initial_topology
 
 
@@ -29,6 +31,7 @@ class InitialCluster:
     members: tuple[Member, ...]
     groups: int
     replication_factor: int
+    gathered: bool = False
 
     @property
     def topology(self) -> Topology:
@@ -39,7 +42,17 @@ class InitialCluster:
             groups=self.groups,
             replication_factor=self.replication_factor,
         )
-        return initial_topology(first, self.replication_factor)
+        topology = initial_topology(first, self.replication_factor)
+        return with_gathered_slots(topology) if self.gathered else topology
+
+
+def with_gathered_slots(topology: Topology) -> Topology:
+    """Give the first group of a new cluster all slots, except for the middle one of each other group."""
+    middles = [sum(group.slots[0]) // 2 for group in topology.groups[1:]]
+    kept = [(slot, slot) for slot in middles]
+    owned = [tuple(subtract_ranges(((0, SLOTS - 1),), kept)), *((each,) for each in kept)]
+    groups = tuple(replace(group, slots=slots) for group, slots in zip(topology.groups, owned, strict=True))
+    return replace(topology, groups=groups, stored_gathering=Gathering(home=groups[0].group_id))
 
 
 class JoinInfo(msgspec.Struct, frozen=True):
@@ -54,6 +67,7 @@ class JoinInfo(msgspec.Struct, frozen=True):
     protected: bool = False
     founded_with_users: bool = False
     founding_semantics: int = 0
+    gathered: bool = False
 
 
 def address_of(member: MemberRecord) -> Address:
@@ -61,9 +75,14 @@ def address_of(member: MemberRecord) -> Address:
     return Address(member.host, member.client_port, member.peer_port)
 
 
-def cluster_id_of(members: Sequence[MemberRecord], groups: int, replication_factor: int) -> str:
+def cluster_id_of(
+    members: Sequence[MemberRecord], groups: int, replication_factor: int, *, gathered: bool = False
+) -> str:
     """The id of the cluster that begins with these members and settings."""
-    lines = [f"redraft cluster, {groups} groups, replication factor {replication_factor}"]
+    lines = [
+        f"redraft cluster, {groups} groups, replication factor {replication_factor}",
+        *["gathered"] * gathered,
+    ]
     lines += [f"{each.node_id} {address_of(each).client} {each.hex_id}" for each in members]
     return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:40]
 
@@ -83,7 +102,12 @@ def initial_cluster_of(identity: Identity) -> InitialCluster:
         for each in identity.members
     )
     return InitialCluster(
-        identity.cluster_id, identity.member_id, members, identity.groups, identity.replication_factor
+        identity.cluster_id,
+        identity.member_id,
+        members,
+        identity.groups,
+        identity.replication_factor,
+        identity.format == GATHERED_FORMAT,
     )
 
 

@@ -12,6 +12,10 @@ with a new id, and form a second cluster with nodes that had not been in contact
 nodes with empty logs would outvote what the first cluster has acknowledged.  But no node is FORMED before all
 have promised.  So no cluster is formed while a listed node belongs to another one.
 
+The cluster begins with its slots gathered if all founders ask for that.  The choice is part of the cluster
+id, so nodes that have chosen differently never form a cluster.  A node adopts the choice of one that has
+promised.
+
 With `auto_join` the list may differ between nodes and between starts, and these rules are added:
 
 1. A NEW node that learns of a cluster *must join*.  That is on disk, and it never promises afterwards.  It
@@ -37,6 +41,7 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -45,7 +50,14 @@ from redraft.base.address import Address, parse_address
 from redraft.base.errors import DirectoryError
 from redraft.base.limits import NODES_MAX_0_2
 from redraft.commands import semantics
-from redraft.node.startup.data_directory import DataDirectory, Identity, MemberRecord, new_identity
+from redraft.node.startup.data_directory import (
+    FORMAT,
+    GATHERED_FORMAT,
+    DataDirectory,
+    Identity,
+    MemberRecord,
+    new_identity,
+)
 from redraft.node.startup.initial_cluster import address_of, cluster_id_of
 from redraft.node.transport.handshake import (
     SETTINGS_CHARACTERS_MAX,
@@ -311,7 +323,11 @@ class Stages:
             )
             for number, (name, address) in enumerate(self._listed.items(), start=1)
         )
-        cluster_id = cluster_id_of(members, wanted.groups, wanted.replication_factor)
+        id_of = partial(cluster_id_of, members, wanted.groups, wanted.replication_factor)
+        gathered = all(peer.gathers for peer in peers.values())
+        if promised := {peer.cluster_id for peer in self._seen.values() if peer.cluster_id}:
+            gathered = id_of(gathered=True) in promised
+        cluster_id = id_of(gathered=gathered)
         for peer in self._seen.values():
             if peer.cluster_id not in {"", cluster_id}:
                 if not (wanted.auto_join and peer.auto_join):  # else it is about to abandon that one
@@ -322,6 +338,7 @@ class Stages:
                     )
                 return
         self._save(
+            format=GATHERED_FORMAT if gathered else FORMAT,
             stage=BootstrapStage.PROMISED.value,
             cluster_id=cluster_id,
             groups=wanted.groups,

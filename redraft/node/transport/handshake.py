@@ -141,6 +141,8 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     """The id of a cluster that will never be formed."""
     offers_link: bool = False
     """Whether the acceptor may keep this introduction as the link (`redraft.node.transport.peers`)."""
+    gathers: bool = False
+    """Whether the node asks that a new cluster begin with its slots gathered."""
 
     @property
     def address(self) -> str:

@@ -1,4 +1,4 @@
-"""What a node's clients send, as the controller wants to know it (`redraft.node.balancer.gathering`).
+"""What a node's clients send, as the controller wants to know it (`redraft.node.balancer.demand`).
 
 It costs nothing per command.  The numbers are differences of the totals that INFO shows.  Which part of them
 came through the ports for cluster clients is estimated from a sample of the answered batches.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, Protocol
 
-from redraft.commands.command import Command, CommandKind, Merge
+from redraft.commands.command import CommandKind
 from redraft.commands.table.all_commands import ROWS
 from redraft.node.balancer.load_reports import Traffic
 
@@ -17,19 +17,11 @@ SAMPLES_PER_STRIDE: Final = 16
 """After this many samples, one more batch is skipped between two.  So a few batches are counted exactly, and
 the samples of many grow with the square root of their number."""
 
-
-def _is_compound(row: Command) -> bool:
-    """Whether it usually has several keys; DEL, EXISTS and the like mostly have one."""
-    first, last, _step = row.keys
-    return (row.has_movable_keys or first != last) and row.merge is not Merge.SUM
-
-
 _ON_KEYS: Final = frozenset(
     name
     for name, row in ROWS.items()
     if row.has_movable_keys or (row.keys[0] and row.kind is not CommandKind.LOCAL)
 ) | {b"exec"}
-_COMPOUND: Final = frozenset(name for name in _ON_KEYS if _is_compound(ROWS[name])) | {b"exec"}
 
 
 class Counted(Protocol):
@@ -43,7 +35,7 @@ class TrafficMeter:
 
     def __init__(self, totals: Mapping[bytes, Counted]) -> None:
         self._totals = totals
-        self._before = (0, 0)
+        self._before = 0
         self._sampled = [0, 0]
         """Commands of plain clients and of cluster clients."""
         self._cluster_share = 0.0
@@ -62,10 +54,9 @@ class TrafficMeter:
         """Return what was sent since the last call."""
         totals, before = self._totals, self._before
         commands = sum([totals[name].calls for name in _ON_KEYS.intersection(totals)])
-        compound = sum([totals[name].calls for name in _COMPOUND.intersection(totals)])
-        self._before, self._samples, self.to_skip = (commands, compound), 0, 0
-        if commands >= before[0] and compound >= before[1]:  # else the totals were reset
-            commands, compound = commands - before[0], compound - before[1]
+        self._before, self._samples, self.to_skip = commands, 0, 0
+        if commands >= before:  # Otherwise the totals were reset.
+            commands -= before
         if sampled := sum(self._sampled):
             self._cluster_share, self._sampled = self._sampled[True] / sampled, [0, 0]
-        return Traffic(commands, compound, commands * self._cluster_share)
+        return Traffic(commands, cluster=commands * self._cluster_share)

@@ -21,7 +21,7 @@ from redraft.server.sessions.session import Session
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, SlotRanges, parse_ranges
-from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings, Command, Drain, Place, Remove
+from redraft.topology.state import TOPOLOGY_GROUP, Command, Drain, Place, Remove
 
 _NO_ROOM = (
     b"ERR Node %d has too little memory or disk space for the replicas that it would get. Add a node, raise "
@@ -142,8 +142,8 @@ def change_topology(connection: Session, command: Command) -> Encoded:
 def send_placement(connection: Session, commands: Sequence[Command]) -> list[bytes]:
     """Send an operator's commands; if they place slots or groups, the layout is fixed from then on."""
     count = len(commands)
-    if connection.front.node.controller.adapts and not isinstance(commands[0], Remove | Drain):
-        commands = [*commands, ChangeSettings((("controller_layout", "fixed"),))]
+    if not isinstance(commands[0], Remove | Drain):
+        commands = [*commands, *connection.front.node.controller.commands_to_fix_layout()]
     requests = [(TOPOLOGY_GROUP, topology_request(command)) for command in commands]
     return ask_groups(connection, requests, write=True)[:count]
 

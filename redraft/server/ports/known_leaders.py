@@ -7,6 +7,9 @@ only at the groups that have changed, or whose leader may have.
 A group keeps its last known leader here, so that the map of a cluster client has no holes.  While that
 leader does not answer and enough voters do to elect another, clients are sent to one of those, the *acting
 leader*, and commands wait at the primary port they came to: clients see latency, not a refused connection.
+
+While groups share a leader, clients are told that each group is led by its *primary*, which forwards their
+commands.  So they see the same masters in every layout.  This holds only while both nodes answer.
 """
 
 from __future__ import annotations
@@ -49,6 +52,8 @@ class KnownLeaders:
         self._changed_for: dict[object, set[int]] = {}
         self._led: set[int] = set()
         self._voted: set[int] = set()  # the groups that are placed on this node
+        self._sharing: set[int] = set()  # the voters of groups that have had a primary
+        self._answering: set[int] = set()  # those of them that answered at the last refresh
         self._groups: Sequence[Group] = ()
         self._members: Sequence[Member] = ()
         self._member_by_id: dict[int, Member] = {}
@@ -80,6 +85,9 @@ class KnownLeaders:
         self._collect()
         if node.groups is not self._groups:
             self._unchecked.update(self._follow_groups())
+        if self._sharing and (answering := set(filter(self._answers, self._sharing))) != self._answering:
+            self._answering = answering
+            self._unchecked.update(self.groups)
         while self._unchecked:
             changed |= self._follow_leader(self._unchecked.pop())
         if changed:
@@ -99,15 +107,15 @@ class KnownLeaders:
 
     def _follow_leader(self, group: int) -> bool:
         """Take over a group's leader; return whether it is another one."""
-        leader = self._node.leader_of(group)
-        if not leader or leader == self._last_leaders.get(group, 0) or group not in self.groups:
+        if group not in self.groups:
             return False
-        self._last_leaders[group] = leader
-        if leader == self._node.node_id:
+        before = self._last_leaders.get(group, 0), group in self._led
+        self._last_leaders[group] = self._node.leader_of(group) or before[0]
+        if self.leads(group):
             self._led.add(group)
         else:
             self._led.discard(group)
-        return True
+        return before != (self._last_leaders[group], group in self._led)
 
     def _follow_groups(self) -> list[int]:
         """Take over the groups that have changed in the node's map; return those that it still has."""
@@ -120,6 +128,7 @@ class KnownLeaders:
             self._voted.discard(number)
         for group in edit.written:
             self.groups[group.group_id] = group
+            self._sharing.update(group.voters if group.primary else ())
             if self._node.node_id in group.voters:
                 self._voted.add(group.group_id)
             else:
@@ -139,8 +148,10 @@ class KnownLeaders:
         return table
 
     def last_leader_id(self, group: int) -> int:
-        """Return the id of a group's last known leader, 0 when none was ever known."""
-        return self._node.leader_of(group) or self._last_leaders.get(group, 0)
+        """Return the id of a group's primary or last known leader, 0 when no leader was ever known."""
+        leader = self._node.leader_of(group) or self._last_leaders.get(group, 0)
+        primary = self.groups[group].primary if leader and group in self.groups else 0
+        return primary if primary and self._answers(primary) and self._answers(leader) else leader
 
     def last_leader(self, group: int) -> Member | None:
         """Return a group's last known leader."""

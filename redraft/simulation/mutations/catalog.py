@@ -111,6 +111,8 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "migrated-slots-still-served": (migrations.migration_under_writes, Checker.SLOTS),
     "last-writes-not-copied": (migrations.migration_under_writes, Checker.LINEARIZABILITY),
     "gathering-takes-the-last-slot": (layouts.gathering_and_spreading, Checker.LAYOUT),
+    "saturation-alone-spreads": (layouts.gathering_and_spreading, Checker.LAYOUT),
+    "shared-leader-is-the-primary": (layouts.gathering_and_spreading, Checker.LAYOUT),
     "migration-ids-reused": (migrations.migrations_begin_together, Checker.SLOTS),
     "frozen-slots-still-read": (migrations.frozen_source_is_read, Checker.LINEARIZABILITY),
     "slots-unfrozen-before-target-refuses": (migrations.cancel_during_hand_over, Checker.SLOTS),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator
 from typing import Any
 
@@ -10,7 +11,8 @@ from msgspec.structs import replace
 
 from redraft.accel.by_slot import SlotSet
 from redraft.commands.context import Context
-from redraft.node.balancer import gathering
+from redraft.node.balancer import layout
+from redraft.node.balancer.plan import DecisionKind
 from redraft.node.control.migration_driver import IMPORT_BYTES, IMPORT_KEYS, SlotMigration
 from redraft.node.control.reconciler import Reconciler
 from redraft.node.runtime.scheduler import defer, wait_until
@@ -24,6 +26,7 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
+from redraft.topology import map_builder
 from redraft.topology import state as topology_state
 from redraft.topology.records import GroupRecord, Topology
 from redraft.topology.slots import slots_in
@@ -166,10 +169,24 @@ def all_replicas_filled_at_once() -> Iterator[None]:
 
 @mutation("each group keeps a slot when slots are gathered")
 def gathering_takes_the_last_slot() -> Iterator[None]:
-    def moves_to(cluster: Any, home: GroupRecord) -> Iterator[Any]:
-        for move in original(cluster, home):
-            yield move._replace(slots=sorted(slots_in(move.source.slots)))
+    def migration(kind: DecisionKind, slots: Any, source: GroupRecord, target: GroupRecord) -> Any:
+        return original(
+            kind, slots_in(source.slots) if kind is DecisionKind.GATHER else slots, source, target
+        )
 
-    original = gathering._moves_to
-    with replaced(gathering, _moves_to=moves_to):
+    original = layout._migration
+    with replaced(layout, _migration=migration):
+        yield
+
+
+@mutation("leaders spread only if more of them would help")
+def saturation_alone_spreads() -> Iterator[None]:
+    with replaced(layout, bottleneck=lambda cluster, _demand: max(cluster.busy, key=cluster.busy.get)):
+        yield
+
+
+@mutation("a group keeps its primary while it shares a leader")
+def shared_leader_is_the_primary() -> Iterator[None]:
+    original = map_builder._group
+    with replaced(map_builder, _group=lambda *given: dataclasses.replace(original(*given), primary=0)):
         yield

@@ -1,18 +1,18 @@
-"""Scenarios in which the controller gathers and spreads slots for real clients.  It runs on node 1."""
+"""Scenarios in which the controller adapts the layout to real clients.  It runs on node 1."""
 
 from __future__ import annotations
 
 from redraft.raft.messages import AppendEntries
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
-from redraft.simulation.workloads.layouts import CLUSTER_CLIENTS, REPORT_MS, is_adapted
+from redraft.simulation.workloads.layouts import CALM_MS, CLUSTER_CLIENTS, REPORT_MS, is_adapted
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.violations import Checker
 
 
 class Readers:
-    """Clients that keep reading: at one node's client port, or at the primary ports of all."""
+    """Clients that saturate nodes with reads: at one node's client port, or at the primary ports of all."""
 
     def __init__(self, stage: Stage) -> None:
         self.node: int | None = None
@@ -25,11 +25,12 @@ class Readers:
         cluster.events.after(REPORT_MS // 2 * MS, self._send)
         for process in cluster.processes:
             if self.node in {process.number, CLUSTER_CLIENTS} and process.node.ready:
+                cluster.machines[process.number].clock.worked_ms += REPORT_MS
                 session = process.server.session(is_cluster_client=self.node == CLUSTER_CLIENTS)
                 session.send(self._reads, lambda _replies, session=session: session.close())  # type: ignore[misc]
 
     def await_layout(self) -> None:
-        """Wait until all nodes know the layout that suits these clients; no group may be without a slot."""
+        """Wait until all nodes know the layout that suits these clients, and check that it stays."""
         stage, node = self._stage, self.node
         assert node is not None
 
@@ -40,6 +41,16 @@ class Readers:
             return all(is_adapted(topology, node) for topology in known)
 
         Checker.LAYOUT.require(stage.wait(10_000, is_known), f"the layout does not suit node {node or 'any'}")
+        stage.until(lambda: stage.leads(node or 1, 1), "the leader to follow")
+        Checker.LAYOUT.require(not stage.wait(CALM_MS, lambda: not is_known()), "the layout swings")
+        Checker.LAYOUT.require(stage.wait(10_000, self._see_all_masters), "cluster clients miss a master")
+
+    def _see_all_masters(self) -> bool:
+        return all(
+            process.server.front.leaders.last_leader_id(group) == group
+            for process in self._stage.cluster.processes
+            for group in (1, 2, 3)
+        )
 
 
 @scenario(Shape(groups=3, front_ends=True, adaptive=True))
@@ -53,7 +64,6 @@ def gathering_and_spreading(stage: Stage) -> None:
     readers.await_layout()
     readers.node = 3
     readers.await_layout()
-    stage.until(lambda: stage.leads(3, 2), "the leader to follow")
     readers.node = CLUSTER_CLIENTS
     stage.await_sent(Match(AppendEntries, word=b"ACCEPT"))
     stage.restart(3, power=True)

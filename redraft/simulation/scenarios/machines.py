@@ -9,8 +9,9 @@ from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
+from redraft.topology.records import Gathering
 from redraft.topology.slots import slot_count
-from redraft.topology.state import Remove
+from redraft.topology.state import Remove, SetGathering
 
 CONTROLLED = {"controller": True, "controller_interval_ms": 100}
 
@@ -20,6 +21,24 @@ def _add_processes(stage: Stage, *beside: int) -> None:
     for number in beside:
         stage.administration.add_node(number)
     stage.until(lambda: len(stage.cluster.machines) == count, "the processes to join")
+
+
+def _gather_and_spread(stage: Stage, nodes: int) -> None:
+    """Let each process become the primary of a slot, and then spread the slots as for a saturated leader."""
+
+    def are_primaries() -> bool:
+        topology = stage.cluster.topology()
+        assert topology is not None
+        return (
+            len({group.voters[0] for group in topology.groups}) == len(topology.nodes) == nodes
+            and all(slot_count(group.slots) == 1 for group in topology.groups[1:])
+            and not topology.migrations
+        )
+
+    stage.administration.submit(SetGathering(Gathering(home=1)))
+    Checker.LAYOUT.require(stage.wait(30_000, are_primaries), f"{nodes} processes don't all have a slot")
+    stage.administration.submit(SetGathering(Gathering(home=1, spreading=True)))
+    _expect_equal_shares(stage, nodes)
 
 
 def _expect_equal_shares(stage: Stage, nodes: int) -> None:
@@ -43,13 +62,13 @@ def _expect_equal_shares(stage: Stage, nodes: int) -> None:
     Checker.LAYOUT.require(stage.wait(30_000, are_equal), f"{nodes} processes don't lead equal shares")
 
 
-@scenario(Shape(nodes=1, groups=3, settings=CONTROLLED))
+@scenario(Shape(nodes=1, groups=3, all_slots=True, settings=CONTROLLED))
 def one_machine(stage: Stage) -> None:
     """A node becomes a machine of four processes, loses its power, and goes on with the last two."""
     stage.clients.start(count=2, think_ms=100, pauses=False)
     with replaced(controller, REPORT_MS=100.0):
         _add_processes(stage, 1, 1, 1)
-        _expect_equal_shares(stage, 4)
+        _gather_and_spread(stage, 4)
         stage.cluster.kill(1, power=True)
         for number in (1, 2, 3, 4):
             stage.restart(number)
@@ -58,13 +77,13 @@ def one_machine(stage: Stage) -> None:
         _expect_equal_shares(stage, 2)
 
 
-@scenario(Shape(groups=3, settings=CONTROLLED))
+@scenario(Shape(groups=3, all_slots=True, settings=CONTROLLED))
 def three_machines(stage: Stage) -> None:
     """Each gets a second process.  All groups serve while one machine is down."""
     stage.clients.start(count=2, think_ms=100, pauses=False)
     with replaced(controller, REPORT_MS=100.0):
         _add_processes(stage, 1, 2, 3)
-        _expect_equal_shares(stage, 6)
+        _gather_and_spread(stage, 6)
         stage.cluster.kill(1, power=True)
         for group in range(7):
             stage.leader(stage.cluster.machines, group)

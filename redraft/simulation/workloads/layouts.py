@@ -1,7 +1,8 @@
-"""Lets the controller gather, follow and spread during a run, and checks that it gets where it should.
+"""Lets the controller adapt the layout during a run, and checks that it gets where it should.
 
 A run is short, and its clients use all nodes.  So the controller works many times as fast as in production,
 and what the nodes report of their clients is drawn here: all are at one node, or all are cluster clients.
+Either kind saturates the nodes that it uses, but only cluster clients are a reason to spread.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+from msgspec import UNSET
+
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import CONTROLLER_KINDS
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control import controller
@@ -62,8 +65,9 @@ def is_adapted(topology: Topology, node: int) -> bool:
         return False
     home = topology.group(state.home)
     if home is None or node == CLUSTER_CLIENTS:
-        return home is None and node == CLUSTER_CLIENTS
-    return home.voters[0] == node and all(slot_count(each.slots) <= 1 for each in groups if each is not home)
+        return node == CLUSTER_CLIENTS and (len(topology.nodes) == 1 or (home is None and not state.leader))
+    is_gathered = all(slot_count(each.slots) <= 1 for each in groups if each is not home)
+    return is_gathered and (state.leader == node or home.voters == (node,))
 
 
 class Layouts:
@@ -99,14 +103,17 @@ class Layouts:
         node.controller.take_traffic = partial(self._traffic, process.number)
         topology = node.topology.current
         if topology.epoch > self._epoch and (state := topology.gathering) != self._state:
-            is_known = all(each.semantics >= RELEASE_0_3 for each in self._cluster.processes)
-            Checker.SEMANTICS.require(is_known, "slots are gathered while a node of an older release runs")
-            if state.home:
+            needed = RELEASE_0_3 if state.leader is UNSET else RELEASE_0_4
+            is_known = all(each.semantics >= needed for each in self._cluster.processes)
+            Checker.SEMANTICS.require(is_known, "the layout changes while a node of an older release runs")
+            if state.home or state.leader:
                 is_same = state.home == self._state.home
                 self.counts["spread" if state.spreading else "follow" if is_same else "gather"] += 1
             self._epoch, self._state = topology.epoch, state
 
     def _traffic(self, number: int) -> Traffic:
+        if self._node in {number, CLUSTER_CLIENTS}:
+            self._cluster.machines[number].clock.worked_ms += 10 * REPORT_MS
         if self._node == CLUSTER_CLIENTS:
             return Traffic(100, cluster=100)
         return Traffic(100) if number == self._node else Traffic()
@@ -134,7 +141,7 @@ class Layouts:
             cluster.events.run(CALM_MS * MS)
             after = cluster.topology()
             assert after is not None
-            is_calm = after.gathering == before.gathering and not after.migrations
+            is_calm = after.gathering.changed_ms == before.gathering.changed_ms and not after.migrations
             Checker.LAYOUT.require(is_calm, "the layout changes although the clients do not")
             self.counts["layout_adapted"] += 1
         self._node = None

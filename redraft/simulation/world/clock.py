@@ -15,7 +15,7 @@ EPOCH_MS = 1_700_000_000_000.0
 class SimulatedClock:
     """Implements `redraft.node.runtime.clock.Clock`; `offset_ms` is the error of the wall clock."""
 
-    __slots__ = ("_base_ms", "_events", "_rate", "_since_us", "ahead_us", "offset_ms")
+    __slots__ = ("_base_ms", "_events", "_rate", "_since_us", "ahead_us", "offset_ms", "worked_ms")
 
     def __init__(self, events: EventQueue, *, uptime_ms: float, rate: float, offset_ms: float) -> None:
         self._events = events
@@ -25,6 +25,8 @@ class SimulatedClock:
         self.ahead_us = 0
         """How long the current turn has taken so far (`redraft.simulation.world.main_thread`)."""
         self.offset_ms = offset_ms
+        self.worked_ms = 0.0
+        """A workload adds to this to let the node seem saturated."""
 
     def now_ms(self) -> float:
         """Return the monotonic time since the machine started."""
@@ -37,6 +39,10 @@ class SimulatedClock:
     def cpu_ms(self) -> float:
         """Return 0: CPU time is not simulated."""
         return 0.0
+
+    def busy_ms(self) -> float:
+        """Return the time for which the node seems to have worked."""
+        return self.worked_ms
 
     def drift(self, rate: float) -> None:
         """Change the rate of the monotonic clock."""

@@ -1,4 +1,4 @@
-"""The controller gathers and spreads slots for real clients of a cluster in memory."""
+"""The controller adapts the layout to real clients of a cluster in memory."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from redraft.base.limits import TICK_MS
-from redraft.commands.semantics import RELEASE_0_2
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.node.control import controller
 from redraft.topology.slots import SLOTS, slot_count
@@ -61,55 +61,75 @@ def report(site):
     return json.loads(site.client(site.cluster.leader(0)).call("REDRAFT", "CONTROLLER"))
 
 
+def leaders(site):
+    return [site.cluster.leader(group) for group in (1, 2, 3)]
+
+
+def masters(site, node):
+    return [site.fronts[node].leaders.last_leader_id(group) for group in (1, 2, 3)]
+
+
 def test_slots_are_gathered_follow_their_clients_and_are_spread_for_cluster_clients():
     """Blocked clients, keys and the masters that cluster clients see last through all of it."""
     with ServedCluster(**ON) as site:
         worker, second, third = site.client(1), site.client(2), site.client(3)
         second.call("MSET", "a", 1, "b", 2, "c", 3)
         worker.post("BLPOP", "{a}q", "{b}q", 0)
-        assert use(site, [(second, "n")], 12, lambda: slots(site) == [1, GATHERED, 1])
-        assert "gathered in group 2: the clients of node 2 send" in report(site)["layout"]
+        seen, original = set(), site.cycle
+        site.cycle = lambda: (original(), seen.update(tuple(masters(site, node)) for node in (1, 2, 3)))
+        assert use(site, [(second, "n")], 12, lambda: slots(site) == [GATHERED, 1, 1])
+        assert "gathered in group 1 and led by node 2: the clients of node 2 send" in report(site)["layout"]
+        assert use(site, [(third, "n")], 30, lambda: leaders(site) == [3, 2, 3])
 
-        masters = []
-        original = site.cycle
-        site.cycle = lambda: (original(), masters.append({site.cluster.leader(each) for each in (1, 2, 3)}))
-        assert use(site, [(third, "n")], 12, lambda: site.cluster.leader(2) == 3)
-        site.cycle = original
-        assert masters[-1] == {1, 2, 3}
-        assert sum(each != {1, 2, 3} for each in masters) <= 2, "both leaders move at the same tick"
-
-        site.restart(site.cluster.leader(0) % 3 + 1)
-        assert site.cluster.run(5000, until=lambda: site.cluster.leader(2) == 3)
-        site.run(10 * TICK_MS)
-        home = site.client(3, port="primary_port")
-        assert use(site, [(home, "{c}n")], 20, lambda: slots(site) == EVEN)
-        client = site.client(1)
-        assert client.call("MGET", "a", "b", "c") == ["1", "2", "3"]
-        client.call("RPUSH", "{b}q", "job")
+        home = site.client(1, port="primary_port")
+        assert not use(site, [(home, "{b}n")], 8, lambda: slots(site) != [GATHERED, 1, 1])
+        for clock in site.cluster.clocks.values():
+            clock.busy = 0.9
+        assert use(site, [(home, "{b}n")], 20, lambda: slots(site) == EVEN)
+        assert seen == {(1, 2, 3)}
+        assert second.call("MGET", "a", "b", "c") == ["1", "2", "3"]
+        second.call("RPUSH", "{b}q", "job")
         assert worker.next() == ["{b}q", "job"]
 
 
-def test_slots_are_spread_for_a_busy_leader_only_if_other_nodes_have_clients():
-    with ServedCluster(**ON) as site:
-        clients = [(site.client(node), "n") for node in (1, 2, 3)]
-        site.cluster.clocks[1].busy = 0.9
-        assert use(site, clients[:1], 12, lambda: slots(site) == [GATHERED, 1, 1])
-        assert not use(site, clients[:1], 6, lambda: slots(site) != [GATHERED, 1, 1])
-        assert use(site, clients, 20, lambda: slots(site) == EVEN)
-        assert any("node 1 uses 90% of its core" in each["reason"] for each in report(site)["decisions"])
+def test_chosen_groups_share_a_leader_behind_their_primaries():
+    """A primary forwards.  While it is down, the leader takes its clients."""
+    with ServedCluster(kind=founded(groups_given=True), **ON) as site:
+        assert use(site, [(site.client(2), "n")], 30, lambda: leaders(site) == [2, 2, 2])
+        assert slots(site) == EVEN
+        second, third = (site.client(node, port="primary_port") for node in (2, 3))
+        assert third.call("SET", "a", 1) == "OK"
+        assert "MOVED" in str(second.call("GET", "a"))
+        assert (second.call("KEYS", "a"), third.call("KEYS", "a")) == ([], ["a"])
+        assert len({each[2][1] for each in second.call("CLUSTER", "SLOTS")}) == 3
+
+        site.cluster.kill(3)
+        assert site.cluster.run(5000, until=lambda: masters(site, 2) == [1, 2, 2])
+        site.run(10 * TICK_MS)
+        assert (second.call("GET", "a"), second.call("KEYS", "a")) == ("1", ["a"])
+        assert len({each[2][1] for each in second.call("CLUSTER", "SLOTS")}) == 2
 
 
-def test_burst_and_clients_at_all_nodes_move_nothing():
+def test_placement_of_an_operator_ends_the_sharing_even_without_a_controller():
+    with ServedCluster(kind=founded(groups_given=True), **ON) as site:
+        assert use(site, [(site.client(2), "n")], 30, lambda: leaders(site) == [2, 2, 2])
+        for node in (1, 2, 3):
+            site.client(node).call("CONFIG", "SET", "controller", "no")
+        site.client(1).call("REDRAFT", "MOVE-GROUP", 1, 3, 1, 2)
+        assert site.cluster.run(5000, until=lambda: leaders(site) == [3, 2, 3])
+
+
+def test_burst_moves_nothing():
     with ServedCluster(**ON) as site:
-        clients = [(site.client(node), "n") for node in (1, 2, 3)]
-        use(site, clients[:1] * 20, 1)
+        use(site, [(site.client(1), "n")] * 20, 1)
         site.run(6 * SECOND_MS)
-        use(site, clients)
         assert not report(site)["decisions"]
 
 
-@pytest.mark.parametrize("facts", [{"groups_given": True}, {"founding_semantics": 0}])
-def test_chosen_groups_and_older_clusters_are_gathered_only_on_request(facts):
+@pytest.mark.parametrize(
+    "facts", [{"groups_given": True, "founding_semantics": RELEASE_0_3}, {"founding_semantics": 0}]
+)
+def test_older_clusters_are_gathered_only_on_request(facts):
     with ServedCluster(kind=founded(**facts), **ON) as site:
         client = site.client(1)
         use(site, [(client, "n")], 6)
@@ -136,7 +156,7 @@ def test_placement_of_an_operator_fixes_the_layout_at_all_nodes(port, command):
         assert client.call("CONFIG", "GET", "controller-layout") == ["controller-layout", "fixed"]
 
 
-def test_traffic_counts_commands_on_keys_by_kind_and_port():
+def test_traffic_counts_commands_on_keys_by_port():
     with ServedCluster() as site:
         client, take = site.client(1), site.fronts[1].stats.traffic.take
         site.cluster.nodes[1].controller.take_traffic = Traffic
@@ -153,7 +173,7 @@ def test_traffic_counts_commands_on_keys_by_kind_and_port():
         ):
             client.call(*line.split())
         client.call("EVAL", "return redis.call('get', KEYS[1])", 1, "a")
-        assert take() == Traffic(7, 3, 0)
+        assert take() == Traffic(7)
         client.call("CONFIG", "RESETSTAT")
         site.run(2 * TICK_MS)
         site.client(1, port="primary_port").call("GET", "b")

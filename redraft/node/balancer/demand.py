@@ -1,0 +1,69 @@
+"""What the clients of a cluster ask of it, and whether more leaders would serve them better.
+
+Every replica applies every write, so more leaders on the same nodes add little capacity.  They also make
+batches smaller, and a plain client's node must then forward to several others.  More leaders therefore help
+in only two cases: cluster clients go to them directly, or they bring in idle nodes that have no replica yet.
+
+Commands are counted as clients send them, so a change of the layout does not change the demand.
+"""
+
+from __future__ import annotations
+
+from statistics import median_low
+from typing import NamedTuple
+
+from redraft.node.balancer.cluster_state import ClusterState
+
+
+class Demand(NamedTuple):
+    """The commands on keys that the clients of all living nodes have sent in the last seconds."""
+
+    commands: float
+    """Their number per second."""
+    cluster_share: float
+    """The share that cluster clients have sent."""
+    shares: dict[int, float]
+    """The share that has arrived at each node."""
+    top_node: int
+    """The node with the largest share."""
+
+    def __str__(self) -> str:
+        return (
+            f"the clients of node {self.top_node} send {self.shares[self.top_node]:.0%} of "
+            f"{self.commands:.0f} commands/s, and {self.cluster_share:.0%} come from cluster clients"
+        )
+
+
+def demand_of(cluster: ClusterState, *, lasting: bool) -> Demand | None:
+    """Return the mean demand, or the median if `lasting`; None if it is negligible or not fully known."""
+    sent = {
+        node.node_id: traffic
+        for node in cluster.facts.nodes.values()
+        if (traffic := node.lasting if lasting else node.traffic) is not None
+    }
+    commands = sum(each.commands for each in sent.values())
+    is_known = sent.keys() == cluster.alive and len(cluster.facts.nodes) == len(cluster.facts.topology.nodes)
+    if not is_known or commands < cluster.thresholds.least_commands:
+        return None
+    shares = {node: sent[node].commands / commands for node in sorted(sent)}
+    cluster_share = sum(each.cluster for each in sent.values()) / commands
+    return Demand(commands, cluster_share, shares, max(shares, key=shares.__getitem__))
+
+
+def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
+    """Return the busiest leader if it is saturated and more leaders would relieve it, otherwise 0.
+
+    Moving data keeps nodes busy too, so no node counts as saturated during a change.
+    """
+    limits, busy, known = cluster.thresholds, cluster.busy, cluster.facts.groups
+    leaders = {known[each.group_id].leader for each in cluster.main_groups if each.group_id in known}
+    node = max(sorted(leaders & busy.keys()), key=busy.__getitem__, default=0)
+    if demand is None or cluster.changes or len(cluster.may_lead) < 2 or busy.get(node, 0) < limits.busy_cpu:
+        return 0
+    works_for_idle_nodes = (
+        cluster.has_spare_nodes
+        and demand.shares[node] <= limits.spread_own_share
+        and demand.shares[demand.top_node] <= limits.spread_node_share
+        and median_low(busy.values()) <= limits.light_cpu
+    )
+    return node if demand.cluster_share >= limits.spread_cluster_share or works_for_idle_nodes else 0

@@ -1,0 +1,237 @@
+"""The layout rule: a cluster uses as few groups and leaders as its data and its load allow.
+
+The rule maintains one record in the topology (`redraft.topology.records.Gathering`), which names
+
+- the *home group*, which owns the slots of a small cluster, except for one slot of each other group;
+- the *shared leader*, which leads every group that it has a replica of.
+
+Both are given up when a leader is saturated and more leaders would help (`redraft.node.balancer.demand`).
+They are chosen again when that clearly does not apply.  Slots and leaders then move to match the record, so
+each controller finishes what the last one began.
+
+Invariants:
+- Cluster clients see the same primaries in every layout: each group keeps a slot, and no placement changes.
+- No steady load is a reason both to spread and to come together: each measure has a gap between its limits.
+- Loads that take turns are followed more and more slowly.  Each gathering and each new shared leader doubles
+  the rest before the next one, and calm halves it.  Spreading never waits.
+- Slots migrate only while the cluster is small.  A large one is split in place, which copies nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import accumulate, islice, pairwise
+from typing import Final
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from redraft.base.plurals import counted
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.demand import Demand, bottleneck, demand_of
+from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.topology.group_changes import CreateGroup
+from redraft.topology.records import GroupRecord
+from redraft.topology.slot_migrations import BeginMigration
+from redraft.topology.slots import SLOTS, ranges_of, slot_count, slots_in
+from redraft.topology.state import SetGathering
+
+MIGRATIONS_MAX: Final = 2
+"""One plan begins at most this many migrations.  A process's share of `maxmemory` grows only when slots have
+arrived, so it has no room for many more."""
+
+
+def adapt_layout(cluster: ClusterState) -> RuleResult:
+    """Choose the layout that suits the load, or take the next step toward the chosen one."""
+    change, held = _release_leader(cluster) or _lasting_change(cluster), []
+    if change is not None:
+        rest_ms = cluster.thresholds.rest_ms * (1 << _recent_changes(cluster))
+        if change.kind is DecisionKind.SPREAD or _age_ms(cluster) >= rest_ms:
+            return RuleResult([change])
+        held = [f"{change.reason}, but the layout changed only {_age_ms(cluster) / 1000:.0f} s ago."]
+    home = cluster.by_id.get(cluster.layout.home)
+    if home is None or not _can_move_slots(cluster):
+        return RuleResult((), held)
+    steps = _spread_slots(cluster, home) if cluster.layout.spreading else _gather_slots(cluster, home)
+    return RuleResult(list(islice(steps, MIGRATIONS_MAX)), held)
+
+
+def describe(cluster: ClusterState) -> str:
+    """Return the layout and the load in words."""
+    groups, leader = cluster.main_groups, cluster.layout.leader
+    slots = f"spread over {counted(len(groups), 'group')}"
+    if len(groups) == 1:
+        slots = f"gathered in group {groups[0].group_id}"
+    load = demand_of(cluster, lasting=False) or (
+        f"the load is below {cluster.thresholds.least_commands:.0f} commands/s, "
+        "or some nodes have not reported it"
+    )
+    if not cluster.facts.may_gather and not cluster.facts.may_follow:
+        load = "the layout is fixed (controller-layout)"
+    return f"slots are {slots}{f' and led by node {leader}' if leader else ''}: {load}"
+
+
+# ---- choosing the layout ----
+
+
+def _release_leader(cluster: ClusterState) -> Decision | None:
+    """End the sharing of a leader that must not lead, whatever the load is, and tidy up after any sharing."""
+    leader, facts = cluster.layout.leader, cluster.facts
+    is_unreported = leader and leader not in facts.nodes and facts.topology.node(leader) is not None
+    if leader and not (facts.may_follow and (leader in cluster.may_lead or is_unreported)):
+        return _change(cluster, DecisionKind.SPREAD, f"node {leader} may no longer lead all groups", leader=0)
+    if leader == 0 and _age_ms(cluster) >= cluster.thresholds.steady_after_ms:
+        tidy = SetGathering(replace(cluster.layout, leader=UNSET))
+        return Decision(DecisionKind.SPREAD, tidy, "the leaders are spread")
+    return None
+
+
+def _lasting_change(cluster: ClusterState) -> Decision | None:
+    """Return the change that both the mean and the median of the last seconds call for.
+
+    The mean alone would follow a burst.  The median alone would see a load that begins at all nodes only at
+    the one that reports first.
+    """
+    by_mean, by_median = (
+        _spread(cluster, demand) or _come_together(cluster, demand) if demand else None
+        for demand in (demand_of(cluster, lasting=False), demand_of(cluster, lasting=True))
+    )
+    return by_mean if by_mean and by_median and by_mean.action == by_median.action else None
+
+
+def _spread(cluster: ClusterState, demand: Demand) -> Decision | None:
+    """Give up the home group and the shared leader if more leaders are needed."""
+    layout, limits, kind = cluster.layout, cluster.thresholds, DecisionKind.SPREAD
+    if kind in limits.switched_off:
+        return None
+    if (layout.leader or (layout.home and not layout.spreading)) and (node := bottleneck(cluster, demand)):
+        reason = f"node {node} is busy {cluster.busy[node]:.0%} of the time, {demand}: use more leaders"
+        leader = 0 if layout.leader else layout.leader
+        return _change(cluster, kind, reason, spreading=bool(layout.home), leader=leader)
+    is_scattered = demand.shares[demand.top_node] <= limits.spread_node_share
+    if layout.leader and cluster.has_spare_nodes and is_scattered:
+        return _change(cluster, kind, f"{demand}: no node is a better leader than the others", leader=0)
+    return None
+
+
+def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
+    """Choose a home group and a shared leader if more leaders are clearly of no use."""
+    layout, limits = cluster.layout, cluster.thresholds
+    is_plain = demand.cluster_share <= limits.gather_cluster_share
+    one_is_best = not cluster.has_spare_nodes or demand.shares[demand.top_node] >= limits.gather_node_share
+    one_is_enough = one_is_best or sum(cluster.busy.values()) <= limits.light_cpu
+    leader = layout.leader
+    if one_is_best and (is_plain or leader):
+        leader = _shared_leader(cluster, demand) or leader
+    if is_plain and one_is_enough and layout.home not in cluster.by_id and _may_gather(cluster):
+        home = max(cluster.main_groups, key=lambda each: (leader in each.voters, -each.group_id)).group_id
+        reason = f"{demand}: gather the slots in group {home}"
+        return _change(cluster, DecisionKind.GATHER, reason, home=home, spreading=False, leader=leader)
+    if leader != layout.leader:
+        return _change(cluster, DecisionKind.FOLLOW, f"{demand}: let node {leader} lead", leader=leader)
+    return None
+
+
+def _shared_leader(cluster: ClusterState, demand: Demand) -> int:
+    """Return the voter with the most clients, with a bonus for the present leader; 0 if none may lead."""
+    limits, groups = cluster.thresholds, cluster.main_groups
+    voters = {voter for each in groups if len(each.voters) > 1 for voter in each.voters}
+    if not voters or not cluster.facts.may_follow or DecisionKind.FOLLOW in limits.switched_off:
+        return 0
+    present = cluster.layout.leader or groups[0].voters[0]
+    return max(
+        sorted(voters & cluster.may_lead & cluster.alive),
+        key=lambda node: demand.shares[node] + limits.follow_margin * (node == present),
+        default=0,
+    )
+
+
+def _change(cluster: ClusterState, kind: DecisionKind, reason: str, **fields: object) -> Decision:
+    changes = _recent_changes(cluster) + (kind is not DecisionKind.SPREAD)
+    layout = replace(cluster.layout, changed_ms=round(cluster.facts.wall_ms), changes=changes, **fields)
+    return Decision(kind, SetGathering(layout), reason)
+
+
+def _age_ms(cluster: ClusterState) -> float:
+    """Return the time since the last change.  A clock that was set back must not stop the rule."""
+    return abs(cluster.facts.wall_ms - cluster.layout.changed_ms)
+
+
+def _recent_changes(cluster: ClusterState) -> int:
+    return max(0, cluster.layout.changes - int(_age_ms(cluster) / cluster.thresholds.calm_ms))
+
+
+# ---- moving the slots ----
+
+
+def _can_move_slots(cluster: ClusterState) -> bool:
+    """Whether nothing else is changing, and every group has a leader and voters that answer."""
+    return not cluster.changes and all(map(cluster.is_stable, cluster.groups))
+
+
+def _has_room(cluster: ClusterState) -> bool:
+    return not any(node.memory_full for node in cluster.facts.nodes.values())
+
+
+def _may_gather(cluster: ClusterState) -> bool:
+    """Whether gathering is allowed and possible now, and the cluster is far from being large."""
+    return (
+        cluster.facts.may_gather
+        and DecisionKind.GATHER not in cluster.thresholds.switched_off
+        and len(cluster.groups) > 1
+        and bool(cluster.main_groups)
+        and cluster.total_bytes <= cluster.large_bytes / 2
+        and _has_room(cluster)
+        and _can_move_slots(cluster)
+    )
+
+
+def _gather_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision]:
+    """Yield the steps after which each node has a group, and each group but the home has one slot.
+
+    A node without a slot would become a new primary when the slots are spread, and `redis-benchmark
+    --cluster` exits when it meets one.
+    """
+    if not _may_gather(cluster):
+        return
+    kind, nodes = DecisionKind.GATHER, cluster.may_lead
+    for record in cluster.main_groups:
+        if record is not home:
+            slots = sorted(slots_in(record.slots))
+            del slots[(len(slots) - 1) // 2]
+            yield _migration(kind, slots, record, home)
+    empty = [record for record in cluster.groups if not record.slots]
+    for record, slot in zip(empty, sorted(slots_in(home.slots))[:0:-1] if empty else (), strict=False):
+        yield _migration(kind, [slot], home, record)
+    are_all_up = len(cluster.usable) == len(cluster.facts.topology.nodes)
+    if are_all_up and len(cluster.groups) < min(len(nodes), cluster.thresholds.groups_max):
+        yield Decision(kind, CreateGroup(), f"each of {len(nodes)} nodes needs a slot: create a group")
+
+
+def _spread_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision]:
+    """Yield the steps after which all primaries have equal shares of the home group's slots.
+
+    If the slots must not migrate, the home group is given up at once and left to the other rules.
+    """
+    owned, kind = slots_in(home.slots), DecisionKind.SPREAD
+    sums = list(accumulate((1 / cluster.leads[record.voters[0]] for record in cluster.groups), initial=0.0))
+    bounds = pairwise(int(each / sums[-1] * SLOTS) for each in sums)
+    shares = {
+        record: slots
+        for record, (first, end) in zip(cluster.groups, bounds, strict=True)
+        if (slots := owned.intersection(range(first, end)))
+    }
+    keeps_slots = shares.pop(home, None)
+    if shares and keeps_slots and cluster.facts.may_gather and not cluster.is_large and _has_room(cluster):
+        yield from (_migration(kind, slots, home, record) for record, slots in shares.items())
+    else:
+        ended = SetGathering(replace(cluster.layout, home=0, spreading=False))
+        yield Decision(kind, ended, f"the slots are no longer kept in group {home.group_id}")
+
+
+def _migration(
+    kind: DecisionKind, slots: Iterable[int], source: GroupRecord, target: GroupRecord
+) -> Decision:
+    action = BeginMigration(tuple(ranges_of(slots)), source.group_id, target.group_id)
+    moved = counted(slot_count(action.slots), "slot")
+    return Decision(kind, action, f"move {moved} from group {action.source} to group {action.target}")
