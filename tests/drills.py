@@ -20,7 +20,7 @@ SHORT_FORMS = {
     "tests.cluster.elastic": "grow --keys 5000 --quiet 4",
     "benchmarks.resize": "--megabytes 20 --memory 0 --rate 100 --calm 1 --rest 2",
     "tests.cluster.overload": "--scale 0.05 --memory-gb 1",
-    "tests.cluster.gathering": "--keys 5000 --stay 3",
+    "tests.cluster.layout": "--keys 5000 --stay 3 --split-mb 16",
     "tests.cluster.machine_drill": "",
     "tests.cluster.restore_drill": "--keys 10000 --clock-error 0.5",
     "tests.cluster.move_in": "--keys 2000 --members 600 --kills 1 --seed 1",

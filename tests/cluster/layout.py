@@ -1,9 +1,10 @@
-"""`python -m tests.cluster.gathering`: the controller gathers and spreads the slots of a default cluster.
+"""`python -m tests.cluster.layout`: the layout of a default cluster follows its load, and does not swing.
 
-A job queue runs at the first node, then cluster clients come, then the queue runs at the second node and at
-last at the third.  Each phase lasts until the controller has adapted to it, and a few seconds more.  All the
-while a short `redis-benchmark --cluster` is started again and again, and somebody scans the keys.  Any error
-of a client, a lost job or key, or a decision after the cluster has adapted ends it with exit code 1.
+A job queue runs at one node, cluster clients saturate the leader, the queue returns at another node, the data
+grows until groups are split, and the cluster clients return.  Each phase lasts until the controller has
+adapted to it, and a few seconds more.  All the while a short `redis-benchmark --cluster` is started again and
+again, redis-py's cluster client counts, and somebody scans the keys.  Any error of a client, a lost job or
+key, or a needless change of the layout ends it with exit code 1.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from redraft.topology.slots import SLOTS, slot_count
 from tests.cluster.elastic import compared, controller, fill
 from tests.cluster.harness import Cluster, Node, redraft_command
 from tests.cluster.jobs import Hand
+from tests.cluster.ports import HOST
 from tests.cluster.programs import run
 from tests.cluster.test_membership import status
 from tests.cluster.wait import wait_until
@@ -95,7 +97,7 @@ class Load:
 
 
 class Queue(Load):
-    """A reliable queue with keys in all groups: transactions, WATCH, a blocking move, a script."""
+    """A reliable queue with keys in many slots: transactions, WATCH, a blocking move, a script."""
 
     unit = "jobs"
 
@@ -110,7 +112,7 @@ class Queue(Load):
         if len(self._pushed) - len(self._taken) > BACKLOG_MAX:
             time.sleep(0.002)
             return
-        job = f"{self._node.number}-{len(self._pushed)}"
+        job = f"{id(self)}-{len(self._pushed)}"
         with self.timed(), suppress(redis.WatchError), client.pipeline() as pipe:
             pipe.watch("paused")
             pipe.multi()
@@ -141,10 +143,12 @@ class ClusterClients(Load):
 
     unit = "SET"
 
-    def __init__(self, node: Node, clients: int, requests: int, rest_s: float = 0.0) -> None:
+    def __init__(
+        self, node: Node, clients: int, requests: int, pipeline: int = 1, rest_s: float = 0.0
+    ) -> None:
         super().__init__()
         self._port, self._requests = node.port, requests
-        self._arguments = f"--cluster -c {clients} -n {requests} -t set -r 1000 --csv".split()
+        self._arguments = f"--cluster -c {clients} -n {requests} -P {pipeline} -t set -r 1000 --csv".split()
         self.hands = [Hand(node, self._run, rest_s)]
 
     def _run(self, _client: redis.Redis) -> None:
@@ -155,6 +159,32 @@ class ClusterClients(Load):
             self.wrong.append(f"redis-benchmark said: {said}")
             return
         self.calls.append(Call(began, time.time(), float(rows[0][-1]) / 1000, self._requests))
+
+
+class GrowingQueue(Queue):
+    """The queue, and a client that adds so many megabytes of data."""
+
+    def __init__(self, node: Node, megabytes: int) -> None:
+        super().__init__(node)
+        self._names = (f"data:{number}" for number in range(megabytes * 128))
+        self.hands.append(Hand(node, self._grow, rest_s=0.02))
+
+    def _grow(self, client: redis.Redis) -> None:
+        if names := list(itertools.islice(self._names, 64)):
+            client.mset(dict.fromkeys(names, "x" * 8192))
+
+
+class Counters(Load):
+    """redis-py's cluster client increments keys all over the slots, each exactly once per round."""
+
+    def __init__(self, node: Node) -> None:
+        super().__init__()
+        self._client, self._rounds = redis.RedisCluster(host=node.host, port=node.port), itertools.count(1)
+        self.hands = [Hand(node, self._count, rest_s=0.5)]
+
+    def _count(self, _client: redis.Redis) -> None:
+        if (counts := {self._client.incr(key) for key in "abc"}) != {next(self._rounds)}:
+            self.wrong.append(f"the counters are {counts}")
 
 
 class Scanner(Load):
@@ -175,12 +205,14 @@ def layout_of(cluster: Cluster) -> Layout:
     return [] if known["moves"] else [(slot_count(each["slots"]), each["leader"]) for each in known["groups"]]
 
 
-def gathered_at(node: Node) -> Callable[[Layout], bool]:
-    return lambda layout: (SLOTS - 2, node.number + 1) in layout and len({at for _, at in layout}) == 3
+def led_by(*nodes: Node, groups: int) -> Callable[[Layout], bool]:
+    """Return the goal that so many groups have more than one slot, and exactly these nodes lead them."""
 
+    def is_reached(layout: Layout) -> bool:
+        leaders = [leader for slots, leader in layout if slots > 1]
+        return len(leaders) == groups and set(leaders) == {node.number + 1 for node in nodes}
 
-def is_spread(layout: Layout) -> bool:
-    return bool(layout) and min(slots for slots, _leader in layout) >= SLOTS // 3 - 1
+    return is_reached
 
 
 def decisions(cluster: Cluster, since_s: float) -> list[dict[str, Any]]:
@@ -189,9 +221,12 @@ def decisions(cluster: Cluster, since_s: float) -> list[dict[str, Any]]:
 
 
 def phase(
-    cluster: Cluster, name: str, load: Load, goal: Callable[[Layout], bool], stay_s: float
+    cluster: Cluster, name: str, load: Load, goal: Callable[[Layout], bool], changes: int, stay_s: float
 ) -> list[str]:
-    """Run a load until the layout suits it, and `stay_s` longer; return what went wrong."""
+    """Run a load until the layout suits it, and `stay_s` longer; return what went wrong.
+
+    The controller must choose a new layout exactly `changes` times.
+    """
     click.echo(name)
     began = time.time()
     load.start()
@@ -200,7 +235,10 @@ def phase(
             time.sleep(LOOK_S)
         adapted = time.time()
         time.sleep(stay_s)
-        late, layout = decisions(cluster, adapted), layout_of(cluster)
+        layout = layout_of(cluster)
+        checked = run(
+            "redis-cli", cluster.nodes[0].port, "--cluster", "check", f"{HOST}:{cluster.nodes[0].port}"
+        )
     finally:
         wrong = load.stop()
     made = decisions(cluster, began)
@@ -212,34 +250,52 @@ def phase(
     click.echo(
         "  " + "; ".join(f"{when}: {load.figures(*at)}" for when, at in times.items() if at[0] < at[1])
     )
-    wrong = [f"{name}: {each}" for each in wrong]
-    wrong += [f"it swings: {each['reason']}" for each in late if each["action"] != "SetGathering"]
-    return wrong + ([] if goal(layout) else [f"{name}: the controller has not adapted"])
+    times_chosen = {each["what"]["gathering"]["changed_ms"] for each in made if "gathering" in each["what"]}
+    chosen = sum(wall_ms >= began * 1000 for wall_ms in times_chosen)
+    click.echo(f"  changes of the layout: {chosen}")
+    if chosen != changes or not goal(layout):
+        wrong.append(f"the layout has changed {chosen} times instead of {changes}, and is {layout}")
+    if "All nodes agree" not in checked or f"All {SLOTS} slots covered" not in checked:
+        wrong.append(f"redis-cli --cluster check said: {checked}")
+    return [f"{name}: {each}" for each in wrong]
 
 
 @click.command()
 @click.option("--keys", default=200_000, show_default=True, help="Keys that are there from the start.")
 @click.option("--clients", default=600, show_default=True, help="Cluster clients.")
 @click.option("--stay", "stay_s", default=8.0, show_default=True, help="Seconds after each adaptation.")
-def main(keys: int, clients: int, stay_s: float) -> None:
-    """A job queue, cluster clients, and the queue again."""
-    with tempfile.TemporaryDirectory() as parent, Cluster(Path(parent), command=redraft_command()) as cluster:
+@click.option("--split-mb", default=128, show_default=True, help="The size at which groups are split.")
+def main(keys: int, clients: int, stay_s: float, split_mb: int) -> None:
+    """A job queue, cluster clients, and growing data."""
+    settings = {"REDRAFT_CONTROLLER": "yes", "REDRAFT_CONTROLLER_SPLIT_BYTES": f"{split_mb}mb"}
+    with (
+        tempfile.TemporaryDirectory() as parent,
+        Cluster(Path(parent), command=redraft_command(), settings=settings) as cluster,
+    ):
         first, second, third = cluster.nodes
         fill(first, keys)
         with cluster.client(first) as client:
             client.mset(dict.fromkeys(MARKERS, ""))
-        time.sleep(TRAFFIC_REPORTS + 1)  # one report a second: the controller must not act on that load
-        for node in cluster.nodes:
-            with cluster.client(node) as client:
-                client.config_set("controller", "yes")
-        others = [ClusterClients(second, 3, 3, rest_s=0.5), Scanner(third)]
+        time.sleep(TRAFFIC_REPORTS + 1)  # Nodes report once a second, and that load must be forgotten.
+        others = [ClusterClients(second, 3, 3, rest_s=0.5), Counters(first), Scanner(third)]
         for each in others:
             each.start()
         phases = [
-            ("a job queue at node 1", Queue(first), gathered_at(first)),
-            (f"{clients} cluster clients", ClusterClients(first, clients, 30_000), is_spread),
-            ("the job queue at node 2", Queue(second), gathered_at(second)),
-            ("the job queue at node 3", Queue(third), gathered_at(third)),
+            ("a job queue at node 2", Queue(second), led_by(second, groups=1), 1),
+            (
+                "cluster clients",
+                ClusterClients(first, clients, 200_000, 16),
+                led_by(*cluster.nodes, groups=3),
+                1,
+            ),
+            ("the job queue at node 3", Queue(third), led_by(third, groups=1), 1),
+            ("growing data", GrowingQueue(third, split_mb * 5 // 2), led_by(third, groups=4), 0),
+            (
+                "cluster clients again",
+                ClusterClients(first, clients, 200_000, 16),
+                led_by(*cluster.nodes, groups=4),
+                1,
+            ),
         ]
         try:
             wrong = [what for each in phases for what in phase(cluster, *each, stay_s)]

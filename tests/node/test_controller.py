@@ -255,7 +255,7 @@ def small_groups_count(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def sooner(config: Config) -> Thresholds:
         return replace(
-            thresholds_of(config), least_keys=100.0, steady_after_ms=2000.0, slots_per_move_max=SLOTS
+            thresholds_of(config), least_bytes=1000.0, steady_after_ms=2000.0, slots_per_move_max=SLOTS
         )
 
     monkeypatch.setattr("redraft.node.control.controller.thresholds_of", sooner)

@@ -262,7 +262,7 @@ class FakeNode:
             return Contact(5000.0, 50.0, 0, True)
         return Contact(0.0, self.silent_ms[peer], 0, False)
 
-    adapts = False
+    commands_to_fix_layout = list
 
     def find_full_node(self, _removal: object) -> int:
         return 0

@@ -103,7 +103,7 @@ def test_chosen_groups_share_a_leader_behind_their_primaries():
         assert (second.call("KEYS", "a"), third.call("KEYS", "a")) == ([], ["a"])
         assert len({each[2][1] for each in second.call("CLUSTER", "SLOTS")}) == 3
 
-        site.cluster.kill(3)
+        site.cluster.crash(3)
         assert site.cluster.run(5000, until=lambda: masters(site, 2) == [1, 2, 2])
         site.run(10 * TICK_MS)
         assert (second.call("GET", "a"), second.call("KEYS", "a")) == ("1", ["a"])

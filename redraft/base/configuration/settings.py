@@ -325,9 +325,10 @@ class Settings(KeyspaceSettings):
         3,
         COUNT,
         CLUSTER,
-        """The number of Raft groups in a new cluster. Each group owns a share of the slots. A single group
-        makes multi-key commands fastest, while more groups spread the load over the nodes. After bootstrap,
-        `redraft group` and the controller split, merge and create groups (see `controller_groups_max`).""",
+        """The number of Raft groups in a new cluster. If you set it, each group owns an equal share of the
+        slots. Otherwise the first group has [nearly all of them](../operating/controller.md#layout) until the
+        data or the load needs more. After bootstrap, `redraft group` and the controller split, merge and
+        create groups (see `controller_groups_max`).""",
         low=1,
         high=GROUPS_MAX,
     )
@@ -414,10 +415,10 @@ class Settings(KeyspaceSettings):
         "auto",
         WORD,
         CONTROLLER,
-        """With `adaptive`, the controller [gathers](../operating/controller.md#gathering) the slots of a
-        small cluster in one group, moves the leader to the node that its clients use, and spreads the slots
-        again when needed. `fixed` turns this off, and so does moving slots or groups manually. `auto` means
-        `adaptive`, unless the cluster was created before 0.3 or with `groups` set to more than 1.""",
+        """With `adaptive`, the controller uses [as few groups and leaders](../operating/controller.md#layout)
+        as the data and the load allow. `fixed` turns this off, and so does moving slots or groups manually.
+        `auto` means `adaptive`, except that only leaders move if `groups` was set, and that some upgraded
+        clusters stay `fixed`.""",
         choices=("auto", "adaptive", "fixed"),
         live=True,
         cluster_wide=True,
@@ -503,7 +504,8 @@ class Settings(KeyspaceSettings):
         PERCENT,
         CONTROLLER,
         """A node that uses at least this percentage of a CPU core is given no more replicas or slots. If the
-        nodes are this busy on average, the controller neither drains nor balances them.""",
+        nodes are this busy on average, the controller neither drains nor balances them. A leader that is
+        busy for this percentage of the time counts as saturated.""",
         low=1,
         high=100,
         live=True,

@@ -181,7 +181,10 @@ def gathering_takes_the_last_slot() -> Iterator[None]:
 
 @mutation("leaders spread only if more of them would help")
 def saturation_alone_spreads() -> Iterator[None]:
-    with replaced(layout, bottleneck=lambda cluster, _demand: max(cluster.busy, key=cluster.busy.get)):
+    def bottleneck(cluster: Any, demand: Any) -> Any:
+        return demand.top_node if len(cluster.main_groups) == 1 and not cluster.changes else 0
+
+    with replaced(layout, bottleneck=bottleneck):
         yield
 
 
