@@ -12,12 +12,14 @@ import gc
 import logging
 import math
 import random
+import sys
 from collections.abc import Callable
 from select import EPOLLET, EPOLLIN
 from typing import Protocol
 
 import trio
 
+from redraft.accel.library_syncs import pace_compactions
 from redraft.base.errors import RedraftError, StorageFailedError
 from redraft.base.histogram import Histogram
 from redraft.base.limits import TICK_MS
@@ -32,6 +34,9 @@ IDLE_TICK_MS = 50
 """How often an idle node ticks, until it dozes (`redraft.node.doze`)."""
 DISK_FAILURES = frozenset((errno.EIO, errno.EROFS, errno.ENODEV, errno.ENXIO, errno.EUCLEAN, errno.ESTALE))
 """Errors of a file system that is gone or damaged, whichever file a call was for."""
+SWITCH_INTERVAL_S = 0.0002
+"""How long the loop waits for a worker to hand over the interpreter's lock.  It waits after each of the many
+system calls in a turn, so Python's default of 5 ms makes a turn last as long as the worker's job."""
 HAND_OVER_S = 2.0
 """How long a graceful stop waits until others lead all groups and all requests are answered."""
 
@@ -79,6 +84,7 @@ class Driver:
         reactor.register(worker.fileno(), lambda _mask: worker.take_done(), EPOLLIN)
         reactor.add_flush(self._flush)
         node.context.pacer.sync_times = node_log.sync_times
+        node.context.pacer.pace_compactions = pace_compactions
 
     def add_tick(self, tick: Callable[[], None]) -> None:
         """Call `tick` every TICK_MS too."""
@@ -87,6 +93,7 @@ class Driver:
     async def run(self) -> None:
         """Run until cancelled, or until a RedraftError ends the node: its log or its engine has failed."""
         keep_freed_memory()
+        sys.setswitchinterval(SWITCH_INTERVAL_S)
         gc.collect()
         gc.freeze()
         self._reactor.start_ticker(TICK_MS / 1000, self._tick)
