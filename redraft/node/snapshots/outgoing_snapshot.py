@@ -9,6 +9,7 @@ transfers together follow the pacer.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Iterable
 from typing import Final
 
@@ -27,6 +28,8 @@ from redraft.replica.replica import Replica
 from redraft.storage.snapshot.format import Header, seal_file_chunk
 
 CHUNK_BYTES: Final = 128 * KIB
+UNPACED_CHUNKS: Final = 4
+"""Without a limit, files are sent in chunks this many times as large, which saves CPU time at both ends."""
 STREAM_WINDOW_BYTES: Final = 1 * MIB
 """This window is small, because the follower's loop may have to load all of it in one turn."""
 FILES_WINDOW_BYTES: Final = 4 * MIB
@@ -168,9 +171,10 @@ class OutgoingSnapshot:
         return under_way < window and self._links.queued_bytes(self.peer) < QUEUED_BYTES_MAX
 
     def _send_chunks(self, header: Header) -> None:
+        factor = UNPACED_CHUNKS if self.source.store and self._budget.bytes_per_s == math.inf else 1
         while self._budget.available > 0 and (self.sent == self.acked or self._has_room()):
             offset = self.sent
-            data = self.source.read(offset, CHUNK_BYTES)
+            data = self.source.read(offset, factor * CHUNK_BYTES)
             if not data:
                 return
             if offset == self.acked:
