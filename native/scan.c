@@ -7,7 +7,6 @@ enum { COMMANDS_MAX = 1024, BUCKETS = 4096, NAME_BYTES_MAX = 32 };
 enum { LINE_BYTES_MAX = 65536, BULK_BYTES_MIN = 6 };
 enum { OK = 0, INLINE = 1, BAD_COUNT = 2, BIG_COUNT = 3, BAD_TYPE = 4, BAD_BULK = 5, BIG_BULK = 6 };
 enum { MORE = -1, INVALID = -2, TOO_BIG = -3 };
-enum { NO_KEY = -1, SEVERAL = -2 };
 enum { LOOSE = 1 << 16 }; /* added to the id of a request that has other bytes than CRLF after a length or bulk */
 
 struct command {

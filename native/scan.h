@@ -13,6 +13,7 @@
 #include <string.h>
 
 enum { SCAN_SLOTS = 16384 };
+enum { NO_KEY = -1, SEVERAL = -2 }; /* in place of a slot or a group */
 enum { KIND_SLOW = 0, KIND_WRITE = 2 };
 /* What a scan writes for each command and to `head`. */
 enum { COMMAND_END, COMMAND_ID, COMMAND_KIND, COMMAND_SLOT, COMMAND_ARGC, COMMAND_GROUP, COMMAND_STRIDE };

@@ -57,7 +57,7 @@ SCALED_DOWN: dict[str, dict[str, object]] = {
     "node.requests.replica_prefetch": {"DELAYED_WRITE_BYTES_MIN": 40, "SHORT_READ_BYTES_MAX": 30},
     "replica.proposals": {"KEPT_BYTES_MAX": 40},
     "replica.replica": {"SMALL_ENTRY_BYTES": 100},
-    "server.execution.planner": {"TOGETHER_MAX": 2},
+    "transactions.plan": {"TOGETHER_MAX": 2},
     "transactions.batches": {"BATCH_BYTES_MAX": 60},
 }  # fmt: skip
 """The values, by the module that defines them.

@@ -13,8 +13,8 @@
 
 #include "../scan.h"
 
-enum { SCRIPTS = 0, LOCAL = 1 << 16, ANSWERED }; /* in place of a group */
-enum { OTHER, PLAIN, CONTAINER, SCRIPT, EARLY, LATE, MULTI, EXEC, WATCH }; /* roles */
+enum { SCRIPTS = 0, JOINED = 0xFFFF, LOCAL = 1 << 16, ANSWERED }; /* in place of a group */
+enum { OTHER, PLAIN, CONTAINER, SCRIPT, EARLY, LATE, MULTI, EXEC, WATCH, JOINABLE, DIVISIBLE }; /* roles */
 enum { BUNDLE_KINDS = (LOCAL + 1) * 2 * 2 };     /* groups, protocols, read or write */
 
 typedef struct {
@@ -29,7 +29,7 @@ typedef struct {
 
 typedef struct {
     long long number;
-    int proto, one_slot, reads_only, watch_group, watch_words;
+    int proto, one_slot, reads_only, joins_max, watch_group, watch_words;
     Py_buffer groups;      /* of each slot */
     Py_buffer prefix;      /* of its database */
     Py_buffer watch;       /* the last words of its next EXEC */
@@ -95,7 +95,7 @@ typedef struct {
     double now_ms;
     const char *roles;
     PyObject *is_over_memory, *is_left; /* the latter may be None */
-    int group_with_room; /* the last one for which that has returned false */
+    int groups_with_room[16]; /* some for which `is_over_memory` has returned false, by the last bits of their ids */
     Py_ssize_t taken_bytes, arrived;
     Buffer answered;
     PyObject *unwatched;

@@ -28,6 +28,7 @@ typedef struct {
     Plan *plan;
     int group; /* of the last step for a group */
     bool has_several_groups, in_transaction;
+    bool needs_joining, forbids_joining, has_reads, has_writes;
     struct {
         size_t begin;
         int64_t first_step, count;
@@ -61,7 +62,7 @@ static const char *first_word(const Planner *planner, const Command *command) {
 }
 
 static bool is_for_group(const Command *command) {
-    return command->role == PLAIN || command->role == CONTAINER || command->role == WATCH;
+    return command->role == PLAIN || command->role == CONTAINER || command->role >= WATCH;
 }
 
 /* The positions of a command's keys; for a local command that of its first argument. */
@@ -155,11 +156,12 @@ static int is_permitted(const Planner *planner, const Command *command) {
 }
 
 static int has_room(Turn *turn, int group) {
-    if (turn->group_with_room == group) return 1;
+    int *known = &turn->groups_with_room[(size_t)group % (sizeof turn->groups_with_room / sizeof(int))];
+    if (group == JOINED || *known == group) return 1;
     PyObject *answer = PyObject_CallFunction(turn->is_over_memory, "i", group);
     int result = answer == NULL ? -1 : PyObject_Not(answer);
     Py_XDECREF(answer);
-    if (result > 0) turn->group_with_room = group;
+    if (result > 0) *known = group;
     return result;
 }
 
@@ -190,18 +192,23 @@ static int add_request(Planner *planner, const Command *command, int group) {
 
 static int plan_plain(Planner *planner, const Command *command) {
     const Client *client = planner->client;
-    if (command->group <= 0 || (command->write && client->reads_only) || has_afterwards(planner->plan)) return 0;
-    if (!planner->in_transaction) return add_request(planner, command, command->group);
-    if (planner->transaction.count && (command->group != planner->transaction.group ||
-                                       (client->one_slot && command->slot != planner->transaction.slot)))
-        return 0;
+    bool is_divided = command->group == SEVERAL && command->role == DIVISIBLE &&
+                      (command->argc - 1) % planner->self->rows[command->id].step == 0;
+    int group = is_divided ? JOINED : command->group;
+    if (group <= 0 || (command->write && client->reads_only) || has_afterwards(planner->plan)) return 0;
+    planner->needs_joining |= is_divided;
+    planner->forbids_joining |= command->role < JOINABLE;
+    *(command->write ? &planner->has_writes : &planner->has_reads) = true;
+    if (!planner->in_transaction) return add_request(planner, command, group);
+    if (planner->transaction.count && client->one_slot && command->slot != planner->transaction.slot) return 0;
+    planner->needs_joining |= planner->transaction.count && group != planner->transaction.group;
     if (append_request(planner, command, &planner->plan->queued) < 0) return -1;
     planner->transaction.count++;
-    planner->transaction.group = command->group;
+    planner->transaction.group = group;
     planner->transaction.slot = command->slot;
     planner->transaction.write |= command->write;
     add_answered(planner->plan, planner->self->queued);
-    return has_room(planner->turn, command->group);
+    return has_room(planner->turn, group);
 }
 
 static int plan_local(Planner *planner, const Command *command) {
@@ -264,9 +271,24 @@ static int plan_command(Planner *planner, const Command *command, bool is_slow, 
     case EARLY:
     case LATE: return plan_local(planner, command);
     case CONTAINER: return is_slow || is_last || planner->in_transaction ? 0 : plan_plain(planner, command);
+    case JOINABLE:
+    case DIVISIBLE:
     case PLAIN: return is_slow ? 0 : plan_plain(planner, command);
     default: return 0;
     }
+}
+
+/* Make one transaction of all steps for groups.  That keeps their order, whichever keys they share. */
+static int join_steps(const Planner *planner) {
+    Plan *plan = planner->plan;
+    if (planner->forbids_joining || (planner->has_reads && planner->has_writes) || planner->client->watch_words) return 0;
+    int count = planner->in_transaction;
+    for (Step *step = plan->steps; step < plan->steps + plan->count; step++) {
+        if (step->group >= LOCAL) continue;
+        step->group = JOINED;
+        count++;
+    }
+    return count <= planner->client->joins_max;
 }
 
 int multiplexer_plan(Multiplexer *self, const Client *client, Turn *turn, int64_t count) {
@@ -296,5 +318,6 @@ int multiplexer_plan(Multiplexer *self, const Client *client, Turn *turn, int64_
         plan->unfinished_count = plan->count - planner.transaction.first_step;
         plan->afterwards = plan->afterwards_end = 0;
     }
+    if (planner.needs_joining) return join_steps(&planner);
     return !(planner.has_several_groups && (self->one_group || has_afterwards(plan)));
 }

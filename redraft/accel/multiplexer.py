@@ -7,6 +7,7 @@ all that it knows of the client.  It plans these commands:
 
     a command with the keys of one group    a request for that group
     MULTI ... EXEC with those of one group  one request (`redraft.commands.transaction`)
+    either with keys of several groups      a request for JOINED, as are the others of its pipeline
     MULTI without its EXEC                  answered at once, and kept until the rest comes
     WATCH with the keys of one group        a request for that group; the commands after it wait for its reply
     a local command, such as PING           a request for the node
@@ -37,9 +38,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from redraft.accel.native import NATIVE
 
 SCRIPTS: Final = 0
+JOINED: Final = 0xFFFF
 LOCAL: Final = 1 << 16
 ANSWERED: Final = LOCAL + 1
-"""In place of a group: the node runs the script; it executes the command; the reply is known already."""
+"""These stand in place of a group: the node runs the script; it divides the requests among their groups; it
+executes the command; the reply is known already."""
 
 MEMBER: Final = struct.Struct("=4q")
 """One client's share of a bundle: its number, its descriptor, how many requests, and their bytes."""
@@ -95,6 +98,10 @@ class Role(IntEnum):
     EXEC = 7
     WATCH = 8
     """Taken if it comes first."""
+    JOINABLE = 9
+    """Like PLAIN, and also taken in a pipeline for JOINED, whose commands must all read or all write."""
+    DIVISIBLE = 10
+    """Like JOINABLE, and its own keys may be in several groups."""
 
 
 Permit = tuple[tuple[bytes, ...] | None, ...]
@@ -124,6 +131,8 @@ class Profile(NamedTuple):
     permits: Sequence[Permit] | None = None
     """A tuple with one for each command; None: it may do everything."""
     watch: Watch = Watch()
+    joins_max: int = 0
+    """The most requests of a pipeline for JOINED."""
 
 
 class NoMultiplexer:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import cycle
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from redraft.accel.native import NATIVE
 from redraft.accel.scan import scan_args
 from redraft.accel.twins.scan import key_slot
-from redraft.base.resp import encode_request
 
 
 def split_request_python(data: bytes) -> list[bytes]:
@@ -21,21 +20,6 @@ def split_request_python(data: bytes) -> list[bytes]:
 def slots_of_keys_python(keys: Sequence[bytes]) -> list[int]:
     """Return the slot of each key."""
     return list(map(key_slot, keys))
-
-
-def divide_by_key_python(words: list[bytes], step: int, slot_map: Sequence[int]) -> dict[int, list[Any]]:
-    """Divide a request in which each key begins `step` words.
-
-    Returns three lists for each group: the slots of its keys, these keys, and the one request for them.
-    """
-    shares: dict[int, list[Any]] = {}
-    for at in range(1, len(words), step):
-        slot = key_slot(words[at])
-        slots, keys, own = shares.setdefault(slot_map[slot], [[], [], [words[0]]])
-        slots.append(slot)
-        keys.append(words[at])
-        own += words[at : at + step]
-    return {group: [slots, keys, [encode_request(own)]] for group, (slots, keys, own) in shares.items()}
 
 
 def encode_bulks_python(values: Sequence[bytes], skips: tuple[int, ...], /) -> bytes:
@@ -50,13 +34,12 @@ def encode_bulks_python(values: Sequence[bytes], skips: tuple[int, ...], /) -> b
 if TYPE_CHECKING or NATIVE is None:
     encode_bulks = encode_bulks_python
     split_request, slots_of_keys = split_request_python, slots_of_keys_python
-    divide_by_key = divide_by_key_python
 else:
-    from redraft.accel._words import divide_by_key, encode_bulks, slots_of_keys, split_single
+    from redraft.accel._words import encode_bulks, slots_of_keys, split_single
 
     def split_request(data: bytes) -> list[bytes]:
         """See `split_request_python`, to which C leaves all but a single request."""
         return split_single(data) or split_request_python(data)
 
 
-__all__ = ["divide_by_key", "encode_bulks", "slots_of_keys", "split_request"]
+__all__ = ["encode_bulks", "slots_of_keys", "split_request"]

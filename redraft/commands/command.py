@@ -128,8 +128,6 @@ class Command:
     # ---- on keys of several groups, and with blocked clients ----
     merge: Merge | None = None
     """Set if each group can execute its share: of the slots with `all_groups`, else of the keys."""
-    per_key: bytes = b""
-    """The command that does for one key (and the words that follow it) what this one does for each."""
     members: slice | None = None
     """The words that name the members it writes, if it commutes with writes of other members of its key."""
     blocks: Blocking | None = None

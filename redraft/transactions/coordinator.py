@@ -17,23 +17,22 @@ from typing import TYPE_CHECKING, Any, Final
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
-from redraft.commands.errors import CROSSSLOT, NOT_EXECUTED, TRANSACTION_TOO_LARGE
-from redraft.commands.semantics import RELEASE_0_2
-from redraft.node.runtime.scheduler import Event
+from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4
+from redraft.replica.request import Request
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 from redraft.transactions import optimistic, reads, writes
 from redraft.transactions.batches import Batches, Execute
+from redraft.transactions.bundles import BundleTransaction
 from redraft.transactions.commit import Steps
 from redraft.transactions.outcomes import (
-    Executed,
     Failed,
     Outcome,
     Then,
     WatchedKeyChanged,
     outcome_of_error,
 )
-from redraft.transactions.plan import ClientCommand, make_plan
+from redraft.transactions.plan import LIGHT_READS, ClientCommand
 from redraft.transactions.recovery import Recovery
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import READ_TRIES, WRITE_TRIES, Transaction, WatchedKey
@@ -83,11 +82,7 @@ class Coordinator:
         A blocking command does not block.  With `has_priority` it may take an element that is reserved for
         a blocked client.  It is refused if `is_wanted` returns False just before it would be executed.
         """
-        transaction = Transaction(self.node, self.start, commands, then, watched, has_priority, is_wanted)
-        if transaction.writes and sum([len(each.request) for each in commands]) > TRANSACTION_BYTES_MAX:
-            then(Failed(error(TRANSACTION_TOO_LARGE)))
-        else:
-            self.start(transaction)
+        self.start(Transaction(self.node, self.start, commands, then, watched, has_priority, is_wanted))
 
     def execute_if_absent(
         self,
@@ -113,46 +108,19 @@ class Coordinator:
         transaction.is_loose = True
         self.start(transaction)
 
-    def execute_pipeline(
-        self,
-        commands: Sequence[ClientCommand],
-        then: Callable[[list[bytes]], None],
-        is_wanted: Callable[[], bool],
-    ) -> None:
-        """Execute commands in order, as one transaction if that is possible; `then` gets the replies.
-
-        Otherwise they are executed one by one, as perhaps only one needs the memory or the group that is
-        lacking.  That takes `leader_wait_ms` at most; then the others get the same error.
-        """
-
-        def ended(outcome: Outcome) -> None:
-            if isinstance(outcome, Executed):
-                then(outcome.replies)
-            elif len(commands) > 1 and outcome.reply.startswith(
-                (*NOT_EXECUTED, error(TRANSACTION_TOO_LARGE), error(TOO_MUCH_WORK))
-            ):
-                self.node.scheduler.spawn(one_by_one, outcome.reply)
-            else:
-                then([outcome.reply] * len(commands))
-
-        def one_by_one(failure: bytes) -> None:
-            now_ms, replies = self.node.request_clock_ms, list[bytes]()
-            until_ms = now_ms() + self.node.config.leader_wait_ms
-            for command in commands:
-                if now_ms() >= until_ms or not is_wanted():
-                    break
-                executed: Event[Outcome] = Event()
-                self.execute([command], executed.set)
-                replies.append(executed.result().reply)
-            then(replies + [failure] * (len(commands) - len(replies)))
-
-        self.execute(commands, ended)
+    def submit(self, request: Request) -> None:
+        """Execute a bundle or a pipeline with keys in several groups; its commands all read or all write."""
+        bundle = BundleTransaction(self.node, self.start, request)
+        for each in [bundle] if self._has_one_quorum else bundle.by_client():
+            self.start(each)
 
     # ---- tries ----
 
     def start(self, transaction: Transaction) -> None:
         """Begin the next try, by the current map of slots."""
-        if transaction.writes:
+        if transaction.writes and transaction.size > TRANSACTION_BYTES_MAX:
+            transaction.then(Failed(error(TRANSACTION_TOO_LARGE)))
+        elif transaction.writes:
             self._start_write(transaction)
         elif transaction.watched:
             self._start_on_workspace(transaction)
@@ -173,31 +141,35 @@ class Coordinator:
         elif (
             queue := writes.queue_of(self.steps, write, self._quorums_of(write.branches))
         ) is not None and write.is_batched:
-            self._writes.add(queue, [write], 1, sum([len(each.request) for each in write.commands]))
+            self._writes.add(queue, [write], write.clients, write.size)
+        elif isinstance(write, BundleTransaction) and write.count > 1:
+            write.fall_apart()
         else:
             self.node.scheduler.spawn(writes.execute, self.steps, [write])
 
     def _start_read(self, read: Transaction) -> None:
-        node, command = self.node, read.commands[0]
-        slot_map, can_lock = node.group_of_slot, node.semantics >= RELEASE_0_2
+        node = self.node
         read.optimistic_tries = WRITE_TRIES if read.is_loose else READ_TRIES
-        is_lookup = command.row.per_key and len(read.commands) == 1 and read.conflicts < reads.LOOKUP_TRIES
-        if is_lookup and read.is_batched and can_lock:
-            read.groups = list(map(slot_map.__getitem__, slots_of_keys(command.keys)))
-            if 0 not in read.groups:
-                queue = command.row.name, command.proto, self._quorums_of(read.groups)
-                self._lookups.add(queue, [read], 1, len(command.request))
-                return
         if read.is_loose and not read.waits_for_locks:
-            self.node.scheduler.spawn(self._try_read, reads.read_keyspace, read)
+            node.scheduler.spawn(self._try_read, reads.read_keyspace, read)
             return
-        read.slot_map, read.plan = slot_map, make_plan(read.commands, slot_map)
-        if read.plan is None or any(each.row.has_patterns for each in read.commands):
+        if read.slot_map is not node.group_of_slot or read.plan is None:
+            read.slot_map = node.group_of_slot
+            read.plan = read.make_plan()
+        plan = read.plan
+        may_share = read.is_batched and read.conflicts < reads.LOOKUP_TRIES and node.semantics >= RELEASE_0_4
+        if may_share and plan and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group:
+            self._lookups.add((plan.proto, self._quorums_of(plan.by_group)), [read], read.clients, read.size)
+        elif isinstance(read, BundleTransaction) and read.count > 1:
+            read.fall_apart()
+        elif plan is None or any(each.row.has_patterns for each in read.commands):
             self._start_on_workspace(read)  # also for SORT, as only keys with a name can be watched
-        elif can_lock and (read.waits_for_locks or any(each.row.all_groups for each in read.commands)):
-            self.node.scheduler.spawn(self._try_read, reads.read_locked, read)
+        elif node.semantics >= RELEASE_0_2 and (
+            read.waits_for_locks or any(each.row.all_groups for each in read.commands)
+        ):
+            node.scheduler.spawn(self._try_read, reads.read_locked, read)
         else:
-            self.node.scheduler.spawn(self._try_read, reads.read, read)
+            node.scheduler.spawn(self._try_read, reads.read, read)
 
     def _try_read(self, way: Callable[[Steps, Transaction], Outcome], read: Transaction) -> None:
         try:
@@ -210,11 +182,14 @@ class Coordinator:
             read.then(outcome)
 
     def _start_on_workspace(self, transaction: Transaction) -> None:
-        if self.node.semantics < RELEASE_0_2:
+        if isinstance(transaction, BundleTransaction):  # The keys of a command have migrated apart.
+            transaction.fall_apart()
+        elif self.node.semantics < RELEASE_0_2:
             transaction.then(Failed(error(CROSSSLOT)))
-            return
-        quorums = self._quorums_of(map(self.node.group_of_slot.__getitem__, slots_of_keys(transaction.keys)))
-        self._on_workspace.add((quorums, transaction.writes, transaction.has_priority), [transaction])
+        else:
+            groups = map(self.node.group_of_slot.__getitem__, slots_of_keys(transaction.keys))
+            queue = self._quorums_of(groups), transaction.writes, transaction.has_priority
+            self._on_workspace.add(queue, [transaction])
 
     # ---- batches ----
 

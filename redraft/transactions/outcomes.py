@@ -7,7 +7,8 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from redraft.base.resp import error
-from redraft.commands.errors import OVER_MEMORY
+from redraft.commands.errors import OVER_MEMORY, exec_aborted
+from redraft.commands.reply import NULL_ARRAY
 from redraft.storage.keyspace.budget import EXCEEDED
 
 
@@ -50,6 +51,13 @@ Then = Callable[[Outcome], None]
 def lacks_room(reply: bytes) -> bool:
     """Whether an error says that nothing was executed, because of `maxmemory` or the request's budget."""
     return reply == error(OVER_MEMORY) or EXCEEDED in reply
+
+
+def reply_to_failed_exec(outcome: Outcome, proto: int) -> bytes:
+    """Return the reply to an EXEC whose outcome is not `Executed`."""
+    if isinstance(outcome, WatchedKeyChanged):
+        return NULL_ARRAY[proto]
+    return error(exec_aborted(outcome.reply[1:])) if lacks_room(outcome.reply) else outcome.reply
 
 
 def outcome_of_error(reply: bytes) -> Refused | Failed:

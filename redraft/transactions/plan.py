@@ -3,19 +3,22 @@
 MGET, MSET, DEL and the like are divided by key.  DBSIZE, FLUSHALL and the like concern all slots of every
 group.  A command whose keys are all in one group goes there as it is.  Other commands combine their keys:
 no group can execute them, so they run on a workspace (`redraft.transactions.optimistic`).
+
+`redraft.accel.division` does the work for all commands whose keys are at fixed positions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import starmap
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
 
-from redraft.accel.scan import key_slot
-from redraft.accel.words import divide_by_key, slots_of_keys, split_request
+from redraft.accel.division import BY_KEY, FIRST, INDIVISIBLE, SUM, Following, Recipe, divide, merge
+from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.command import Command, CommandKind, Merge
 from redraft.commands.generic.keyspace_commands import parse_cursor
@@ -24,65 +27,78 @@ from redraft.commands.transaction import encode_exec
 from redraft.replica.state.request_slots import has_patterns, reads_other_slots
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.topology.slots import SLOTS, ranges_of
-from redraft.transactions.split_commands import for_slots, merge_errors, merge_replies
+from redraft.transactions.split_commands import for_slots, merge_replies
 
-_FIRST_WORD_IS_KEY: Final = frozenset(
-    row.name for row in COMMANDS if row.keys == (1, 1, 1) and not (row.has_movable_keys or row.subcommands)
-)
-_SHORT_WRITES: Final = frozenset(
-    row.name
+TOGETHER_MAX: Final = 64
+"""The most scripts, or requests with keys in several groups, of one pipeline that are executed together."""
+
+_WAYS: Final = {None: INDIVISIBLE, Merge.ALL_SUCCEEDED: FIRST, Merge.SUM: SUM, Merge.BY_KEY: BY_KEY}
+RULES: Final = {
+    row.name: (row.arity, *row.keys, _WAYS[row.merge])
     for row in COMMANDS
-    if row.kind is CommandKind.WRITE and (row.divides_by_key or not row.may_be_slow)
+    if row.keys[0] and not (row.has_movable_keys or row.subcommands or row.has_patterns)
+}
+SHORT_WRITES: Final = frozenset(
+    row.name
+    for row in map(COMMANDS_BY_NAME.__getitem__, RULES)
+    if row.kind is CommandKind.WRITE and (row.divides_by_key or not row.may_be_slow) and not row.no_multi
 )
-
-Following = Mapping[int, Iterator[bytes]]
-"""By group, the replies that are not merged yet."""
-Merger = Callable[[Following], bytes]
-"""Takes the groups' replies to the parts of one command, and returns its reply."""
+"""These commands may share a transaction with those of other clients."""
+LIGHT_READS: Final = frozenset(
+    row.name
+    for row in map(COMMANDS_BY_NAME.__getitem__, RULES)
+    if row.kind is CommandKind.READ and (row.divides_by_key or row.cost.is_light) and not row.no_multi
+)
+"""These commands may share a lookup with those of other clients."""
+_PROTO, _REQUEST = attrgetter("proto"), attrgetter("request")
 
 
 class ClientCommand:
     """A known command as a client sent it, and the protocol of its reply."""
 
-    __slots__ = ("keys", "proto", "request", "row", "words")
+    __slots__ = ("proto", "request", "row", "words")
 
     def __init__(self, request: bytes, proto: int) -> None:
         self.request = request
         self.proto = proto
-        self.words = words = split_request(request)
-        self.row: Command = COMMANDS_BY_NAME[words[0].lower()]
-        row, count = self.row, len(words)
-        self.keys: list[bytes] = []
-        """Empty if the request has too few words."""
-        if row.name in _FIRST_WORD_IS_KEY and (count == row.arity or count >= -row.arity > 0):
-            self.keys = words[1:2]
-        elif row.merge is not None and not row.all_groups:
-            self.keys = words[1 :: row.keys[2]]
-        elif row.accepts(count):
-            self.keys = [words[at] for at in row.key_positions(words)]
+        self.words = split_request(request)
+        self.row: Command = COMMANDS_BY_NAME[self.words[0].lower()]
+
+    @property
+    def keys(self) -> list[bytes]:
+        """The keys of the request, or none if it has the wrong number of words."""
+        row, words = self.row, self.words
+        return [words[at] for at in row.key_positions(words)] if row.accepts(len(words)) else []
+
+
+def plan_requests(data: bytes, proto: int, slot_map: Sequence[int]) -> Plan | None:
+    """Return what the groups have to do for requests and folded transactions, if RULES can divide them."""
+    if (division := divide(data, RULES, slot_map)) is None:
+        return None
+    shares, recipe, shapes = division
+    branches = dict(zip(shares, starmap(Branch, shares.values()), strict=True))
+    for branch in branches.values() if proto == 3 else ():
+        branch.resp3 = tuple(range(len(branch.requests)))
+    return Plan(branches, recipe, shapes, proto)
 
 
 def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Plan | None:
     """Return what the groups have to do for the commands of a transaction; None if one can't be divided."""
+    if len(protos := set(map(_PROTO, commands))) == 1 and (
+        plan := plan_requests(b"".join(map(_REQUEST, commands)), protos.pop(), slot_map)
+    ):
+        return plan
     branches: dict[int, Branch] = {}
-    mergers: list[Merger | int] = []
+    recipe: Recipe = []
     resp3: dict[int, list[int]] = {}
     whole: dict[int, list[tuple[int, int]]] = {}  # the slots of the groups that are needed entirely
     for command in commands:
-        row, keys = command.row, command.keys
-        if len(keys) == 1 and not row.has_patterns:  # as most are
-            slot = key_slot(keys[0])
-            parts = {slot_map[slot]: Branch([slot], keys.copy(), [command.request])}
-            mergers.append(slot_map[slot])
-        elif row.all_groups:
-            parts, merger = _divide_by_slot(row, command.words, slot_map, whole)
-            mergers.append(merger)
-        elif (divided := _divide(command, slot_map)) is not None:
-            parts = divided[0]
-            mergers.append(divided[1])
-        else:
+        if command.row.all_groups:
+            plan = _divide_by_slot(command.row, command.words, slot_map, whole)
+        elif not (plan := plan_requests(command.request, 2, slot_map) or _for_one_group(command, slot_map)):
             return None
-        for group, part in parts.items():
+        recipe += plan.recipe
+        for group, part in plan.by_group.items():
             branch = branches.setdefault(group, part)
             if branch is not part:
                 branch.slots += part.slots
@@ -94,34 +110,25 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
                 resp3.setdefault(group, []).append(len(branch.requests) - 1)
     for group, positions in resp3.items():
         branches[group].resp3 = tuple(positions)
-    return Plan(branches, mergers)
+    return Plan(branches, recipe, {(each.row.name, len(each.words)) for each in commands})
 
 
-def _divide(command: ClientCommand, slot_map: Sequence[int]) -> tuple[dict[int, Branch], Merger | int] | None:
-    """Return one request for each group of a command, and how to get its reply; None if it combines keys."""
-    row, words, keys = command.row, command.words, command.keys
-    if row.has_patterns and reads_other_slots(words):
-        return None  # nobody knows the keys yet
-    if not keys:  # an invalid request: any group replies with the error, and has to lock something
-        slot = next((slot for slot, group in enumerate(slot_map) if group), 0)
-        return {slot_map[slot]: Branch([slot], [], [command.request], whole_slots=True)}, slot_map[slot]
-    if row.merge is not None and not (len(words) - 1) % row.keys[2]:
-        shares = divide_by_key(words, row.keys[2], slot_map)
-        parts = dict(zip(shares, starmap(Branch, shares.values()), strict=True))
-        if row.merge is Merge.BY_KEY:
-            return parts, partial(_merge_by_key, list(map(slot_map.__getitem__, slots_of_keys(keys))))
-        return parts, partial(_merge, row.name, shares)
-    slots = slots_of_keys(keys)
+def _for_one_group(command: ClientCommand, slot_map: Sequence[int]) -> Plan | None:
+    """Return the plan of a command that is invalid or has no rule; None if it needs several groups."""
+    words, keys = command.words, command.keys
+    # Any group can reply to an invalid request, but it has to lock something.
+    slots = slots_of_keys(keys) or [next((slot for slot, group in enumerate(slot_map) if group), 0)]
     group, *others = set(map(slot_map.__getitem__, slots))
-    if others:
+    if others or reads_other_slots(words):
         return None
-    whole_slots = row.has_patterns and has_patterns(words)
-    return {group: Branch(slots, keys.copy(), [command.request], whole_slots=whole_slots)}, group
+    return Plan(
+        {group: Branch(slots, keys, [command.request], whole_slots=not keys or has_patterns(words))}, [group]
+    )
 
 
 def _divide_by_slot(
     row: Command, words: list[bytes], slot_map: Sequence[int], whole: dict[int, list[tuple[int, int]]]
-) -> tuple[dict[int, Branch], Merger | int]:
+) -> Plan:
     """Only a transaction's first such command lists the slots of a group, and adds them to `whole`."""
     if row.merge is Merge.BY_CURSOR:
         try:
@@ -140,23 +147,27 @@ def _divide_by_slot(
         part.requests.append(
             encode_request(words) if row.merge is Merge.BY_CURSOR else for_slots(whole[group], words)
         )
-    return parts, partial(_merge, row.name, groups)
-
-
-def is_short_write(command: ClientCommand) -> bool:
-    """Whether a command may share a transaction with those of other clients, and so its limits."""
-    return command.row.name in _SHORT_WRITES and bool(command.keys)
+    return Plan(parts, [partial(_merge, row.name, groups)])
 
 
 class Plan:
     """What each group has to do for several commands that are executed together."""
 
-    __slots__ = ("_mergers", "by_group")
+    __slots__ = ("by_group", "names", "proto", "recipe", "shapes")
 
-    def __init__(self, by_group: dict[int, Branch], mergers: Sequence[Merger | int]) -> None:
-        """`mergers` has one for each command, or the only group that executes it."""
-        self.by_group = by_group
-        self._mergers = mergers
+    def __init__(
+        self,
+        by_group: dict[int, Branch],
+        recipe: Recipe,
+        shapes: Iterable[tuple[bytes, int]] = (),
+        proto: int = 0,
+    ) -> None:
+        self.by_group, self.recipe = by_group, recipe
+        self.shapes = shapes
+        """The commands' names, with their numbers of words."""
+        self.names = dict(shapes).keys()
+        self.proto = proto
+        """The protocol of all replies.  It is 0 if they differ, or if RULES could not divide a command."""
 
     def keys(self, group: int) -> list[bytes]:
         """Return the keys that the group's commands concern."""
@@ -187,7 +198,7 @@ class Plan:
 
     def merge(self, following: Following) -> list[bytes]:
         """Return the reply to each command, and take those of the groups for that."""
-        return [next(following[each]) if isinstance(each, int) else each(following) for each in self._mergers]
+        return merge(self.recipe, following)
 
 
 def _merge(name: bytes, groups: Iterable[int], following: Following) -> bytes:
@@ -195,28 +206,8 @@ def _merge(name: bytes, groups: Iterable[int], following: Following) -> bytes:
     return replies[0] if len(replies) == 1 else merge_replies(name, replies)
 
 
-def _merge_by_key(groups: list[int], following: Following) -> bytes:
-    """Return the reply to MGET; `groups` has that of each key."""
-    replies = {group: next(following[group]) for group in dict.fromkeys(groups)}
-    if (failed := merge_errors(list(replies.values()), write=False)) is not None:
-        return failed
-    items = {group: _items(reply) for group, reply in replies.items()}
-    return b"*%d\r\n%b" % (len(groups), b"".join(map(next, map(items.__getitem__, groups))))
-
-
 def _split_reply(reply: bytes, count: int) -> Iterator[bytes]:
     """Return the replies to `count` commands that a group executed as one transaction, each a segment."""
     if count == 1:
         return iter((reply[reply.index(b"\n") + 1 :],))
     return iter(split_request(reply))  # an array of bulk strings reads like a request
-
-
-def _items(reply: bytes) -> Iterator[bytes]:
-    """Return each item of an array of strings and Nulls, encoded as it is."""
-    at = reply.index(b"\n") + 1
-    while at < len(reply):
-        end = reply.index(b"\n", at) + 1
-        if reply.startswith(b"$", at) and not reply.startswith(b"$-", at):
-            end += int(reply[at + 1 : end - 2]) + 2
-        yield reply[at:end]
-        at = end

@@ -4,7 +4,7 @@ The node notes an index of each group's log, then asks the groups.  If no key ha
 index, and none is locked, the replies together are the state at the moment when all indexes were known.  The
 index is that of the last entry which this node's replica has applied, so a read takes one round.
 
-    look_up        MGET, EXISTS and TOUCH of many clients, in one request to each group, checked key by key
+    look_up        light reads of many clients, in one request to each group, checked key by key
     read           any reads: each group executes its subrequests as an EXEC that watches their keys
     read_locked    if the keys keep changing, or all keys are read
     read_keyspace  DBSIZE and KEYS outside MULTI
@@ -15,82 +15,96 @@ All but the first return the outcome, or raise what `redraft.transactions.commit
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import chain, compress, repeat
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain, islice, repeat
+from typing import TYPE_CHECKING, Final, cast
 
 from redraft.base.resp import encode_request, error
-from redraft.commands.command import Merge
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.keyspace_commands import COMMITS
-from redraft.commands.reply import NIL, NULL_ARRAY, ONE, REFUSED, ZERO
+from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.replica.request import TRYAGAIN
-from redraft.replica.state.group_reads import NO_REPLY, decode_found, encode_lookup
+from redraft.replica.state.group_reads import NO_REPLY, Found, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.commit import Commit, Steps
 from redraft.transactions.outcomes import Executed, outcome_of_error
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.split_commands import for_slots, merge_replies
+from redraft.transactions.split_commands import SPLIT_BY_KEY, for_slots, merge_replies
 
 if TYPE_CHECKING:
     from redraft.transactions.batches import Done
+    from redraft.transactions.plan import Plan
     from redraft.transactions.transaction import Transaction
 
 LOOKUP_TRIES: Final = 3
 """The number of a read's optimistic tries that share a batch."""
-_MISSING: Final = (NIL[2], NIL[3], ZERO)
 
 CountLookups = Callable[[int, list[bytes]], None]
 """Takes the number of keys that a lookup has found, and the other keys."""
 
 
 def look_up(node: NodeApi, count: CountLookups, batch: list[Transaction], done: Done) -> None:
-    """Execute the same command for many clients; those with a changed or locked key try again."""
-    first = batch[0].commands[0]
+    """Execute the reads of many clients; those with a changed or locked key try again."""
     keys: defaultdict[int, list[bytes]] = defaultdict(list)
+    requests: defaultdict[int, list[bytes]] = defaultdict(list)
     known: dict[int, int] = {}
     for lookup in batch:
-        for group, key in zip(lookup.groups, lookup.commands[0].keys, strict=True):
-            keys[group].append(key)
-        if lookup.indexes:
-            known.update(lookup.indexes)
-    requests = {
-        group: encode_lookup(max(node.applied_index(group), known.get(group, 0)), first.row.per_key, own)
+        plan = cast("Plan", lookup.plan)
+        for group, branch in plan.by_group.items():
+            keys[group] += branch.keys
+            requests[group] += branch.requests
+        known.update(lookup.indexes)
+    lookups = {
+        group: encode_lookup(max(node.applied_index(group), known.get(group, 0)), requests[group], own)
         for group, own in keys.items()
     }
-    replies = send_all(node.submit, requests, proto=first.proto).result().values()
-    done(len(batch))
-    failure = next((reply for reply in replies if not reply.startswith(b"$")), None)
-    if failure is None:
-        _answer(count, batch, keys, replies)
+    replies = send_all(node.submit, lookups, proto=plan.proto).result().values()
+    done(sum([each.clients for each in batch]))
+    failures = [reply for reply in replies if not reply.startswith(b"$")]
+    if not failures:
+        _answer(count, batch, requests, dict(zip(keys, map(decode_found, replies), strict=True)))
         return
-    for lookup in batch:  # a group is not available; or it is gone, or the error may concern one command only
-        if failure.startswith((REFUSED, b"-ERR")) or keys.keys() != set(lookup.groups):
-            lookup.start_alone()
+    # A group is not available; or it is gone, or the error may concern one command only.
+    for client in [client for each in batch for client in each.by_client()]:
+        if (
+            failures[0].startswith((REFUSED, b"-ERR"))
+            or keys.keys() != cast("Plan", client.plan).by_group.keys()
+        ):
+            client.start_alone()
         else:
-            lookup.then(outcome_of_error(failure))
+            client.then(outcome_of_error(failures[0]))
 
 
 def _answer(
-    count: CountLookups, batch: list[Transaction], keys: Mapping[int, list[bytes]], replies: Iterable[bytes]
+    count: CountLookups,
+    batch: list[Transaction],
+    requests: Mapping[int, list[bytes]],
+    found: Mapping[int, Found],
 ) -> None:
-    found = dict(zip(keys, map(decode_found, replies), strict=True))
-    of_group = {group: chain(each.replies, repeat(NO_REPLY)) for group, each in found.items()}
-    is_sum = batch[0].commands[0].row.merge is Merge.SUM
-    for lookup in batch:
-        own = list(map(next, map(of_group.__getitem__, lookup.groups)))
-        if all(own):
-            missed = list(compress(lookup.commands[0].keys, map(_MISSING.__contains__, own)))
-            count(len(own) - len(missed), missed)
-            reply = b":%d\r\n" % own.count(ONE) if is_sum else b"*%d\r\n%b" % (len(own), b"".join(own))
-            lookup.then(Executed([reply]))
-        elif any(len(each.replies) < len(keys[group]) for group, each in found.items()):
-            lookup.start_alone()  # the values are large
+    following = {group: chain(each.replies, repeat(NO_REPLY)) for group, each in found.items()}
+
+    def finish(lookup: Transaction, replies: list[bytes]) -> None:
+        if all(replies):
+            for group, branch in cast("Plan", lookup.plan).by_group.items():
+                missed = list(filter(found[group].missing.__contains__, branch.keys))
+                count(len(branch.keys) - len(missed), missed)
+            lookup.then(Executed(replies))
+        elif any(len(each.replies) < len(requests[group]) for group, each in found.items()):
+            lookup.start_alone()  # The values are large.
         else:
             lookup.indexes = {group: each.index for group, each in found.items()}
             lookup.retry(ConflictError())
+
+    for lookup in batch:
+        replies = cast("Plan", lookup.plan).merge(following)
+        if lookup.clients == 1 or all(replies):
+            finish(lookup, replies)
+            continue
+        rest = iter(replies)
+        for client in lookup.by_client():
+            finish(client, list(islice(rest, client.count)))
 
 
 def read(steps: Steps, transaction: Transaction) -> Executed:
@@ -103,7 +117,7 @@ def read(steps: Steps, transaction: Transaction) -> Executed:
     if 0 in plan.by_group:
         raise AbortError(error(SLOT_UNSERVED))
     keys = {group: own for group in plan.by_group if (own := plan.keys(group))}
-    if transaction.waits_for_locks and all(each.row.merge is Merge.SUM for each in transaction.commands):
+    if transaction.waits_for_locks and plan.names <= SPLIT_BY_KEY:
         keys = {}
     indexes = _indexes(steps.node, transaction, keys)
     requests = {

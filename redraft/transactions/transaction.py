@@ -21,12 +21,12 @@ from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.outcomes import Failed, Refused, WatchedKeyChanged, outcome_of_error
+from redraft.transactions.plan import ClientCommand, Plan, make_plan
 from redraft.transactions.scripting.interpreter import AbortError
 
 if TYPE_CHECKING:
     from redraft.storage.keyspace.group_votes import Branch
     from redraft.transactions.outcomes import Then
-    from redraft.transactions.plan import ClientCommand, Plan
 
 READ_TRIES: Final = 6
 """Optimistic tries of divided reads, which are cheap and need no entries."""
@@ -125,17 +125,16 @@ class Transaction(Retries):
     """One command with keys in several groups, or those between MULTI and EXEC."""
 
     __slots__ = (
-        "absent", "branches", "commands", "counted", "groups", "indexes", "is_batched", "is_loose",
-        "is_stuck", "is_wanted", "plan", "slot_map", "start", "then", "watched", "writes",
+        "absent", "branches", "commands", "counted", "indexes", "is_batched", "is_early", "is_loose",
+        "is_stuck", "is_wanted", "plan", "size", "slot_map", "start", "then", "watched", "writes",
     )  # fmt: skip
 
     author = 0
     """As in `redraft.replica.request.Request`."""
     branches: Mapping[int, Branch]
     """What each group executes of a divided write."""
-    plan: Plan | None
-    groups: list[int]
-    """The group of each key of a lookup."""
+    clients = count = 1
+    """A bundle has several clients, and requests that need not be atomic together."""
 
     def __init__(
         self,
@@ -157,6 +156,10 @@ class Transaction(Retries):
         self.absent: tuple[bytes, ...] = ()
         """Keys that must not exist."""
         self.writes = CommandKind.WRITE in map(_KIND, commands)
+        self.size = sum(map(len, map(attrgetter("request"), commands)))
+        self.plan: Plan | None = None
+        self.is_early = False
+        """Whether it is a write that is answered after the votes."""
         self.is_batched = True
         """Whether the next try may share a batch."""
         self.is_stuck: bool | None = None
@@ -169,6 +172,14 @@ class Transaction(Retries):
         """What the groups have told the last try: a node without their replicas knows nothing newer."""
         self.counted: frozenset[int] = frozenset()
         """The groups that have counted its keys as hits and misses."""
+
+    def make_plan(self) -> Plan | None:
+        """Divide the commands by `slot_map`."""
+        return make_plan(self.commands, self.slot_map)
+
+    def by_client(self) -> Sequence[Transaction]:
+        """Return a transaction for each client.  These are answered instead of this one."""
+        return [self]
 
     def start_alone(self) -> None:
         """Begin the next try without other clients, one of whom may have made the last one fail."""

@@ -1,8 +1,9 @@
 """Tries at divided writes: each group executes its branch of a client's commands.
 
-Short writes of many clients go through the protocol together, as a batch.  The groups leave out those whose
-keys are locked, which join the next batch.  After their optimistic tries they make a batch that waits for
-its keys.  If that takes PATIENT_MS, those whose own keys are locked part from the others.
+Short writes of many clients go through the protocol together, as a batch, in which a bundle has one branch.
+The groups leave out the branches whose keys are locked, and their clients join the next batch one by one.
+After their optimistic tries they make a batch that waits for its keys.  If that takes PATIENT_MS, those whose
+own keys are locked part from the others.
 
 Nothing comes between the writes of a batch.  So one that could see an element for which a client is blocked
 shares none with one that could push it.
@@ -14,17 +15,16 @@ are locked: nobody can see that they are not written yet.
 from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
-from itertools import chain
+from itertools import chain, repeat
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import error
-from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
-from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.requests.latches import Latch
 from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import ConflictError
@@ -39,7 +39,7 @@ from redraft.transactions.outcomes import (
     lacks_room,
     outcome_of_error,
 )
-from redraft.transactions.plan import is_short_write, make_plan
+from redraft.transactions.plan import SHORT_WRITES, ClientCommand, Plan
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError
 
@@ -48,11 +48,17 @@ if TYPE_CHECKING:
     from redraft.transactions.batches import Done, RunningBatch
     from redraft.transactions.transaction import Transaction, WatchedKey
 
-_ON_QUEUES: Final = frozenset(("list", "sorted-set", "stream", "generic"))
-"""The groups of commands that may add or see an element."""
-_SET: Final = COMMANDS_BY_NAME[b"set"]
+_SEEING_ELEMENTS: Final = frozenset(
+    row.name
+    for row in COMMANDS
+    if row.group in {"list", "sorted-set", "stream", "generic"} and not row.only_adds
+)
+"""These commands may see or take an element for which a client is blocked."""
+_ON_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups)
+_WRITING_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups and "write" in row.flags)
+_CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
-_KEYS: Final = attrgetter("keys")
+_KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
 _NOTHING: Final = Branch([], [], [])
 
 
@@ -62,16 +68,18 @@ def divide_write(node: NodeApi, write: Transaction) -> bool:
     So do those that read all keys and write only some, as they must not keep all locked until the votes.
     """
     slot_map = write.slot_map = node.group_of_slot
-    can_fail = reads_all = writes_all = False
-    for command in write.commands:
-        row, count = command.row, len(command.words)
-        can_fail |= not ((row is _SET and count == 3) or (row.per_key == b"SET" and count % 2 and count > 1))
-        if row.all_groups:
-            reads_all, writes_all = True, writes_all or "write" in row.flags
-    if (reads_all and not writes_all) or (plan := make_plan(write.commands, slot_map)) is None:
+    plan = write.plan = write.make_plan()
+    if plan is None:
         return False
-    is_early = not (can_fail or write.watched or node.change_feed.is_listening)  # invalidations come first
-    write.plan, branches = None if is_early else plan, plan.by_group
+    can_fail = not (plan.proto and plan.names <= {b"set", b"mset"}) or any(
+        count != 3 if name == b"set" else not count % 2 for name, count in plan.shapes
+    )
+    if not _ON_ALL_KEYS.isdisjoint(plan.names) and _WRITING_ALL_KEYS.isdisjoint(plan.names):
+        return False
+    write.is_early = not (
+        can_fail or write.watched or node.change_feed.is_listening
+    )  # invalidations come first
+    branches = plan.by_group
     if write.watched:
         watched: dict[int, list[tuple[bytes, int]]] = {group: [] for group in branches}
         for key, group, since in write.watched:
@@ -100,26 +108,28 @@ def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | 
     """Return the name of the queue whose next batch a divided write joins; None if it goes alone."""
     if write.absent:
         return write.absent, frozenset(write.branches), write.has_priority
-    node = steps.node
-    if steps.lock_waits.are_busy(chain.from_iterable(map(_KEYS, write.commands))):
+    node, plan = steps.node, write.plan
+    assert plan is not None
+    if steps.lock_waits.are_busy(chain.from_iterable(map(_KEYS, plan.by_group.values()))):
         write.skip_optimistic_tries()
-    uses: frozenset[str] = frozenset()
-    if write.plan is not None:
-        if write.watched or not all(map(is_short_write, write.commands)):
-            return None
-        if node.reservations.waited_slots and "other" in (uses := _uses_of_waited_keys(node, write)):
-            return None
+    if write.watched or not (plan.proto and plan.names <= SHORT_WRITES):
+        return None
+    is_awaited = node.reservations.has_waiters(chain.from_iterable(map(_SLOTS, plan.by_group.values())))
+    if is_awaited and _may_see_awaited_element(node, plan):
+        return None
     if write.waits_for_locks:
-        return True, quorums, uses, write.has_priority, write.is_stuck
-    return False, quorums, uses
+        return quorums, is_awaited, write.has_priority, write.is_stuck
+    return quorums, is_awaited
 
 
-def _uses_of_waited_keys(node: NodeApi, write: Transaction) -> frozenset[str]:
-    """Return what the commands do in slots where clients are blocked: "push", "other", or nothing."""
-    return frozenset(
-        "other" if any(True for _ in observed_keys(command.row, command.words)) else "push"
-        for command in write.commands
-        if command.row.group in _ON_QUEUES and node.reservations.has_waiters(slots_of_keys(command.keys))
+def _may_see_awaited_element(node: NodeApi, plan: Plan) -> bool:
+    """Whether a command does anything but push in a slot where clients are blocked."""
+    has_waiters = node.reservations.has_waiters
+    return not _SEEING_ELEMENTS.isdisjoint(plan.names) and any(
+        command.row.name in _SEEING_ELEMENTS and has_waiters(slots_of_keys(command.keys))
+        for branch in plan.by_group.values()
+        if has_waiters(branch.slots)
+        for command in map(ClientCommand, branch.requests, repeat(2))
     )
 
 
@@ -152,7 +162,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     first, slot_map = batch[0], steps.node.group_of_slot
     commit, groups = Commit(steps, first, latch), set[int]().union(*map(_BRANCHES, batch))
     in_order = first.waits_for_locks and not first.absent
-    if in_order and len(batch) > 1 and first.is_stuck is None:
+    if in_order and sum(map(_CLIENTS, batch)) > 1 and first.is_stuck is None:
         commit.until_ms = steps.node.request_clock_ms() + PATIENT_MS
     try:
         if any([each.slot_map is not slot_map for each in batch]):  # noqa: C419 - faster
@@ -165,26 +175,30 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     except (AbortError, ConflictError) as failure:
         done(0)
         is_overdue = steps.node.request_clock_ms() >= commit.until_ms
-        for each in batch:
+        clients = [client for each in batch for client in each.by_client()]
+        for each in clients:
+            if len(clients) == len(batch) and isinstance(failure, LockedError):  # A group could lock nothing.
+                each.conflicts = max(each.conflicts, each.optimistic_tries - 1)
             if is_overdue:
                 each.is_stuck = any(
                     group not in commit.locked and steps.lock_waits.is_locked(group, *locks_of([branch]))
                     for group, branch in each.branches.items()
                 )
-            _not_committed(each, failure, is_alone=len(batch) == 1)
+            _not_committed(each, failure, is_alone=len(clients) == first.count == 1)
         return
     committed = []
     for at, each in enumerate(batch):
         if at in left_out:
-            each.retry(LockedError())
+            for client in each.by_client():
+                client.retry(LockedError())
             continue
         committed.append(each)
-        if each.plan is None:
-            each.then(Executed([OK] * len(each.commands)))
-    unanswered = [each for each in committed if each.plan is not None]
+        if each.is_early and each.plan:
+            each.then(Executed(each.plan.merge(dict.fromkeys(groups, repeat(OK)))))
+    unanswered = [each for each in committed if not each.is_early]
     if (replies := commit.predict() if unanswered else {}) is not None:
         if latch.is_uncontended:  # Otherwise the groups are free of locks between two batches.
-            done(len(committed))
+            done(sum(map(_CLIENTS, committed)))
         if unanswered:
             _answer(committed, replies)
         commit.finish()
@@ -193,11 +207,11 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     try:
         replies = commit.commit()
     except AbortError as failure:
-        done(len(unanswered))
+        done(sum(map(_CLIENTS, unanswered)))
         for each in unanswered:
             each.then(Failed(failure.reply))
     else:
-        done(len(unanswered))
+        done(sum(map(_CLIENTS, unanswered)))
         _answer(committed, replies)
 
 
@@ -225,7 +239,6 @@ def _still_wanted(node: NodeApi, batch: list[Transaction]) -> list[Transaction]:
 
 def _not_committed(write: Transaction, failure: AbortError | ConflictError, *, is_alone: bool) -> None:
     if isinstance(failure, LockedError):
-        write.conflicts = max(write.conflicts, write.optimistic_tries - 1)  # a group could lock nothing
         write.retry(failure)
     elif isinstance(failure, ConflictError):
         write.then(WatchedKeyChanged())
@@ -238,9 +251,7 @@ def _not_committed(write: Transaction, failure: AbortError | ConflictError, *, i
 def _answer(committed: list[Transaction], replies: Replies) -> None:
     following = {group: iter(own) for group, own in replies.items()}
     for each in committed:
-        if each.plan is not None:
-            each.then(Executed(each.plan.merge(following)))
-            continue
-        for group, branch in each.branches.items():
-            for _ in branch.requests:
-                next(following[group])
+        assert each.plan is not None
+        own = each.plan.merge(following)
+        if not each.is_early:
+            each.then(Executed(own))

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from redraft.accel.glob import matches
-from redraft.accel.multiplexer import ANSWERED, LOCAL, SCRIPTS, Profile, Role, Watch
-from redraft.accel.twins.scan import KIND_SLOW, KIND_WRITE, Scanner, accepts, words_and_keys
+from redraft.accel.multiplexer import ANSWERED, JOINED, LOCAL, SCRIPTS, Profile, Role, Watch
+from redraft.accel.twins.scan import KIND_SLOW, KIND_WRITE, SEVERAL, Scanner, accepts, words_and_keys
 from redraft.base.databases import has_prefix
 from redraft.base.resp import encode_request
 
@@ -56,6 +56,8 @@ class Planner:
         self._plan = Plan()
         self._transaction: _Transaction | None = None
         self._groups: set[int] = set()
+        self._needs_joining = self._forbids_joining = False
+        self._writes: set[bool] = set()
 
     def plan(self, scanner: Scanner, data: bytes, *, one_group: bool) -> Plan | None:
         """Plan the commands that a scan has found in `data`; with `one_group`, none for several groups."""
@@ -69,6 +71,10 @@ class Planner:
                 )
             if role == Role.OTHER or plan.afterwards_role == Role.EXEC or not accepts(command, argc):
                 return None
+            self._forbids_joining |= role in {Role.PLAIN, Role.CONTAINER, Role.WATCH}
+            if role == Role.DIVISIBLE and group == SEVERAL:
+                ((_, _, keys),) = words_and_keys(request)
+                group, self._needs_joining = SEVERAL if (argc - 1) % keys.step else JOINED, True
             if role == Role.MULTI:
                 is_taken = self._multi(begin)
             elif role == Role.EXEC:
@@ -89,11 +95,21 @@ class Planner:
                 break
         if self._transaction is not None:
             plan.unfinished, plan.afterwards = data[self._transaction.begin : begin], b""
+        if self._needs_joining:
+            return self._joined()
         return None if len(self._groups) > 1 and (one_group or plan.afterwards) else plan
+
+    def _joined(self) -> Plan | None:
+        plan = self._plan
+        if self._forbids_joining or len(self._writes) > 1 or self._profile.watch.words:
+            return None
+        plan.steps = [step._replace(group=max(step.group, JOINED)) for step in plan.steps]
+        count = sum(step.group == JOINED for step in plan.steps) + (self._transaction is not None)
+        return plan if count <= self._profile.joins_max else None
 
     def _is_permitted(self, role: int, command: int, request: bytes) -> bool:
         ((_, words, positions),) = words_and_keys(request)
-        is_for_group = role in {Role.PLAIN, Role.CONTAINER, Role.WATCH}
+        is_for_group = role in {Role.JOINABLE, Role.DIVISIBLE, Role.PLAIN, Role.CONTAINER, Role.WATCH}
         names = [words[at] for at in positions] if is_for_group else words[1:2]
         if is_for_group and any(map(has_prefix, names)):
             return False
@@ -106,19 +122,19 @@ class Planner:
         profile, transaction = self._profile, self._transaction
         if group <= 0 or (write and profile.reads_only) or self._plan.afterwards:
             return False
+        self._writes.add(write)
         if profile.prefix:
             request = add_prefix(request, profile.prefix)
         if transaction is None:
             return self._for_group(Step(group, request, write))
-        if transaction.requests and (
-            group != transaction.group or (profile.one_slot and slot != transaction.slot)
-        ):
+        if transaction.requests and profile.one_slot and slot != transaction.slot:
             return False
+        self._needs_joining |= bool(transaction.requests) and group != transaction.group
         transaction.requests.append(request)
         transaction.group, transaction.slot = group, slot
         transaction.write |= write
         self._plan.steps.append(Step(ANSWERED, _QUEUED))
-        return not self._is_over_memory(group)
+        return group == JOINED or not self._is_over_memory(group)
 
     def _for_group(self, step: Step) -> bool:
         self._plan.steps.append(step)

@@ -47,7 +47,8 @@ def random_command(rng: random.Random) -> list[bytes]:
         [b"EVAL", b"return", b"1", key], [b"EVAL"], [b"OBJECT", b"ENCODING", key], [b"DEL", key, b"b"], [],
         [b"MSET", b"", key, b"", key], [b"MULTI"], [b"exec"], [b"EXEC", key], [b"ECHO"], [b"TYPE"],
     ]  # fmt: skip
-    return rng.choice([*usual * 14, *local * 4, *rare])
+    divisible = [[b"MGET", key, b"b"], [b"MSET", key, b"v", b"b", b"v"], [b"MSET", key, b"v", b"b"]]
+    return rng.choice([*usual * 14, *divisible * 2, *local * 4, *rare])
 
 
 def random_pipelines(rng: random.Random) -> list[bytes]:
@@ -79,6 +80,7 @@ def random_profile(rng: random.Random) -> Profile:
         prefix_of(rng.choice((0, 7))),
         rng.choice((None, tuple(rng.choices(alternatives, k=len(COMMANDS))))),
         rng.choice((Watch(), Watch(), Watch(1, 2, b"$1\r\n7\r\n$1\r\nw\r\n"), Watch(words=1))),
+        rng.choice((0, 2, 8, 8)),
     )
 
 

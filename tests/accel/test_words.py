@@ -38,22 +38,9 @@ def test_slots_are_alike(keys: list[bytes]) -> None:
     assert words.slots_of_keys(tuple(keys)) == words.slots_of_keys_python(keys) == list(map(key_slot, keys))
 
 
-@given(WORDS, st.integers(1, 3), st.integers(1, 4))
-def test_requests_are_divided_alike(keys: list[bytes], step: int, groups: int) -> None:
-    """With repeated keys, and with none."""
-    sent, slot_map = [b"MSET", *keys * step], list(range(groups)) * 16384
-    shares, expected = (
-        each(sent, step, slot_map) for each in (words.divide_by_key, words.divide_by_key_python)
-    )
-    assert list(shares.items()) == list(expected.items())
-
-
 def test_text_is_no_word() -> None:
     """C raises the error instead of reading it."""
     with pytest.raises(TypeError):
         words.slots_of_keys([b"a", "b"])
     with pytest.raises(TypeError):
         words.encode_bulks([b"a", "b"], (0,))
-    for sent in (["MSET", b"a", b"b"], [b"MSET", "a", b"b"], [b"MSET", b"a", "b"]):
-        with pytest.raises(TypeError):
-            words.divide_by_key(sent, 2, [1] * 16384)

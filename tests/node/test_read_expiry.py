@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from redraft.accel.words import split_request
+from redraft.base.resp import encode_request
 from redraft.node.requests.write_path import WritePath
 from redraft.node.runtime.pacer import Pacer
 from redraft.replica import request_batch
@@ -53,7 +54,9 @@ def test_read_of_expired_keys_does_not_wait_for_earlier_ones(cluster: Cluster, r
 
 
 def test_part_of_a_read_over_several_groups_does_not_wait_for_earlier_keys(cluster: Cluster) -> None:
-    request = encode_lookup(cluster.nodes[1].replicas[1].raft.last_index, b"GET", LATE)
+    request = encode_lookup(
+        cluster.nodes[1].replicas[1].raft.last_index, [encode_request([b"MGET", *LATE])], LATE
+    )
     assert cluster.call(2, split_request(request), write=False)[0].startswith(b"$")
     assert keys(cluster, 1) > EARLIER - 50
 

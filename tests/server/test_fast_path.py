@@ -266,10 +266,13 @@ def random_command(rng: random.Random, client: int) -> bytes:
         ("PUBLISH", f"r{client}", key),
         ("PING",),
         ("DEL", key, other),
+        ("MGET", key, other, key),
+        ("EXISTS", key, other),
+        ("MSET", key, "1", other, "2"),
     ] * 2
     rare = [
         ("GET",), ("ECHO", key), ("PING", "a", "b"), ("LPOP", key), ("PUBLISH", f"w{client}", key), ("EXEC",),
-        ("OBJECT", "ENCODING", key), ("EVAL", "return KEYS[1]", "1", key),
+        ("MSET", key, "1", other), ("OBJECT", "ENCODING", key), ("EVAL", "return KEYS[1]", "1", key),
     ]  # fmt: skip
     return request(*rng.choice(usual + rare))
 

@@ -279,8 +279,9 @@ def test_transaction_whose_keys_migrate_between_two_tries(migrating: MigratingSi
     client, one, two, other = migrating.client(), *(migrating.key(*at) for at in ((1,), (1, 1), (2,)))
     client.ask("SET", one, "1")
     migrating.node.hand_over([slot_of(two)], 2)
-    client.send(request("MULTI") + request("RENAME", one, two) + request("SET", other, "2") + request("EXEC"))
+    client.send(request("MULTI") + request("RENAME", one, two) + request("SET", other, "2"))
     client.expect(b"+OK\r\n" + b"+QUEUED\r\n" * 2)
+    client.send(request("EXEC"))
     migrating.node.show()
     for _ in range(2):
         migrating.tick()

@@ -179,14 +179,14 @@ _COMMANDS = (
         "mget", -2, "readonly fast", (1, -1, 1), "RO access",
         since="1.0.0", summary="Returns the values of several string keys", usage="key [key ...]",
         complexity="O(N) where N is the number of keys", tips="request_policy:multi_shard",
-        handler=string_commands.mget, merge=Merge.BY_KEY, per_key=b"GET",
+        handler=string_commands.mget, merge=Merge.BY_KEY,
     ),
     _string(
         "mset", -3, "write denyoom", (1, -1, 2), "OW update",
         since="1.0.1", summary="Sets several string keys", usage="key value [key value ...]",
         complexity="O(N) where N is the number of keys",
         tips="request_policy:multi_shard response_policy:all_succeeded", handler=string_commands.mset,
-        merge=Merge.ALL_SUCCEEDED, per_key=b"SET", event=b"set", verbatim=True, idempotent=True,
+        merge=Merge.ALL_SUCCEEDED, event=b"set", verbatim=True, idempotent=True,
     ),
     _string(
         "msetnx", -3, "write denyoom", (1, -1, 2), "OW insert",

@@ -105,14 +105,12 @@ GENERIC: tuple[Command, ...] = (
     _generic(
         "exists", -2, "readonly fast", _ALL, "RO",
         since="1.0.0", summary="Returns how many of the given keys exist", usage="key [key ...]",
-        complexity=_BY_KEYS, tips=_SUM, handler=key_commands.exists, merge=Merge.SUM, per_key=b"EXISTS",
-        no_touch=True,
+        complexity=_BY_KEYS, tips=_SUM, handler=key_commands.exists, merge=Merge.SUM, no_touch=True,
     ),
     _generic(
         "touch", -2, "readonly fast", _ALL, "RO",
         since="3.2.1", summary="Marks keys as accessed and returns how many exist",
         usage="key [key ...]", complexity=_BY_KEYS, tips=_SUM, handler=key_commands.exists, merge=Merge.SUM,
-        per_key=b"TOUCH",
     ),
     _generic(
         "type", 2, "readonly fast", _ONE, "RO",

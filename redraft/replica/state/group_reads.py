@@ -1,25 +1,32 @@
 """One group's part of many clients' reads over several groups (`redraft.transactions.reads`).
 
-    REDRAFT LOOKUP index command keys    -> a bulk string with `Found`
+    REDRAFT LOOKUP index requests keys    -> a bulk string with `Found`
 
-It executes a command of one key, such as GET, for each of the keys (MessagePack).  A key that has changed
-after `index`, is locked or is not served gets no reply, and does not hold up the others.  It is never part of
-an entry.  As keys may be asked for again, the node that asks counts the hits and misses.
+Both lists are in MessagePack, and `keys` has the keys of all requests.  A request gets no reply if one of its
+keys has changed after `index`, is locked or is not served.  It does not hold up the others.  A lookup is
+never part of an entry.  As requests may be sent again, the node that asks counts the hits and misses.
+
+Releases 0.2 and 0.3 send the name of a command in place of `requests`, which is executed for each key.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress
+from operator import not_
 from typing import Final
 
 import msgspec
 
-from redraft.accel.words import split_request
+from redraft.accel.words import slots_of_keys, split_request
+from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError, encode_request, error
+from redraft.commands.collections.long_read import LongRead
 from redraft.commands.context import Context
 from redraft.commands.errors import WRONG_TYPE
 from redraft.commands.reply import NIL, bulk
 from redraft.commands.transaction import Execute, without_counting
+from redraft.replica.state.request_slots import keys_of_requests
 
 NAME: Final = b"LOOKUP"
 NO_REPLY: Final = b""
@@ -34,21 +41,23 @@ class Found(msgspec.Struct, array_like=True):
     index: int
     """The last entry that it had applied."""
     replies: list[bytes]
-    """For each key, as MGET has them; for the first keys only if they are large."""
+    """The reply to each request, or only to the first ones if the replies are large."""
+    missing: set[bytes]
+    """The keys that don't exist."""
 
 
-_decode_keys: Final = msgspec.msgpack.Decoder(list[bytes]).decode
+_decode_list: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 _decode_found: Final = msgspec.msgpack.Decoder(Found).decode
 
 
-def encode_lookup(index: int, command: bytes, keys: Sequence[bytes]) -> bytes:
+def encode_lookup(index: int, requests: Sequence[bytes], keys: Sequence[bytes]) -> bytes:
     """Return the request."""
-    return encode_request([b"REDRAFT", NAME, b"%d" % index, command, msgspec.msgpack.encode(keys)])
+    return encode_request([b"REDRAFT", NAME, b"%d" % index, *map(msgspec.msgpack.encode, (requests, keys))])
 
 
 def keys_of_lookup(request: bytes) -> list[bytes]:
     """Return the keys of such a request, and none for any other."""
-    return _decode_keys(split_request(request)[4]) if request.startswith(_HEAD) else []
+    return _decode_list(split_request(request)[4]) if request.startswith(_HEAD) else []
 
 
 def decode_found(reply: bytes) -> Found:
@@ -59,44 +68,56 @@ def decode_found(reply: bytes) -> Found:
 def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
     """Execute the request."""
     assert not ctx.write, "the replies depend on the memory that is left for them"
-    keys = _decode_keys(words[4])
-    unsettled = _unsettled(ctx, keys, int(words[2]))
-    for at in reversed(unsettled):
-        del keys[at]
-    ctx.keyspace.engine.expect_keys(keys)
-    replies = _execute_for_each(ctx, words[3], keys, execute) if keys else []
-    for at in unsettled:
-        if at <= len(replies):
-            replies.insert(at, NO_REPLY)
-    found = msgspec.msgpack.encode(Found(ctx.keyspace.index, replies))
-    ctx.check_reply_size(len(found))
-    return bulk(found)
+    keys, is_per_key = _decode_list(words[4]), words[3].isalpha()
+    requests = [encode_request([words[3], key]) for key in keys] if is_per_key else _decode_list(words[3])
+    left_out = []
+    if unsettled := _unsettled(ctx, keys, int(words[2])):
+        # Another argument that equals such a key only costs its client a try.
+        left_out = [at for at, each in enumerate(requests) if not unsettled.isdisjoint(split_request(each))]
+        keys = [key for key in keys if key not in unsettled]
+    for at in reversed(left_out):
+        del requests[at]
+    found = _execute(ctx, requests, keys, execute)
+    for at in left_out:
+        if at <= len(found.replies):
+            found.replies.insert(at, NO_REPLY)
+    if is_per_key:  # MGET has a null for a key of another type.
+        found.replies = [NIL[ctx.proto] if reply == error(WRONG_TYPE) else reply for reply in found.replies]
+    encoded = msgspec.msgpack.encode(found)
+    ctx.check_reply_size(len(encoded))
+    return bulk(encoded)
 
 
-def _unsettled(ctx: Context, keys: list[bytes], index: int) -> list[int]:
-    """Return the positions of the keys that get no reply."""
+def _unsettled(ctx: Context, keys: list[bytes], index: int) -> set[bytes]:
+    """Return the keys whose requests get no reply."""
     keyspace = ctx.keyspace
-    guarded = keyspace.guarded or ()
+    guarded, modified = keyspace.guarded or (), keyspace.modified
     if keyspace.index <= index and not guarded:
-        return []
-    return [
-        at
-        for at, (slot, key) in enumerate(zip(ctx.slots_of(keys), keys, strict=True))
-        if keyspace.has_changed(slot, key, index) or (slot in guarded and keyspace.is_withheld(slot, key))
-    ]
+        return set()
+    return {
+        key
+        for slot, key in zip(slots_of_keys(keys), keys, strict=True)
+        if (modified is not None and modified[slot] > index and keyspace.has_changed(slot, key, index))
+        or (slot in guarded and keyspace.is_withheld(slot, key))
+    }
 
 
-def _execute_for_each(ctx: Context, command: bytes, keys: list[bytes], execute: Execute) -> list[bytes]:
-    head = b"*2\r\n$%d\r\n%b\r\n" % (len(command), command)
-    requests = b"".join([b"%b$%d\r\n%b\r\n" % (head, len(key), key) for key in keys])
-    left = ctx.reply_bytes_left
-    with ctx.whole_replies(), without_counting(ctx):
-        replies = execute(ctx, requests, [(len(keys), ctx.proto)])
-    ctx.reply_bytes_left = left  # the replies are parts of one reply, which the caller counts
-    return [reply if reply[0] != _ERROR else _instead_of_error(ctx, reply) for reply in replies]
-
-
-def _instead_of_error(ctx: Context, reply: bytes) -> bytes:
-    if reply != error(WRONG_TYPE):
-        raise CommandError.of(reply)
-    return NIL[ctx.proto]
+def _execute(ctx: Context, requests: list[bytes], keys: list[bytes], execute: Execute) -> Found:
+    """Execute requests until their replies are large, or one would have to be made in slices."""
+    keyspace, engine = ctx.keyspace, ctx.keyspace.engine
+    engine.expect_keys(keys)
+    left, long_replies, misses = ctx.reply_bytes_left, ctx.long_replies, keyspace.misses
+    with without_counting(ctx):
+        replies = execute(ctx, b"".join(requests), [(len(requests), ctx.proto)]) if requests else []
+        has_missed = keyspace.misses != misses
+    if ctx.long_replies != long_replies:
+        if isinstance(last := replies[-1], LongRead):
+            last.slices.close()
+        replies = [whole(reply) for reply in replies if not isinstance(reply, LongRead)]
+    ctx.reply_bytes_left, ctx.long_replies = left, long_replies  # The caller counts the one reply.
+    if failed := [reply for reply in replies if reply[0] == _ERROR and reply != error(WRONG_TYPE)]:
+        raise CommandError.of(failed[0])  # It may be due to the budget, which the requests share.
+    if has_missed and len(replies) < len(requests):  # The other values may be large, and on disk.
+        keys = keys_of_requests(b"".join(requests[: len(replies)])) or []
+    records = map(engine.get, slots_of_keys(keys), keys) if has_missed else ()
+    return Found(keyspace.index, replies, set(compress(keys, map(not_, records))))

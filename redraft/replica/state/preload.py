@@ -127,7 +127,7 @@ class _Survey:
             elif number == _REDRAFT and len(words) > 3:
                 self._add_internal(words)
             elif (command := COMMANDS[number].resolve(words)).accepts(len(words)):
-                if may_be_long and command.per_key and has_many_keys(words):
+                if may_be_long and command.divides_by_key and has_many_keys(words):
                     continue
                 keys = [words[at] for at in command.key_positions(words)]
                 self._keys += keys

@@ -6,6 +6,7 @@ that the multiplexer can't plan detaches the connection, and so do a redirect, l
 that is full or broken.  It then goes on in Python, in the state that it would have there by now.  `Session`
 decides who is attached, and `fast_path_rules` what is taken.
 
+Commands and transactions over several groups have bundles of their own (`redraft.transactions.bundles`).
 Scripts that come alone and local commands such as PING are bundled too, for the node itself.  The scripts
 that end together are answered together.
 
@@ -22,7 +23,7 @@ from functools import partial
 from itertools import accumulate, islice
 from typing import cast
 
-from redraft.accel.multiplexer import ANSWERED, MEMBER, SCRIPTS, Bundled, Events, Multiplexer, Role
+from redraft.accel.multiplexer import ANSWERED, JOINED, MEMBER, SCRIPTS, Bundled, Events, Multiplexer, Role
 from redraft.base.limits import (
     BUNDLE_BYTES,
     CLIENT_READ_BYTES,
@@ -102,9 +103,8 @@ class FastPath:
         connection.block(BlockedOn.GROUPS)
         if not parts:
             connection.send_replies(list(received))
-        for part in Pipeline(
-            list(parts.values()), order, self._front.node.submit, connection.send_replies
-        ).expect():
+        submit = self._front.coordinator.submit if JOINED in parts else self._front.node.submit
+        for part in Pipeline(list(parts.values()), order, submit, connection.send_replies).expect():
             self._continued[connection.number, part.group] = part
 
     # ---- the way in ----
@@ -159,12 +159,13 @@ class FastPath:
             for number, data in bundle.shares():
                 if (connection := front.connections.get(number)) is not None:
                     front.monitors.show(data, connection.database, connection.address, connection)
+        submit = front.coordinator.submit if bundle.group == JOINED else front.node.submit
         if reservations.holds and reservations.holding(bundle.named(bundle.data)):
             for request in bundle.split():
                 holds = reservations.holding(bundle.named(request.data))
-                reservations.after(holds, partial(front.node.submit, request))
+                reservations.after(holds, partial(submit, request))
         else:
-            front.node.submit(bundle)
+            submit(bundle)
 
     def _execute_local(self, bundle: Bundle) -> None:
         connections, data, execute = self._front.connections, bundle.data, local_calls.execute
@@ -228,14 +229,16 @@ class FastPath:
             )
             return self._front.connections.get(next(islice(numbers, nth, None)))
 
-        calls = bundle.calls or self._front.stats.begin(bundle.data, is_folded=bundle.has_transactions)
+        calls = bundle.calls or self._front.stats.begin(
+            bundle.data, uses_keys=not bundle.write, is_folded=bundle.has_transactions
+        )
         calls.began_ms = bundle.began_ms
         self._front.stats.end(calls, replies, client_of)
 
     def follow_share(self, bundle: Bundle, number: int, request: Part, last: Afterwards | None) -> None:
         """A bundle is split: count a connection's share with its first replies, and end it with `last`."""
         stats, connection = self._front.stats, self._front.connections.get(number)
-        calls = stats.begin(request.data, uses_keys=bundle.calls is None, is_folded=bundle.has_transactions)
+        calls = stats.begin(request.data, uses_keys=not bundle.write, is_folded=bundle.has_transactions)
         calls.began_ms, is_counted = bundle.began_ms, False
 
         def on_replies(part: Part, replies: list[bytes]) -> list[bytes]:
@@ -328,8 +331,8 @@ class Bundle(Request):
             begin += size
 
     def partition(self, is_apart: Callable[[bytes], bool]) -> tuple[list[Request], list[Request]]:
-        """See `Request.partition`: the parts of a bundle of plain reads are bundles."""
-        if self.afterwards or self.calls is not None:
+        """Return smaller bundles, so that the clients stay attached, unless local commands wait for it."""
+        if self.afterwards:
             return super().partition(is_apart)
         others: list[tuple[tuple[int, ...], bytes]] = []
         apart: list[Request] = []

@@ -16,6 +16,7 @@ from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.sessions.multi import WatchedKeys
 from redraft.server.sessions.session import Session
+from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES, TOGETHER_MAX
 
 _MULTI, _EXEC, _WATCH = (COMMANDS_BY_NAME[name] for name in (b"multi", b"exec", b"watch"))
 _NOT_WATCHING: Final = Watch()
@@ -25,6 +26,8 @@ _FOR_THE_PLANNER: Final = Watch(words=1)
 def _role(command: Command) -> Role:
     if command in SCRIPT_CALLS:
         return Role.SCRIPT
+    if command.name in LIGHT_READS or command.name in SHORT_WRITES:
+        return Role.DIVISIBLE if command.divides_by_key else Role.JOINABLE
     if command.kind is not CommandKind.LOCAL:
         return Role.CONTAINER if command.subcommands or command.no_multi else Role.PLAIN
     if command.in_scripts and not (command.subcommands or command.databases):  # it changes no session
@@ -36,7 +39,8 @@ def _role(command: Command) -> Role:
 ROLES: Final = bytes(map(_role, COMMANDS))
 
 OBSERVED_ROLES: Final = bytes(
-    role if role in {Role.PLAIN, Role.CONTAINER, Role.SCRIPT} else Role.OTHER for role in ROLES
+    role if role in {Role.PLAIN, Role.JOINABLE, Role.DIVISIBLE, Role.CONTAINER, Role.SCRIPT} else Role.OTHER
+    for role in ROLES
 )
 """While MONITOR or SLOWLOG shows every command: bundles keep neither order nor words of the others."""
 
@@ -53,6 +57,7 @@ def profile_of(connection: Session) -> Profile:
         prefix_of(connection.database),
         None if user.may_do_everything else user.permits,
         _NOT_WATCHING if watched is None else watch_of(watched),
+        TOGETHER_MAX if connection.writes_several_groups else 0,
     )
 
 

@@ -19,6 +19,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Final, cast
 
+from redraft.accel.multiplexer import JOINED
 from redraft.accel.scan import COMMAND_FIELDS, KIND_SLOW, KIND_WRITE, NO_KEY, SEVERAL, Scanner
 from redraft.accel.usage import count_commands, uses_of
 from redraft.accel.words import split_request
@@ -26,7 +27,6 @@ from redraft.base.databases import MARK
 from redraft.base.limits import LONG_REQUEST_BYTES, MIB, REPLIES_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.blocking.wait_conditions import parse_blocking
-from redraft.commands.command import Merge
 from redraft.commands.errors import SLOT_UNSERVED, wrong_arity
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import (
@@ -54,13 +54,11 @@ from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
 from redraft.server.sessions.multi import COMMAND_COST, EXEC, ScannedCommand, with_executed
 from redraft.server.sessions.session import Session
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.plan import TOGETHER_MAX, ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
 HTTP_WORDS: Final = frozenset((b"post", b"host:"))
 """A web page could send commands in an HTTP request.  One of its lines would begin with one of these."""
-TOGETHER_MAX: Final = 64
-"""The most scripts, or commands with keys in several groups, that are executed together."""
 TOGETHER_BYTES_MAX: Final = MIB
 
 _SLOW_IN_SCAN: Final = BLOCKING_COMMANDS | ids_of(lambda command: command.databases) | {OBJECT}
@@ -330,10 +328,16 @@ class Planner:
     def _run_transaction(self) -> None:
         connection = self._connection
         connection.block(BlockedOn.GROUPS)
-        commands = [ClientCommand(command.request, connection.proto) for command in self._answered]
-        connection.front.coordinator.execute_pipeline(
-            commands, connection.send_replies, lambda: not connection.closed
-        )
+        coordinator, first = connection.front.coordinator, self._answered[0]
+        if len(self._answered) == 1:
+            command = ClientCommand(first.request, connection.proto)
+            coordinator.execute([command], lambda outcome: connection.send_replies([outcome.reply]))
+        else:
+            data = b"".join(map(_REQUEST, self._answered))
+            part = Part((JOINED, data, len(self._answered), first.kind == KIND_WRITE), connection.proto)
+            Pipeline(
+                [part], [part.replies] * part.count, coordinator.submit, connection.send_replies
+            ).resume()
 
     # ---- the way of one command ----
 
@@ -483,14 +487,9 @@ def _locate(connection: Session, command: ScannedCommand) -> tuple[int, int]:
 
 
 def _may_join(command: ScannedCommand) -> bool:
-    """Whether a command is for several groups, can be divided by key, and has a short reply."""
+    """Whether a command is for several groups, and can be divided by key."""
     row = COMMANDS[command.number]
-    return (
-        command.group == SEVERAL
-        and row.divides_by_key
-        and row.merge is not Merge.BY_KEY
-        and not (command.argc - 1) % row.keys[2]
-    )
+    return command.group == SEVERAL and row.divides_by_key and not (command.argc - 1) % row.keys[2]
 
 
 def _run_local(connection: Session, handler: Handler, request: bytes) -> None:

@@ -53,7 +53,7 @@ from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.topology.users import DEFAULT_USER
-from redraft.transactions.outcomes import Executed, Outcome, WatchedKeyChanged, lacks_room
+from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.transaction import WatchedKey
 
@@ -264,12 +264,8 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
         if isinstance(outcome, Executed):
             replies = iter(outcome.replies)
             _reply(connection, queue, [b"".join(islice(replies, len(segment))) for _, segment in segments])
-        elif isinstance(outcome, WatchedKeyChanged):
-            connection.reply(NULL_ARRAY[connection.proto])
         else:
-            connection.reply(
-                error(exec_aborted(outcome.reply[1:])) if lacks_room(outcome.reply) else outcome.reply
-            )
+            connection.reply(reply_to_failed_exec(outcome, connection.proto))
 
     connection.block(BlockedOn.GROUPS)
     if queue.runs_as_script:

@@ -6,6 +6,7 @@ another map, for the end of the lock or reservation, or for a growing delay.  Af
 client is told why its commands were not executed.
 
 A command whose keys are in several groups by now has a round of its own, and is executed as if it were new.
+A pipeline over several groups that could not be one transaction comes here too.
 
 Always true: at any time the commands on one slot are at one group, so they are executed in the order sent.
 Each is executed once, because a refused command has had no effect.  The request is completed once, even if
@@ -23,14 +24,15 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from redraft.accel.multiplexer import JOINED
 from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.words import split_request
-from redraft.base.limits import REDIRECT_RETRY_MS, REDIRECT_RETRY_MS_MAX
+from redraft.base.limits import REDIRECT_RETRY_MS, REDIRECT_RETRY_MS_MAX, REPLIES_BYTES_MAX
 from redraft.base.long_reply import whole
 from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.command import CommandKind
-from redraft.commands.errors import CROSSSLOT, SLOT_UNSERVED
+from redraft.commands.errors import CROSSSLOT, NOT_EXECUTED, SLOT_UNSERVED
 from redraft.commands.reply import NULL_ARRAY, POSTPONED, REFUSED, array, bulk
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.commands.transaction import segments_of, watched_keys, watched_of
@@ -42,7 +44,7 @@ from redraft.server.clients.pipeline import Part, fan_out, single_commands
 from redraft.server.protocol.folded_transactions import split_requests
 from redraft.topology.slots import SLOTS
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.outcomes import Executed, Outcome, WatchedKeyChanged
+from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.split_commands import (
     SPLIT_BY_KEY,
@@ -68,7 +70,7 @@ class _Command:
     __slots__ = ("data", "group", "reply")
 
     def __init__(self, data: bytes, group: int) -> None:
-        self.data, self.group, self.reply = data, group, REFUSED
+        self.data, self.group, self.reply = data, group, _UNSENT if group == JOINED else REFUSED
 
     def parse(self) -> tuple[int, list[bytes], Collection[int]]:
         """Return its index in the command table, its words and its slots."""
@@ -125,6 +127,8 @@ class _Redirection(LightTask):
         self._node = redirects.coordinator.node
         self._locks = redirects.coordinator.lock_waits
         self._request = request
+        self._failure, self._failed_ms = b"", 0.0
+        """After commands over several groups have failed for `leader_wait_ms`, later ones get their error."""
         super().__init__(self._node.scheduler, self._run(replies))
 
     def _run(self, replies: list[bytes]) -> Pausing[None]:
@@ -134,12 +138,17 @@ class _Redirection(LightTask):
         commands = [_Command(data, request.group) for data in split_requests(request.data)[len(replies) :]]
         while pending := [each for each in commands if each.reply in (REFUSED, POSTPONED, _UNSENT)]:
             yield from self._run_round(pending)
-            if not request.write and POSTPONED in (received := [each.reply for each in commands]):
-                # The replies are large.  Reads can be repeated, so the rest waits until the client has read.
+            if request.write:
+                continue
+            # Reads can be repeated, so after large replies the rest waits until the client has read.
+            if POSTPONED in (received := [each.reply for each in commands]):
                 del commands[max(1, received.index(POSTPONED)) :]
+            elif _UNSENT in received and sum(map(len, received)) > REPLIES_BYTES_MAX:
+                del commands[max(1, received.index(_UNSENT)) :]
         self._redirects.buffered_bytes -= size
         self._node.reservations.done(request)
-        request.group = commands[-1].group  # A WATCH has to know whose log its reply refers to.
+        if request.group != JOINED:
+            request.group = commands[-1].group  # A WATCH has to know whose log its reply refers to.
         replies += [each.reply for each in commands]
         if len(replies) < request.count:
             request.complete_part(replies)
@@ -171,9 +180,12 @@ class _Redirection(LightTask):
         if by_group := self._route(pending, self._request.proto):
             yield from self._send(by_group, has_priority=may_be_reserved and waited_ms > RESERVED_MS_MAX)
         elif first.reply == _UNSENT:
-            first.reply = yield from self._execute_in_several_groups(
-                ClientCommand(first.data, self._request.proto)
+            first.reply = self._failure or (
+                yield from self._execute_in_several_groups(ClientCommand(first.data, self._request.proto))
             )
+            self._failed_ms += self._waited_ms() if first.reply.startswith(NOT_EXECUTED) else 0
+            self._failure = first.reply if self._failed_ms >= node.config.leader_wait_ms else b""
+            self._request.submitted_ms = node.request_clock_ms()
 
     def _waited_ms(self) -> float:
         return self._node.request_clock_ms() - self._request.submitted_ms
@@ -278,7 +290,7 @@ class _Redirection(LightTask):
             [WatchedKey(key, slot_map[key_slot(key)], since) for key, since in watched_of(command.words)],
         )
         if not isinstance(outcome, Executed):
-            return NULL_ARRAY[command.proto] if isinstance(outcome, WatchedKeyChanged) else outcome.reply
+            return reply_to_failed_exec(outcome, command.proto)
         if len(segments) == 1:
             return array(outcome.replies)
         replies = iter(outcome.replies)

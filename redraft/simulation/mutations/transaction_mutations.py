@@ -324,7 +324,7 @@ def read_locks_unconfirmed() -> Iterator[None]:
 def lookup_torn() -> Iterator[None]:
     unsettled = group_reads._unsettled
 
-    def only_locked(ctx: Context, keys: list[bytes], _index: int) -> list[int]:
+    def only_locked(ctx: Context, keys: list[bytes], _index: int) -> set[bytes]:
         return unsettled(ctx, keys, ctx.keyspace.index)
 
     with replaced(group_reads, _unsettled=only_locked):

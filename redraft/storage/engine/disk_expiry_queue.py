@@ -7,7 +7,7 @@ is only a lower bound for each slot: no deadline of the slot comes before it.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import Final
@@ -126,8 +126,8 @@ class DiskExpiryQueue(ExpiryQueue):
         record = self._store.table.get(slot, key)
         return record is not None and due_of(record) == deadline_ms
 
-    def _on_paused(self, slot: int, is_paused: bool, /) -> None:
-        if not is_paused and slot in self._bounds:
+    def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
+        for slot in () if is_paused else self._bounds.keys() & slots:
             heappush(self._heads, self._bounds[slot])
 
     def drop_slots(self, slots: Iterable[int]) -> None:

@@ -6,7 +6,9 @@ frequent calls itself.  This module turns the others into calls by rank.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import repeat
 from typing import Final, cast
 
 from redraft.accel.table import Table
@@ -172,8 +174,8 @@ class TableExpiryQueue(ExpiryQueue):
     def first(self, _until_ms: int | None = None, /) -> tuple[int, int, bytes] | None:
         return self._table.first_expiring()
 
-    def _on_paused(self, slot: int, is_paused: bool, /) -> None:
-        self._table.pause_expiry(slot, is_paused)
+    def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
+        deque(map(self._table.pause_expiry, slots, repeat(is_paused)), maxlen=0)
 
 
 class TableMemberMap(MemberMap):

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import struct
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import ClassVar, Final, Protocol, TypeVar
 from zlib import crc32
@@ -224,23 +224,21 @@ class ExpiryQueue:
         self.resume(self._paused - paused)
         self.pause(paused - self._paused)
 
-    def pause(self, slots: Iterable[int]) -> None:
+    def pause(self, slots: Collection[int]) -> None:
         """Pause expiry in these slots too."""
-        for slot in slots:
-            self._paused.add(slot)
-            self._on_paused(slot, True)
+        self._paused.update(slots)
+        self._on_paused(slots, True)
 
-    def resume(self, slots: Iterable[int]) -> None:
+    def resume(self, slots: Collection[int]) -> None:
         """End the pause of these slots."""
-        for slot in slots:
-            self._paused.discard(slot)
-            self._on_paused(slot, False)
+        self._paused.difference_update(slots)
+        self._on_paused(slots, False)
 
     def drop_slots(self, slots: Iterable[int]) -> None:
         """Remove all deadlines of slots that are about to be deleted (`Engine.delete_slots`)."""
 
-    def _on_paused(self, slot: int, is_paused: bool, /) -> None:
-        """React to the start or end of a slot's pause."""
+    def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
+        """React to the start or end of a pause."""
 
 
 class ReadView(Protocol):

@@ -1,0 +1,236 @@
+/* Divides requests among groups, and merges their replies.  redraft/accel/division.py is the specification. */
+#include "words.h"
+
+enum { INDIVISIBLE, FIRST, SUM, BY_KEY };
+enum { NAME_BYTES_MAX = 32, FOLDED_WORDS = 5 };
+enum { SHARE_SLOTS, SHARE_KEYS, SHARE_REQUESTS };
+
+/* ---- dividing: false means that the requests can't be divided, or that an exception was raised ---- */
+
+/* The words of the current command for one group. */
+typedef struct {
+    long group;
+    PyObject *share; /* borrowed */
+    int64_t count;
+    buffer bulks;
+} part;
+
+typedef struct {
+    PyObject *rules, *slot_map, *shares, *recipe, *shapes;
+    buffer words, parts, request; /* scratch space for one command */
+    bool is_in_transaction;
+} division;
+
+typedef struct {
+    int arity, first, last, step, way;
+} rule;
+
+static bool add_requests(division *d, slice rest);
+
+static bool find_rule(division *d, slice name, int64_t count, rule *r) {
+    char lower[NAME_BYTES_MAX];
+    if (name.size > sizeof lower) return false;
+    for (size_t i = 0; i < name.size; i++) lower[i] = name.data[i] | (name.data[i] >= 'A' && name.data[i] <= 'Z' ? 32 : 0);
+    PyObject *shape = allocated(Py_BuildValue("y#L", lower, (Py_ssize_t)name.size, (long long)count));
+    PyObject *row = PyDict_GetItem(d->rules, PyTuple_GetItem(shape, 0));
+    bool is_found = row && !PySet_Add(d->shapes, shape) &&
+                    PyArg_ParseTuple(row, "iiiii", &r->arity, &r->first, &r->last, &r->step, &r->way);
+    Py_DECREF(shape);
+    return is_found && r->first > 0 && r->step > 0 && (r->arity >= 0 ? count == r->arity : count >= -r->arity);
+}
+
+/* Return the part of a group, which is added to `groups` if it is new.  Returns NULL after an exception. */
+static part *part_of(division *d, PyObject *groups, PyObject *group) {
+    long id = PyLong_AsLong(group);
+    for (part *p = (part *)d->parts.data; p && p < (part *)d->parts.data + Py_SIZE(groups); p++) {
+        if (p->group == id) return p;
+    }
+    if (PyErr_Occurred()) return NULL;
+    PyObject *share = PyDict_GetItem(d->shares, group);
+    if (!share) {
+        if (PyDict_SetItem(d->shares, group, share = allocated(Py_BuildValue("[][][]")))) allocated(NULL);
+        Py_DECREF(share);
+    }
+    if (d->parts.size == (size_t)Py_SIZE(groups) * sizeof(part)) *(part *)extend(&d->parts, sizeof(part)) = (part){0};
+    part *p = (part *)d->parts.data + Py_SIZE(groups);
+    *p = (part){id, share, 0, *emptied(&p->bulks)};
+    append_object(groups, Py_NewRef(group));
+    return p;
+}
+
+/* Add a key to the share of its group, and `count` words from the key on to that group's part. */
+static bool add_key(division *d, const slice *key, int count, PyObject *groups, PyObject *order) {
+    int slot = slot_of(*key);
+    PyObject *group = PySequence_GetItem(d->slot_map, slot);
+    part *p = group ? part_of(d, groups, group) : NULL;
+    Py_XDECREF(group);
+    if (!p) return false;
+    append_object(PyTuple_GetItem(p->share, SHARE_SLOTS), allocated(PyLong_FromLong(slot)));
+    append_object(PyTuple_GetItem(p->share, SHARE_KEYS), new_bytes(*key));
+    append_object(order, allocated(PyLong_FromSsize_t(p - (part *)d->parts.data)));
+    for (int i = 0; i < count; i++) append_bulk(&p->bulks, key[i]);
+    p->count += count;
+    return true;
+}
+
+static slice request_of(division *d, slice name, const part *p) {
+    append_line(emptied(&d->request), '*', p->count + 1);
+    append_bulk(&d->request, name);
+    append(&d->request, contents(&p->bulks));
+    return contents(&d->request);
+}
+
+static bool add_command(division *d, slice request, const slice *words, int64_t count) {
+    rule r;
+    if (!find_rule(d, words[0], count, &r)) return false;
+    bool is_divisible = r.way != INDIVISIBLE && r.first == 1 && (count - 1) % r.step == 0, ok = true;
+    PyObject *groups = allocated(PyList_New(0)), *order = allocated(PyList_New(0));
+    for (int64_t at = r.first; ok && at < count && at <= (r.last < 0 ? count + r.last : r.last); at += r.step)
+        ok = add_key(d, words + at, is_divisible ? r.step : 0, groups, order);
+    bool is_whole = Py_SIZE(groups) == 1;
+    for (Py_ssize_t i = 0; i < Py_SIZE(groups); i++) {
+        const part *p = (part *)d->parts.data + i;
+        append_object(PyTuple_GetItem(p->share, SHARE_REQUESTS), new_bytes(is_whole ? request : request_of(d, words[0], p)));
+    }
+    append_object(d->recipe, is_whole ? Py_NewRef(PyList_GetItem(groups, 0))
+                                      : allocated(Py_BuildValue("iOO", r.way, groups, order)));
+    Py_DECREF(groups);
+    Py_DECREF(order);
+    return ok && (is_whole || is_divisible);
+}
+
+static bool add_transaction(division *d, slice requests) {
+    Py_ssize_t before = Py_SIZE(d->recipe);
+    d->is_in_transaction = true;
+    if (!add_requests(d, requests) || Py_SIZE(d->recipe) == before) return false;
+    d->is_in_transaction = false;
+    append_object(d->recipe, allocated(PyLong_FromSsize_t(before - Py_SIZE(d->recipe))));
+    return true;
+}
+
+static bool add_requests(division *d, slice rest) {
+    for (int64_t count; rest.size;) {
+        slice request = rest;
+        if (!take_line(&rest, '*', &count)) return false;
+        if (count <= 0) continue;
+        emptied(&d->words);
+        for (int64_t i = 0; i < count; i++) {
+            if (!take_bulk(&rest, (slice *)extend(&d->words, sizeof(slice)))) return false;
+        }
+        request.size -= rest.size;
+        const slice *words = (slice *)d->words.data;
+        bool is_folded = count == FOLDED_WORDS && IS_WORD(words[0], "exec") && !d->is_in_transaction;
+        if (!(is_folded ? add_transaction(d, words[4]) : add_command(d, request, words, count))) return false;
+    }
+    return true;
+}
+
+PyObject *divide(PyObject *Py_UNUSED(module), PyObject *args) {
+    division d = {0};
+    PyObject *data;
+    slice requests;
+    if (!PyArg_ParseTuple(args, "OO!O", &data, &PyDict_Type, &d.rules, &d.slot_map) || !view_bytes(data, &requests))
+        return NULL;
+    PyObject *result = allocated(
+        Py_BuildValue("NNN", d.shares = PyDict_New(), d.recipe = PyList_New(0), d.shapes = PySet_New(NULL)));
+    if (!add_requests(&d, requests)) Py_CLEAR(result);
+    for (size_t i = 0; i < d.parts.size / sizeof(part); i++) PyMem_Free(((part *)d.parts.data)[i].bulks.data);
+    PyMem_Free(d.words.data);
+    PyMem_Free(d.parts.data);
+    PyMem_Free(d.request.data);
+    return result || PyErr_Occurred() ? result : Py_NewRef(Py_None);
+}
+
+/* ---- merging: NULL or false means that the replies don't fit the recipe, or that an exception was raised ---- */
+
+static PyObject *next_reply(PyObject *following, PyObject *group) {
+    PyObject *replies = PyObject_GetItem(following, group);
+    PyObject *reply = replies && PyIter_Check(replies) ? PyIter_Next(replies) : NULL;
+    Py_XDECREF(replies);
+    return reply;
+}
+
+/* Move a string or a null from the rest of an array to `out`. */
+static bool move_item(slice *rest, buffer *out) {
+    slice item = *rest;
+    if (!take_bulk(rest, &(slice){0})) {
+        const char *end = memchr(item.data, '\n', item.size);
+        if (!end) return false;
+        *rest = skip(item, (size_t)(end + 1 - item.data));
+    }
+    append(out, (slice){item.data, item.size - rest->size});
+    return true;
+}
+
+static bool combine(int way, slice *parts, size_t count, PyObject *order, buffer *out) {
+    const slice *only = NULL;
+    for (size_t i = 0; i < count; i++) {
+        if (!parts[i].size) return true;
+        if (!only && parts[i].data[0] == '-') only = parts + i;
+    }
+    if (only || way == FIRST) return append(out, only ? *only : parts[0]), true;
+    int64_t sum = 0, number;
+    for (size_t i = 0; i < count; i++) {
+        if (!take_line(parts + i, way == SUM ? ':' : '*', &number) || __builtin_add_overflow(sum, number, &sum)) return false;
+    }
+    append_line(out, way == SUM ? ':' : '*', sum);
+    for (Py_ssize_t i = 0; way == BY_KEY && i < Py_SIZE(order); i++) {
+        size_t at = PyLong_AsSize_t(PyList_GetItem(order, i));
+        if (at >= count || !move_item(parts + at, out)) return false;
+    }
+    return true;
+}
+
+static PyObject *merge_parts(PyObject *step, PyObject *following, buffer *out) {
+    int way;
+    PyObject *groups, *order;
+    if (!PyArg_ParseTuple(step, "iO!O!", &way, &PyList_Type, &groups, &PyList_Type, &order)) return NULL;
+    Py_ssize_t count = Py_SIZE(groups);
+    PyObject *kept = allocated(PyTuple_New(count));
+    slice *parts = allocated(PyMem_Calloc((size_t)count, sizeof *parts));
+    bool ok = count > 0;
+    for (Py_ssize_t i = 0; ok && i < count; i++) {
+        PyObject *reply = next_reply(following, PyList_GetItem(groups, i));
+        ok = reply && !PyTuple_SetItem(kept, i, reply) && view_bytes(reply, parts + i);
+    }
+    ok = ok && combine(way, parts, (size_t)count, order, out);
+    PyMem_Free(parts);
+    Py_DECREF(kept);
+    return ok ? new_bytes(contents(out)) : NULL;
+}
+
+/* Remove the replies from `first` on, and return them as an array. */
+static PyObject *fold(PyObject *replies, Py_ssize_t first, buffer *out) {
+    bool is_complete = true;
+    if (first < 0) return NULL;
+    append_line(out, '*', Py_SIZE(replies) - first);
+    for (Py_ssize_t i = first; i < Py_SIZE(replies); i++) {
+        slice reply;
+        if (!view_bytes(PyList_GetItem(replies, i), &reply)) return NULL;
+        is_complete &= reply.size > 0;
+        append(out, reply);
+    }
+    if (PyList_SetSlice(replies, first, Py_SIZE(replies), NULL)) return NULL;
+    return new_bytes(contents(is_complete ? out : emptied(out)));
+}
+
+static PyObject *merge_step(PyObject *step, PyObject *following, PyObject *replies, buffer *out) {
+    if (PyTuple_CheckExact(step)) return merge_parts(step, following, out);
+    if (!PyLong_CheckExact(step)) return PyObject_CallFunctionObjArgs(step, following, NULL);
+    Py_ssize_t number = PyLong_AsSsize_t(step);
+    return number >= 0 ? next_reply(following, step) : fold(replies, Py_SIZE(replies) + number, out);
+}
+
+PyObject *merge(PyObject *Py_UNUSED(module), PyObject *args) {
+    PyObject *recipe, *following;
+    if (!PyArg_ParseTuple(args, "O!O", &PyList_Type, &recipe, &following)) return NULL;
+    PyObject *replies = allocated(PyList_New(0));
+    buffer out = {0};
+    for (Py_ssize_t i = 0; replies && i < Py_SIZE(recipe); i++) {
+        PyObject *reply = merge_step(PyList_GetItem(recipe, i), following, replies, emptied(&out));
+        if (reply) append_object(replies, reply);
+        else Py_CLEAR(replies);
+    }
+    PyMem_Free(out.data);
+    return replies || PyErr_Occurred() ? replies : PyErr_Format(PyExc_ValueError, "the replies don't fit the recipe");
+}

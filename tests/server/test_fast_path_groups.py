@@ -1,0 +1,92 @@
+"""Bundles over several groups: clients share a try, but no wait and no failure.
+
+The keys "b", "c" and "a" are in the groups 1, 2 and 3.
+"""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from redraft.accel.words import split_request
+from redraft.base.limits import MIB
+from redraft.base.resp import encode_request
+from redraft.commands.reply import OK, array, bulk
+from redraft.node.runtime.questions import send
+from redraft.replica.state.group_transactions import YES, branches_of_step
+from redraft.server.clients.connection import FAST_PATH
+from tests.server.harness import Client, Site, request
+from tests.server.test_fast_path import NIL, QUEUED, attached
+from tests.server.test_locked_keys import lock, step
+
+
+def send_together(site: Site, *pipelines: str) -> list[Client]:
+    """Let a client send each pipeline, all in the same cycle."""
+    site.tick()
+    clients = attached(site, len(pipelines))
+    site.node.submitted = []
+    for client, pipeline in zip(clients, pipelines, strict=True):
+        client.sock.send(b"".join(request(*each.split()) for each in pipeline.split(";")))
+    site.cycle()
+    return clients
+
+
+def test_writes_share_one_branch(site: Site) -> None:
+    """The commands of a pipeline keep their order, also those of one group."""
+    clients = send_together(site, "SET a 1; MSET a 2 b 2; INCR a", "MULTI; INCR c; DEL c {a}1; EXEC")
+    clients[0].expect(OK + OK + b":3\r\n")
+    clients[1].expect(OK + QUEUED * 2 + array([b":1\r\n"] * 2))
+    prepares = [split_request(data) for _, data, _, _ in site.node.submitted if b"PREPARE" in data]
+    assert [len(branches_of_step(None, words)) for words in prepares] == [1, 1, 1]
+    assert all(client.connection.state is FAST_PATH for client in clients)
+
+
+def test_reads_share_one_lookup(site: Site) -> None:
+    """A key of the wrong type concerns only its command."""
+    site.client().ask("SET", "a", "1")
+    clients = send_together(site, "MGET b a; EXISTS a b a", "MULTI; HLEN a; HGETALL c; EXEC")
+    clients[0].expect(array([NIL, bulk(b"1")]) + b":2\r\n")
+    assert clients[1].read().startswith(OK + QUEUED * 2 + b"*2\r\n-WRONGTYPE")
+    assert len(site.node.submitted) == 3
+
+
+@pytest.mark.parametrize("name", ["DEL", "EXISTS"])
+def test_a_locked_key_delays_only_its_client(site: Site, name: str) -> None:
+    """Each command is executed and counted once."""
+    site.client().ask("MSET", "a", "1", "b", "1", "{a}1", "1", "{b}1", "1")
+    site.tick()
+    assert lock(site, 1) == YES
+    waiting, other = send_together(site, f"{name} a b; {name} c {{b}}2", f"{name} {{a}}1 {{b}}1")
+    other.expect(b":2\r\n")
+    assert waiting.read() == b""
+    step(site, b"ABORT", 1)
+    for _ in range(3):
+        site.tick()
+    waiting.expect(b":2\r\n:0\r\n")
+    assert site.front.stats.totals[name.lower().encode()].calls == 3
+
+
+def test_large_replies_wait_for_their_client(site: Site) -> None:
+    """The rest of its pipeline is not executed before it reads, and other clients are answered."""
+    site.client().ask("SETRANGE", "a", str(MIB - 1), "x")
+    greedy, other = send_together(site, ";".join(["MGET a b", "GET c"] * 12), "EXISTS a b")
+    other.expect(b":1\r\n")
+    assert site.front.memory.buffered_bytes < 6 * MIB
+    greedy.expect((array([bulk(b"x".rjust(MIB, b"\0")), NIL]) + NIL) * 12)
+
+
+def test_groups_answer_the_lookups_of_older_nodes(site: Site) -> None:
+    """These name one command for all keys, and read only two fields of the reply."""
+
+    class Found(msgspec.Struct, array_like=True):
+        index: int
+        replies: list[bytes]
+
+    site.client().ask("SET", "{a}1", "1")
+    site.client().ask("SADD", "{a}2", "1")
+    assert lock(site, 1) == YES
+    keys = msgspec.msgpack.encode([b"{a}1", b"a", b"{a}2", b"{a}3"])
+    answered = send(
+        site.node.submit, 3, encode_request([b"REDRAFT", b"LOOKUP", b"9", b"GET", keys]), write=False
+    )
+    assert msgspec.msgpack.decode(answered.value.bulk, type=Found).replies == [bulk(b"1"), b"", NIL, NIL]
