@@ -33,6 +33,8 @@ class ReadBatch(msgspec.Struct):
     read_index: int = 0
     clock_ms: int = 0
     since_ms: float = 0.0
+    sibling: int = 0
+    """The process of this machine to which the reads were forwarded instead of the leader, or 0."""
 
 
 class ReadIndexQueue:
@@ -46,7 +48,7 @@ class ReadIndexQueue:
         self.unconfirmed: deque[ReadBatch] = deque()
         self.ready: deque[ReadBatch] = deque()
         self.forwarded: dict[int, ReadBatch] = {}
-        """The reads that the leader executes, by request id."""
+        """The reads that another node executes, by request id."""
         self.slow = 0
         """The number of requests whose read index is applied, but which could not be answered at once."""
         self.from_peers = 0

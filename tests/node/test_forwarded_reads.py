@@ -68,3 +68,10 @@ def test_two_nodes_that_forward_to_each_other_do_not_wait_for_each_other() -> No
     assert are_answered(
         cluster, read_together(cluster, 1, 4, CLIENTS_MIN) + read_together(cluster, 4, 1, CLIENTS_MIN)
     )
+
+
+def test_a_leader_that_needs_no_round_does_not_wait_for_its_own_clients() -> None:
+    cluster = Cluster(size=2, settings={"replication_factor": 1})
+    cluster.elect()
+    assert are_answered(cluster, read_together(cluster, 1, 1, 12))
+    assert are_answered(cluster, read_together(cluster, 2, 1, 1))

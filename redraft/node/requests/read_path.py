@@ -2,8 +2,11 @@
 
 At the leader reads wait for a liveness round that confirms its leadership, or rely on its lease.  A follower
 asks the leader for its read index and executes them itself.  A node without a replica that keeps up forwards
-them.  Always true: a read is executed only at an index that a current leader confirmed after the read was
-submitted; when the route to the leader changes, everything unanswered is asked again.
+them, to a *sibling* (another process of its machine) that is a voter, or else to the leader.  The receiver
+treats them like the reads of its own clients, so this choice can't make a read stale.
+
+Always true: a read is executed only at an index that a current leader confirmed after the read was submitted;
+when the route to the leader changes, everything unanswered is asked again.
 
 `read_executor` takes over once a read's index is applied.
 """
@@ -12,8 +15,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final
 
+from redraft.commands.reply import REFUSED
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
 from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.node.requests.thrifty import Thrifty
@@ -32,6 +37,8 @@ if TYPE_CHECKING:
 
 INCARNATION_SHIFT: Final = 32
 """The upper half of a request's id is this node's incarnation: no answer to an earlier process fits."""
+BYPASS_MS: Final = 10_000.0
+"""Reads go to the leader for this long after a sibling has refused one or has not answered."""
 
 
 class ReadRounds:
@@ -99,6 +106,7 @@ class ReadPath:
             node.context, node.work.timers, self._answered_last_round, self._ask_spare_replicas
         )
         self._confirmed_round = 0
+        self._bypass_until_ms = -inf
 
     # ---- at the leader ----
 
@@ -191,7 +199,7 @@ class ReadPath:
     # ---- away from the leader ----
 
     def ask(self, route: Route) -> None:
-        """Ask the leader for its read index, or to execute the reads that wait."""
+        """Ask the leader for its read index, or forward the reads that wait."""
         queue, gateway, now_ms = self.queue, self._gateway, self._node.context.request_clock.now_ms
         if not queue.has_room():
             return
@@ -203,7 +211,7 @@ class ReadPath:
             and not replica.applier.guard.set_aside
             and self._node.health.has_room(0)
         ):
-            if self.delay.is_over(count_connections(queue.pending)):
+            if self.delay.is_over(count_connections(queue.pending), alone=queue.from_peers > 0):
                 queue.begin(self._request_id, 0, 0, now_ms())
                 self._node.links.send(route[0], gateway.group_id, ReadIndexRequest(self._request_id))
         elif queue.pending and self._node.context.clients.over_memory:
@@ -212,8 +220,12 @@ class ReadPath:
             self._forward(route[0])  # there is no replica, or it can't keep up with the log
 
     def _forward(self, leader: int) -> None:
-        """Send the leader the reads that wait, in a message for each protocol."""
+        """Send the reads that wait to a sibling or the leader, in a message for each protocol.
+
+        Reads that were forwarded to this node go on to the leader, so siblings can't pass them in a circle.
+        """
         queue, now_ms = self.queue, self._node.context.request_clock.now_ms()
+        sibling = 0 if queue.from_peers or now_ms < self._bypass_until_ms else self._voting_sibling(leader)
         while queue.pending:
             pending, queue.pending = queue.pending, []
             requests, pieces, count, proto = [], [], 0, pending[0].proto
@@ -225,9 +237,16 @@ class ReadPath:
                 else:
                     queue.pending.append(request)
             self._request_id = number = self._request_id + 1
-            queue.forwarded[number] = ReadBatch(number, requests, since_ms=now_ms)
+            queue.forwarded[number] = ReadBatch(number, requests, since_ms=now_ms, sibling=sibling)
             message = ForwardRead(number, ((count, proto),), b"".join(pieces))
-            self._node.links.send(leader, self._gateway.group_id, message)
+            self._node.links.send(sibling or leader, self._gateway.group_id, message)
+
+    def _voting_sibling(self, leader: int) -> int:
+        """Return a linked process of this machine that follows the leader, or 0."""
+        for voter in self._node.context.share.processes.keys() & self._gateway.group.voters:
+            if voter != leader and self._node.links.link_id(voter):
+                return voter
+        return 0
 
     def on_read_index_reply(self, message: ReadIndexReply) -> None:
         """The leader's read index for a batch of this follower; after a refusal the next tick asks again."""
@@ -247,9 +266,11 @@ class ReadPath:
             self.queue.reset()
 
     def on_read_reply(self, message: ReadReply) -> None:
-        """The leader answers reads that this node forwarded."""
+        """Deliver the replies to reads that this node has forwarded."""
         batch = self.queue.forwarded.pop(message.request_id, None)
         if batch is not None:
+            if batch.sibling and message.replies[-1] == REFUSED:  # Only the leader tells when keys are free.
+                self._bypass_until_ms = batch.since_ms + BYPASS_MS
             self.delay.answered(count_connections(batch.requests))
             if untouched := deliver_any(batch.requests, message.replies, self._node.context.refused):
                 _restart_wait(untouched, self._node.context.request_clock.now_ms())
@@ -282,12 +303,21 @@ class ReadPath:
     def time_out(self, now_ms: float) -> None:
         """Fail the reads that have waited too long for a leader, and ask again if an answer was lost."""
         config, queue = self._node.context.config, self.queue
+        if any(self._is_stuck_at_sibling(batch, now_ms) for batch in queue.forwarded.values()):
+            self._bypass_until_ms = now_ms + BYPASS_MS
+            queue.reset()
         queue.time_out(now_ms, config.leader_wait_ms)
         self.execute()  # A batch may have stood behind one that has timed out.
         if queue.unconfirmed and now_ms - queue.unconfirmed[0].since_ms > config.election_timeout_ms:
             self._ask_again()  # A leader that is about to hand over forgets requests.
         if queue.slow:  # No event tells that clients have read their replies, and so have freed memory.
             self._executor.is_due = True
+
+    def _is_stuck_at_sibling(self, batch: ReadBatch, now_ms: float) -> bool:
+        """Whether a sibling has died with these reads, hangs, lags behind or can't reach the leader."""
+        config = self._node.context.config
+        is_late = now_ms - batch.since_ms > min(config.election_timeout_ms, config.leader_wait_ms) / 2
+        return bool(batch.sibling) and (is_late or not self._node.links.link_id(batch.sibling))
 
 
 def _restart_wait(requests: Iterable[Request], now_ms: float) -> None:

@@ -15,7 +15,7 @@ from redraft.topology.slots import slot_count
 
 if TYPE_CHECKING:
     from redraft.base.configuration.config import Config
-    from redraft.topology.records import Topology
+    from redraft.topology.records import NodeRecord, Topology
 
 
 class MachineShare:
@@ -25,6 +25,8 @@ class MachineShare:
         self._node_id = node_id
         self._config = config
         self._topology: Callable[[], Topology] | None = None
+        self._members: tuple[NodeRecord, ...] = ()
+        self._processes: dict[int, NodeRecord] = {}
         self._hosted: Collection[int] = ()
         self._counted: tuple[int, set[int]] | None = None  # the epoch and groups that `_slots` is of
         self._slots = (0, 0)
@@ -36,13 +38,18 @@ class MachineShare:
         self._topology, self._hosted = topology, hosted
 
     @property
+    def processes(self) -> dict[int, NodeRecord]:
+        """The members on this machine by their ids, including this one, in the order of their numbers."""
+        if self._topology is not None and (topology := self._topology()).nodes is not self._members:
+            self._members = topology.nodes
+            self._processes = {each.node_id: each for each in processes_of(topology, self._node_id)}
+        return self._processes
+
+    @property
     def maxclients(self) -> int:
         """The clients that this process serves at most."""
         config = self._config()
-        if config.processes < 2 or self._topology is None:
-            return config.maxclients
-        members = len(processes_of(self._topology(), self._node_id))
-        return -(-config.maxclients // max(1, min(members, config.processes)))
+        return -(-config.maxclients // max(1, min(len(self.processes), config.processes)))
 
     @property
     def maxmemory(self) -> int:
@@ -61,12 +68,11 @@ class MachineShare:
         """Return how many slots this process has, and how many its machine has."""
         hosted = set(self._hosted)
         if self._counted != (topology.epoch, hosted):
-            siblings = {each.node_id for each in processes_of(topology, self._node_id)}
             own = others = 0
             for group in topology.groups:
                 if group.group_id in hosted:
                     own += slot_count(group.slots)
-                elif not siblings.isdisjoint(group.voters):
+                elif not self.processes.keys().isdisjoint(group.voters):
                     others += slot_count(group.slots)
             self._counted, self._slots = (topology.epoch, hosted), (own, own + others)
         return self._slots

@@ -6,7 +6,7 @@ over the peer links, so the supervisor is on no request's path, and no process i
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -15,7 +15,6 @@ from redraft.base.checks import Check, Verdict, verdict_of_machine
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX, Results
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import Readiness, Result, Subject
-from redraft.topology.machines import processes_of
 
 if TYPE_CHECKING:
     from redraft.node.node_api import NodeApi
@@ -31,19 +30,14 @@ class Siblings:
 
     def __init__(self, node: NodeApi, reactor: Reactor) -> None:
         self._node, self._reactor = node, reactor
-        self._members: tuple[NodeRecord, ...] = ()
-        self._processes: list[NodeRecord] = []
         self.check_own: Callable[[Check, Callable[[Verdict], None]], None] = lambda _, then: then(Verdict())
         """Gives the verdict on this process; set by `redraft.server.monitoring`."""
         node.questions.answer_later[Readiness] = self._sibling_asks
 
     @property
-    def processes(self) -> list[NodeRecord]:
+    def processes(self) -> Collection[NodeRecord]:
         """The members on this machine, this node too, by number."""
-        topology = self._node.topology
-        if topology.nodes is not self._members:
-            self._members, self._processes = topology.nodes, processes_of(topology, self._node.node_id)
-        return self._processes
+        return self._node.share.processes.values()
 
     @property
     def is_machine(self) -> bool:
