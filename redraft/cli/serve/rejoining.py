@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from redraft.base.configuration.config import Config
-from redraft.base.errors import DirectoryError, RedraftError, RemovedError, reason_of
-from redraft.node.startup.data_directory import DataDirectory, describe_failure
+from redraft.base.errors import RedraftError, RemovedError, reason_of
+from redraft.node.startup.data_directory import DataDirectory, explaining_errors
 from redraft.node.startup.joining import change_topology
 from redraft.node.transport.handshake import Refusal, RefusalKind, RemoteRefusalError
 from redraft.topology.state import Forget
@@ -83,10 +83,7 @@ class Rejoining:
             what = "was restored from an older copy"
         else:
             return False
-        with closing(DataDirectory.open(config.dir)) as directory:
-            try:
-                kept = directory.retire()
-            except OSError as failure:
-                raise DirectoryError(describe_failure(config.dir, failure)) from failure
+        with closing(DataDirectory.open(config.dir)) as directory, explaining_errors(config.dir):
+            kept = directory.retire()
         log.warning("this node %s: its files are now in %s, and it joins as a new node", what, kept)
         return True

@@ -411,16 +411,10 @@ async def _run(
     try:
         async with background_tasks() as nursery:
             nursery.start_soon(driver.run)
-
-            async def keep_linked() -> None:
-                await peers.keep_linked(
-                    node.context.node_id,
-                    on_up=node.on_link_up,
-                    on_down=node.on_link_down,
-                    on_message=node.on_frame,
-                )
-
-            nursery.start_soon(keep_linked)
+            keep_linked = partial(
+                peers.keep_linked, on_up=node.on_link_up, on_down=node.on_link_down, on_message=node.on_frame
+            )
+            nursery.start_soon(keep_linked, node.context.node_id)
             nursery.start_soon(peers.search, _new_addresses(node.context.config))
             nursery.start_soon(_until_removed, node, peers)
             if archive := node.context.config.archive_dir:

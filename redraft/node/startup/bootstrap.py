@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -76,15 +77,21 @@ class Bootstrap:
         """
         self._directory = directory
         self._own = own
-        self._peer_port = next(each.peer_port for each in cluster if each.client == own.client)
-        self._primary_port = primary_port
-        self._replica_port = replica_port
         self._wanted = Wanted(
             own, tuple(cluster), groups, replication_factor, groups_given, has_users, joins, auto_join
         )
         self._machine = "" if machine == directory.identity.hex_id else machine
-        self._process = process
-        self._gathers = gathers
+        self._describe = partial(
+            NodeDescriptor,
+            host=own.host,
+            client_port=own.port,
+            primary_port=primary_port,
+            replica_port=replica_port,
+            peer_port=next(each.peer_port for each in cluster if each.client == own.client),
+            machine=self._machine,
+            process=process,
+            gathers=gathers,
+        )
         self._peer_starts = directory.peer_starts
         self._known_members: KnownMembers | None = None
         self.stages = Stages(directory, self._wanted, self.descriptor)
@@ -142,14 +149,9 @@ class Bootstrap:
     def descriptor(self) -> NodeDescriptor:
         """The current descriptor of this node."""
         identity = self._directory.identity
-        return NodeDescriptor(
+        return self._describe(
             hex_id=identity.hex_id,
             incarnation=identity.incarnation,
-            host=self._own.host,
-            client_port=self._own.port,
-            primary_port=self._primary_port,
-            replica_port=self._replica_port,
-            peer_port=self._peer_port,
             node_id=identity.member_id,
             stage=self.stage,
             cluster_id=identity.cluster_id,
@@ -158,12 +160,9 @@ class Bootstrap:
             semantics=semantics.NEWEST,
             start_id=self._directory.start_id,
             seen_starts=self._seen_starts(),
-            machine=self._machine,
-            process=self._process,
             auto_join=self._wanted.auto_join,
             withdrawn_from=self.stages.withdrawn_from,
             abandoned=identity.abandoned,
-            gathers=self._gathers,
         )
 
     def _seen_starts(self) -> tuple[tuple[str, int, str], ...]:
@@ -258,7 +257,7 @@ class Bootstrap:
 
     def mark_older_copy(self) -> None:
         """Another node has seen a later start of this one: it must not start again with this directory."""
-        self._directory.save(msgspec.structs.replace(self._directory.identity, is_older_copy=True))
+        self._directory.update(is_older_copy=True)
 
     def mark_duplicate(self) -> None:
         """This node is still linked elsewhere: restarts must not get in as soon as that link ends."""
@@ -292,25 +291,22 @@ class Bootstrap:
         """The cluster admitted this node.  Everything that it needs to know is on disk when this returns."""
         assert self.is_joining
         self._directory.save_topology(join_info.topology)
-        self._directory.save(
-            msgspec.structs.replace(
-                self._directory.identity,
-                format=GATHERED_FORMAT if join_info.gathered else FORMAT,
-                stage=BootstrapStage.FORMED.value,
-                cluster_id=join_info.cluster_id,
-                groups=join_info.groups,
-                replication_factor=join_info.replication_factor,
-                groups_given=join_info.groups_given,
-                protected=join_info.protected,
-                founded_with_users=join_info.founded_with_users,
-                founding_semantics=join_info.founding_semantics,
-                address=self._own.client,
-                members=join_info.founders,
-                node_id=node_id,
-                awaited=(),
-                must_join=False,
-                abandoned="",
-            )
+        self._directory.update(
+            format=GATHERED_FORMAT if join_info.gathered else FORMAT,
+            stage=BootstrapStage.FORMED.value,
+            cluster_id=join_info.cluster_id,
+            groups=join_info.groups,
+            replication_factor=join_info.replication_factor,
+            groups_given=join_info.groups_given,
+            protected=join_info.protected,
+            founded_with_users=join_info.founded_with_users,
+            founding_semantics=join_info.founding_semantics,
+            address=self._own.client,
+            members=join_info.founders,
+            node_id=node_id,
+            awaited=(),
+            must_join=False,
+            abandoned="",
         )
 
     def join_info(self, topology: Topology) -> JoinInfo:
@@ -364,7 +360,7 @@ class Bootstrap:
                 f"release for upgrade_delay_ms: until then, start it at {identity.address}."
             )
         log.info("this node has moved from %s to %s", identity.address, self._own.client)
-        self._directory.save(msgspec.structs.replace(identity, address=self._own.client))
+        self._directory.update(address=self._own.client)
 
     def _check_directory(self) -> None:
         identity = self._directory.identity
@@ -387,7 +383,6 @@ class Bootstrap:
 
     def _update_ports(self, peer: NodeDescriptor) -> None:
         """Update the ports of a member, which may change between starts."""
-        identity = self._directory.identity
         members = tuple(
             msgspec.structs.replace(
                 each,
@@ -397,10 +392,9 @@ class Bootstrap:
             )
             if each.hex_id == peer.hex_id
             else each
-            for each in identity.members
+            for each in self._directory.identity.members
         )
-        if members != identity.members:
-            try:
-                self._directory.save(msgspec.structs.replace(identity, members=members))
-            except OSError as error:  # the next handshake tries again; until then only a restart needs it
-                log.warning("the new ports of %s can't be saved yet: %s", peer.address, error)
+        try:
+            self._directory.update(members=members)
+        except OSError as error:  # The next handshake tries again, and until then only a restart needs it.
+            log.warning("the new ports of %s can't be saved yet: %s", peer.address, error)

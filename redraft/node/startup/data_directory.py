@@ -37,6 +37,7 @@ import secrets
 import shlex
 import shutil
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, Self
 
@@ -202,10 +203,11 @@ class ClockRecord(msgspec.Struct, frozen=True):
 class DataDirectory:
     """An open and locked data directory; `identity` is the one on disk, `start_id` is random."""
 
-    __slots__ = ("_lock", "_topology_file", "identity", "path", "start_id")
-
     def __init__(self, path: Path, lock: int, identity: Identity) -> None:
         self.path = path
+        self.log_path = path / LOG
+        self.snapshots_path = path / SNAPSHOTS
+        self.engine_path = path / ENGINE
         self.identity = identity
         self.start_id = secrets.token_hex(8)
         self._lock = lock
@@ -217,43 +219,27 @@ class DataDirectory:
 
         Raises DirectoryError or CorruptionError.  Close it after the log.
         """
-        lock = -1
-        try:
+        with explaining_errors(path), contextlib.ExitStack() as on_failure:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             fsync_path(path.absolute().parent)
             lock = _take_lock(path)
+            on_failure.callback(os.close, lock)
             directory = cls(path, lock, _read(path))
             if _former(path, directory.identity).exists():
                 directory.retire()
-            identity = directory.identity
-            directory.save(msgspec.structs.replace(identity, incarnation=identity.incarnation + 1))
-        except BaseException as error:
-            if lock >= 0:
-                os.close(lock)
-            if isinstance(error, OSError):
-                raise DirectoryError(describe_failure(path, error)) from error
-            raise
+            directory.update(incarnation=directory.identity.incarnation + 1)
+            on_failure.pop_all()
         return directory
-
-    @property
-    def log_path(self) -> Path:
-        """Directory of the write-ahead log."""
-        return self.path / LOG
-
-    @property
-    def snapshots_path(self) -> Path:
-        """Directory of the snapshots."""
-        return self.path / SNAPSHOTS
-
-    @property
-    def engine_path(self) -> Path:
-        """Directory of the engines on disk."""
-        return self.path / ENGINE
 
     def save(self, identity: Identity) -> None:
         """Replace the identity.  It is durable when this returns."""
         _replace(self.path, IDENTITY, _encode(identity))
         self.identity = identity
+
+    def update(self, **fields: object) -> None:
+        """Save the identity with these fields, unless it has them already."""
+        if (changed := msgspec.structs.replace(self.identity, **fields)) != self.identity:
+            self.save(changed)
 
     def mark_duplicate(self) -> None:
         """Record that this may be a copy of a running node's directory.  Durable when this returns."""
@@ -270,8 +256,7 @@ class DataDirectory:
 
     def clear_dropped(self, group: int) -> None:
         """Record that a group has a new replica, made from a snapshot.  Durable when this returns."""
-        if group in self.dropped:
-            self.save(msgspec.structs.replace(self.identity, dropped=self.dropped - {group}))
+        self.update(dropped=self.dropped - {group})
 
     @property
     def topology(self) -> Topology | None:
@@ -470,11 +455,16 @@ def _former(path: Path, identity: Identity) -> Path:
 def _delete_node(path: Path) -> None:
     """Delete a folder with a node.  Its identity goes last, so that an interrupted call can be repeated."""
     for each in sorted(path.iterdir(), key=lambda each: each.name == IDENTITY):
-        if each.is_dir() and not each.is_symlink():
-            shutil.rmtree(each)
-        else:
-            each.unlink()
+        remove_path(each)
     path.rmdir()
+
+
+def remove_path(path: Path) -> None:
+    """Delete a file or a folder.  The target of a link, which may be on another disk, stays."""
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink()
 
 
 def _encode(identity: Identity) -> bytes:
@@ -571,15 +561,28 @@ def _reserve(path: Path, size: int) -> None:
             reserve.unlink(missing_ok=True)
 
 
-def describe_failure(path: Path, error: OSError) -> str:
-    """Return why a data directory can't be used, and what to do."""
-    if isinstance(error, NotADirectoryError | FileExistsError):
-        what = "can't be created, because something in that path is a file: "
-        return f"Data directory {path} {what}choose another with --dir."
-    if isinstance(error, PermissionError):
-        what = "is not writable: make it writable for the user that runs the node, or "
-        return f"Data directory {path} {what}choose another with --dir."
-    why = error.strerror or str(error)
-    return (
-        f"Data directory {path} can't be used ({why}): free space, repair it, or choose another with --dir."
-    )
+@contextlib.contextmanager
+def explaining_errors(path: Path) -> Iterator[None]:
+    """Turn an OSError into a DirectoryError that says why a data directory can't be used, and what to do."""
+    try:
+        yield
+    except (NotADirectoryError, FileExistsError) as error:
+        raise DirectoryError(
+            f"Data directory {path} can't be created, because something in that path is a file: choose "
+            "another with --dir."
+        ) from error
+    except PermissionError as error:
+        raise DirectoryError(
+            f"Data directory {path} is not writable: make it writable for the user that runs the node, or "
+            "choose another with --dir."
+        ) from error
+    except BlockingIOError:
+        raise DirectoryError(
+            f"Data directory {path} is in use by a running server: stop it, or choose another directory with "
+            "--dir."
+        ) from None
+    except OSError as error:
+        raise DirectoryError(
+            f"Data directory {path} can't be used ({error.strerror or error}): free space, repair it, or "
+            "choose another with --dir."
+        ) from error

@@ -16,16 +16,19 @@ from __future__ import annotations
 
 import fcntl
 import os
-import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from redraft.base.configuration.process_config import PROCESSES, process_directory
 from redraft.base.errors import DirectoryError
 from redraft.base.files import fsync_path
-from redraft.node.startup.data_directory import LOCK, cluster_of, describe_failure, may_be_member
+from redraft.node.startup.data_directory import (
+    LOCK,
+    cluster_of,
+    explaining_errors,
+    may_be_member,
+    remove_path,
+)
 
 LEAVING: Final = ".leaving"
 REMOVED: Final = ".removed"
@@ -33,7 +36,7 @@ REMOVED: Final = ".removed"
 
 def process_directories(path: Path) -> dict[int, Path]:
     """Return the data directories in a machine's directory by their numbers; raises DirectoryError."""
-    with _explained(path):
+    with explaining_errors(path):
         names = os.listdir(path / PROCESSES) if os.path.isdir(path / PROCESSES) else []
     numbers = {int(name) for name in names if name.isdecimal() and name == str(int(name))}
     return {number: process_directory(path, number) for number in sorted({0, *numbers})}
@@ -73,7 +76,7 @@ class MachineDirectory:
     def __init__(self, path: Path) -> None:
         """Lock the directory, creating it if needed, and finish the deletions that a crash has cut short."""
         self.path = path
-        with _explained(path):
+        with explaining_errors(path):
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._lock = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
             try:
@@ -89,7 +92,7 @@ class MachineDirectory:
 
     def create(self, number: int) -> None:
         """Make the folder in which a process creates its directory, durably."""
-        with _explained(self.path):
+        with explaining_errors(self.path):
             if number:
                 (self.path / PROCESSES).mkdir(mode=0o700, exist_ok=True)
                 fsync_path(self.path)
@@ -100,19 +103,19 @@ class MachineDirectory:
 
     def mark_leaving(self, number: int) -> None:
         """Record that a process is about to ask for its removal.  Durable when this returns."""
-        with _explained(self.path):
+        with explaining_errors(self.path):
             self._beside(number, LEAVING).touch(mode=0o600)
             fsync_path(self.path / PROCESSES)
 
     def delete(self, number: int) -> None:
         """Delete the directory of a process that the cluster has removed."""
         assert number, "the directory of process 0 holds the others"
-        with _explained(self.path):
+        with explaining_errors(self.path):
             process_directory(self.path, number).rename(self._beside(number, REMOVED))
             fsync_path(self.path / PROCESSES)
             self._beside(number, LEAVING).unlink(missing_ok=True)
             fsync_path(self.path / PROCESSES)
-            _remove(self._beside(number, REMOVED))
+            remove_path(self._beside(number, REMOVED))
 
     def close(self) -> None:
         """Release the lock."""
@@ -124,27 +127,6 @@ class MachineDirectory:
     def _sweep(self) -> None:
         for each in list((self.path / PROCESSES).glob("*.*")):
             if each.stem.isdecimal() and each.suffix == REMOVED:
-                _remove(each)
+                remove_path(each)
             elif each.stem.isdecimal() and each.suffix == LEAVING and not each.with_suffix("").exists():
                 each.unlink()
-
-
-def _remove(path: Path) -> None:
-    """Of a link, as to another disk, only the link goes."""
-    if path.is_symlink():
-        path.unlink()
-    else:
-        shutil.rmtree(path)
-
-
-@contextmanager
-def _explained(path: Path) -> Iterator[None]:
-    try:
-        yield
-    except BlockingIOError:
-        raise DirectoryError(
-            f"Data directory {path} is in use by a running server: stop it, or choose another directory with "
-            "--dir."
-        ) from None
-    except OSError as error:
-        raise DirectoryError(describe_failure(path, error)) from error

@@ -225,7 +225,7 @@ class Stages:
                 )
         awaited = self._awaited | others if wanted.auto_join else others
         awaited.pop(wanted.own.client, None)
-        self._save(
+        self._directory.update(
             awaited=tuple(map(str, awaited.values())),
             has_waited=identity.has_waited or wanted.joins or bool(others),
             must_join=identity.must_join or (wanted.joins and wanted.auto_join),
@@ -259,7 +259,7 @@ class Stages:
     def member_seen(self, peer: NodeDescriptor) -> None:
         """A NEW node with `auto_join` is in a handshake with a member of some cluster (rule 1)."""
         if self.is_given(peer.address):
-            self._save(must_join=True)
+            self._directory.update(must_join=True)
         else:  # it may have called a wrong address, so `refused_by` decides
             self._callers[peer.address] = Address(peer.host, peer.client_port, peer.peer_port)
 
@@ -269,7 +269,7 @@ class Stages:
             self._seen.pop(address.client, None)
             if kind == RefusalKind.WIPED:
                 awaited = self._awaited | {address.client: address}
-                self._save(must_join=True, awaited=tuple(map(str, awaited.values())))
+                self._directory.update(must_join=True, awaited=tuple(map(str, awaited.values())))
             if kind in (RefusalKind.WIPED, RefusalKind.CLUSTER):
                 self._callers.pop(address.client, None)
         elif self.stage == BootstrapStage.PROMISED and kind == RefusalKind.CLUSTER:
@@ -301,7 +301,9 @@ class Stages:
         is_new = peer.stage == BootstrapStage.NEW and peer.bootstrap_settings != MUST_JOIN
         if self._wanted.auto_join and (is_new or refusal is None):
             self._callers.pop(peer.address, None)
-            self._save(awaited=tuple(str(at) for name, at in self._awaited.items() if name != peer.address))
+            self._directory.update(
+                awaited=tuple(str(at) for name, at in self._awaited.items() if name != peer.address)
+            )
 
     def _may_promise(self) -> bool:
         if self.is_joining or not self._other_founders <= self._seen.keys():
@@ -337,7 +339,7 @@ class Stages:
                         peer.address,
                     )
                 return
-        self._save(
+        self._directory.update(
             format=GATHERED_FORMAT if gathered else FORMAT,
             stage=BootstrapStage.PROMISED.value,
             cluster_id=cluster_id,
@@ -377,14 +379,14 @@ class Stages:
         elif peer.cluster_id not in {"", identity.cluster_id} or peer.bootstrap_settings == MUST_JOIN:
             self._abandon(identity.cluster_id)
         elif peer.withdrawn_from:
-            self._save(withdrawn=True)
+            self._directory.update(withdrawn=True)
             self._withdrawn.add(peer.address)
         elif peer.stage == BootstrapStage.NEW and peer.bootstrap_settings != self.settings:
-            self._save(withdrawn=True)
+            self._directory.update(withdrawn=True)
 
     def _founder_is_gone(self, address: str) -> None:
         if address in self._other_founders - self._gone:
-            self._save(withdrawn=True)
+            self._directory.update(withdrawn=True)
             self._gone.add(address)
             self._withdrawn.clear()  # it may have been FORMED, and have told them since
 
@@ -398,7 +400,7 @@ class Stages:
         self._remember_others()
 
     def _form(self) -> None:
-        self._save(stage=BootstrapStage.FORMED.value, withdrawn=False, abandoned="")
+        self._directory.update(stage=BootstrapStage.FORMED.value, withdrawn=False, abandoned="")
 
     def _advance(self) -> None:
         """Advance to the next stages as far as possible."""
@@ -412,10 +414,6 @@ class Stages:
         elif self._other_founders <= self._gone | self._withdrawn:
             self._abandon(self._identity.cluster_id)
             self._advance()
-
-    def _save(self, **changes: object) -> None:
-        if (changed := replace(self._identity, **changes)) != self._identity:
-            self._directory.save(changed)
 
 
 def _names(addresses: Iterable[str]) -> str:

@@ -25,9 +25,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from redraft.base.cgroups import read_or_empty
-from redraft.base.errors import DirectoryError
 from redraft.base.system_memory import reachable_data_bytes
-from redraft.node.startup.data_directory import BOOT_ID, WITNESS, DataDirectory, describe_failure
+from redraft.node.startup.data_directory import BOOT_ID, WITNESS, DataDirectory, explaining_errors
 from redraft.replica.witness import DIED, KILLS_BEFORE_LIMITS, WITNESS_BYTES, Incident, Witness
 
 ENTRY_CPU_S_MAX: Final = 90.0
@@ -43,7 +42,7 @@ class WitnessFile(Witness):
     def __init__(self, directory: DataDirectory, *, first_start: bool) -> None:
         self._directory = directory
         boot_id = read_or_empty(BOOT_ID).encode()
-        with self._reporting_errors():
+        with explaining_errors(self._directory.path):
             self._file = os.open(directory.path / WITNESS, os.O_RDWR | os.O_CREAT, 0o600)
             os.posix_fallocate(self._file, 0, WITNESS_BYTES)
             super().__init__(memoryview(mmap.mmap(self._file, WITNESS_BYTES)), directory.identity.incidents)
@@ -56,17 +55,10 @@ class WitnessFile(Witness):
             os.pwrite(self._file, boot_id, WITNESS_BYTES)
             os.ftruncate(self._file, os.lseek(self._file, WITNESS_BYTES + len(boot_id), os.SEEK_SET))
 
-    @contextmanager
-    def _reporting_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            raise DirectoryError(describe_failure(self._directory.path, error)) from error
-
     def save(self, incident: Incident) -> None:
         """See `Witness.save`; raises DirectoryError."""
         super().save(incident)
-        with self._reporting_errors():
+        with explaining_errors(self._directory.path):
             self._directory.save(replace(self._directory.identity, incidents=tuple(self.incidents.values())))
 
     @contextmanager

@@ -21,7 +21,7 @@ from redraft.base.address import AnnouncedAddress, Audience, TlsPorts
 from redraft.node.node_api import NodeApi
 from redraft.topology.changes import edit_of
 from redraft.topology.cluster_map import Group, Member
-from redraft.topology.records import GROUP_ID
+from redraft.topology.records import GROUP_ID, NODE_ID, position_of
 from redraft.topology.slots import SLOTS
 
 
@@ -55,8 +55,6 @@ class KnownLeaders:
         self._sharing: set[int] = set()  # the voters of groups that have had a primary
         self._answering: set[int] = set()  # those of them that answered at the last refresh
         self._groups: Sequence[Group] = ()
-        self._members: Sequence[Member] = ()
-        self._member_by_id: dict[int, Member] = {}
         self.group_of_slot: Sequence[int] = ()
         self._slot_table = array("H")
         self.groups: dict[int, Group] = {}
@@ -171,10 +169,8 @@ class KnownLeaders:
 
     def _member(self, node_id: int) -> Member | None:
         members = self._node.members
-        if members is not self._members:
-            self._members = members
-            self._member_by_id = {member.node_id: member for member in members}
-        return self._member_by_id.get(node_id)
+        at = position_of(members, NODE_ID, node_id)
+        return members[at] if at >= 0 else None
 
     def _acting_leader_id(self, group: int) -> int:
         return choose_acting_leader(self.last_leader_id(group), self.groups[group].voters, self._answers)
