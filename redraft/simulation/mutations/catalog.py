@@ -172,7 +172,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "migration-despite-a-transaction": (transactions.migration_before_commit, Checker.SERIALIZABILITY),
     "snapshot-without-votes": (transactions.snapshot_in_transaction, Checker.SERIALIZABILITY),
     "snapshot-without-changed-keys": (transactions.snapshot_in_transaction, Checker.REPLICAS),
-    "multi-group-read-torn": (transactions.write_between_reads, Checker.SERIALIZABILITY),
+    "multi-group-read-torn": (transactions.write_between_unshared_reads, Checker.SERIALIZABILITY),
     "lookup-torn": (transactions.write_between_reads, Checker.SERIALIZABILITY),
     "keyspace-read-torn": (transactions.write_between_reads, Checker.SERIALIZABILITY),
     "watched-keys-unchecked": (transactions.write_before_exec, Checker.SERIALIZABILITY),

@@ -16,8 +16,10 @@ from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.transactions import LISTS_PER_GROUP, Kind
+from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 from redraft.topology.group_changes import CreateGroup
+from redraft.transactions import reads
 
 TWO_GROUPS = Shape(groups=2, front_ends=True, settings={"request_timeout_ms": 1500})
 RECOVERED_MS = 800
@@ -262,6 +264,10 @@ def counter_behind_left_out_branch(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def write_between_reads(stage: Stage) -> None:
     """Transactions are executed when one group has answered some reads, and the other one has not."""
+    _write_between_reads(stage)
+
+
+def _write_between_reads(stage: Stage) -> None:
     of, reader, writer = stage.transactions, stage.process(3), stage.process(1)
     keys = [b"string:between:" + name for name in lists_of(stage)]
     stage.network.block([(3, 2)])
@@ -273,6 +279,13 @@ def write_between_reads(stage: Stage) -> None:
     of.set_strings(writer, lists_of(stage), keys)
     stage.wait(60)
     stage.reconnect()
+
+
+@scenario(TWO_GROUPS)
+def write_between_unshared_reads(stage: Stage) -> None:
+    """Transactions are executed in the middle of reads that share no lookup, as after several conflicts."""
+    with replaced(reads, LOOKUP_TRIES=0):
+        _write_between_reads(stage)
 
 
 @scenario(TWO_GROUPS)

@@ -372,6 +372,8 @@ class Transactions:
         """Send a write to several groups between plain commands: all must take effect in this order."""
         one, other = (b"pipeline:%d:%b" % (self._now(), name) for name in names[:2])
         commands = [[b"GET", other], [b"SET", one, b"1"], [b"MSET", one, b"2", other, b"2"], [b"GET", one]]
+        if int(self._now()) % 2:  # A pipeline without reads joins a bundle.
+            commands[0][0] = commands[-1][0] = b"GETDEL"
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
