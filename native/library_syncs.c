@@ -21,12 +21,12 @@
 typedef int sync_call(int);
 
 enum {
-    LARGE_WRITE_BYTES = 512 << 10, /* This much is gathered before it goes to the disk. */
-    NAP_US = 10000,                /* A paced thread looks at its rate this often. */
+    STEP_BYTES = 512 << 10, /* A paced thread writes this much between two waits. */
+    NAP_US = 10000,         /* A paced thread looks at its rate this often. */
 };
 
 static _Thread_local int unlocks_in_syncs, unlocks_in_reads;
-static _Thread_local size_t unflushed_bytes;
+static _Thread_local size_t unpaced_bytes;
 static _Atomic double compaction_rate = INFINITY;
 static _Atomic uint64_t compacted_bytes;
 static _Atomic double hurry_until_s;
@@ -102,16 +102,17 @@ static void wait_for_rate(size_t bytes) {
     pthread_mutex_unlock(&turn);
 }
 
-/* It only begins the writeback.  To wait for it would take away an error that the module's own sync has to get. */
-static ssize_t write_through(int fd, const void *data, size_t size) {
-    void *thread = unlock_if(unlocks_in_syncs && size >= LARGE_WRITE_BYTES);
+/* Paced bytes go to the disk at once, or the file's sync would write them in one burst after all.  This only begins
+ * the writeback: to wait for it would take away an error that the module's own sync has to get. */
+static ssize_t paced_write(int fd, const void *data, size_t size) {
     ssize_t done = write(fd, data, size);
-    if (done > 0 && (unflushed_bytes += (size_t)done) >= LARGE_WRITE_BYTES) {
-        sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE);
-        if (is_compaction_thread() && is_data_file(fd)) wait_for_rate(unflushed_bytes);
-        unflushed_bytes = 0;
+    if (done > 0 && (unpaced_bytes += (size_t)done) >= STEP_BYTES) {
+        if (is_compaction_thread() && is_data_file(fd)) {
+            if (!isinf(rate_now())) sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE);
+            wait_for_rate(unpaced_bytes);
+        }
+        unpaced_bytes = 0;
     }
-    lock_again(thread);
     return done;
 }
 
@@ -198,6 +199,6 @@ void redraft_redirect_syncs(const char *path) {
     if (!holds_lock || !release_lock || !acquire_lock) return;
     redirect_calls(path, "fsync", (any_call *)unlocked_fsync);
     redirect_calls(path, "fdatasync", (any_call *)unlocked_fdatasync);
-    redirect_calls(path, "write", (any_call *)write_through);
+    redirect_calls(path, "write", (any_call *)paced_write);
     redirect_calls(path, "posix_fadvise", (any_call *)advise_without_dropping);
 }

@@ -4,8 +4,7 @@
  * thread that has asked for it, other threads run Python meanwhile.  See redraft/accel/library_syncs.py.
  * In such a thread the module also can't drop what it has written from the page cache.
  *
- * Its large writes are redirected too.  They go to the disk at once, so that no sync has much to write, and those of
- * its background threads keep to a rate.
+ * Its writes are redirected too, so that RocksDB's compaction threads keep to a rate.
  */
 #ifndef REDRAFT_LIBRARY_SYNCS_H
 #define REDRAFT_LIBRARY_SYNCS_H
@@ -17,10 +16,10 @@
 /* Redirect the syncs of the loaded library with this path, if it is a 64-bit ELF file. */
 void redraft_redirect_syncs(const char *path);
 
-/* Whether the redirected syncs and large writes of the calling thread release the lock from now on, and its reads. */
+/* Whether the redirected syncs of the calling thread release the lock from now on, and its reads. */
 void redraft_unlock_in_syncs(int in_syncs, int in_reads);
 
-/* Limit the large writes of RocksDB's compaction threads; return the bytes that they wrote since the last call. */
+/* Limit the writes of RocksDB's compaction threads; return the bytes that they wrote since the last call. */
 uint64_t redraft_pace_compactions(double bytes_per_s);
 
 /* Suspend that limit for some time. */

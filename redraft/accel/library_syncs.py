@@ -3,8 +3,7 @@
 `native/library_syncs.c` wraps the module's calls of fsync and fdatasync; each is still made, and has the same
 result.  Python can't do that: without the C extension the lock stays held.
 
-It also sends the module's writes to the disk in small steps, because the log's syncs would wait behind the
-sync of a whole file.  RocksDB has an option for that, but rocksdict is built without it.
+It also paces the writes of RocksDB's compactions, because rocksdict can't change the rate of an open store.
 """
 
 from __future__ import annotations

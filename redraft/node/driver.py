@@ -34,9 +34,9 @@ IDLE_TICK_MS = 50
 """How often an idle node ticks, until it dozes (`redraft.node.doze`)."""
 DISK_FAILURES = frozenset((errno.EIO, errno.EROFS, errno.ENODEV, errno.ENXIO, errno.EUCLEAN, errno.ESTALE))
 """Errors of a file system that is gone or damaged, whichever file a call was for."""
-SWITCH_INTERVAL_S = 0.0002
-"""How long the loop waits for a worker to hand over the interpreter's lock.  It waits after each of the many
-system calls in a turn, so Python's default of 5 ms makes a turn last as long as the worker's job."""
+SWITCH_INTERVAL_S = 0.0005
+"""How long the loop waits for a worker to hand over the interpreter's lock.  It may wait after every system
+call, and Python's default is 5 ms."""
 HAND_OVER_S = 2.0
 """How long a graceful stop waits until others lead all groups and all requests are answered."""
 
