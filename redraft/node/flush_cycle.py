@@ -190,8 +190,8 @@ class FlushCycle:
 
     def _apply_entries(self) -> None:
         work, blocked_keys = self._work, self._blocked_keys
+        self._announce_slow_entries(work.to_apply)  # This comes first, because it adds its groups again.
         gateways, work.to_apply = work.to_apply, {}
-        self._announce_slow_entries(gateways)
         for gateway in gateways:
             if (replica := gateway.replica) is None:
                 continue

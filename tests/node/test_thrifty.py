@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from redraft.base.limits import TICK_MS
+from redraft.node.flush_cycle import NOW
 from redraft.node.requests.batch_delay import READ_CLIENTS_MAX
 from redraft.node.requests.thrifty import RACE_EVERY_MS
 from redraft.node.snapshots.log_compactor import LogCompactor
@@ -83,6 +84,36 @@ def test_thrifty_leader_serves_with_one_follower(write: bool) -> None:
     assert leading.last_index - following.last_index == (3 if write else 0)
     cluster.run(TICK_MS)
     assert following.last_index == leading.last_index
+
+
+@pytest.mark.parametrize("position", [0, 1])
+def test_rare_read_between_writes_does_not_wake_the_spare_replica(position: int) -> None:
+    """The round goes to the follower that gets the entries, whichever that is."""
+    cluster = after_one_request(write=False)
+    node = cluster.nodes[cluster.leader()]
+    followers = list(node.replicas[1].raft.progress)
+    chosen, late = followers[position], followers[1 - position]
+    node.gateways[1].writes._thrifty.preferred = chosen
+    cluster.now += TICK_MS
+    assert all(ask(cluster, write=True).replies for _ in range(3))
+    assert ask(cluster, write=False).replies == [b"$1\r\n3\r\n"]
+    assert node.liveness.peer(late).acked_round < node.liveness.peer(chosen).acked_round
+
+
+def test_announcing_a_slow_entry_causes_no_empty_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = after_one_request(write=True)
+    node = cluster.nodes[cluster.leader()]
+    flush, results = node.flush, []
+
+    def recorded_flush() -> object:
+        results.append(flush())
+        return results[-1]
+
+    monkeypatch.setattr(node, "flush", recorded_flush)
+    request = cluster.ask(cluster.leader(), [b"DEL", b"a"], write=True)
+    cluster.settle()
+    assert request.replies == [b":1\r\n"]
+    assert NOW not in results
 
 
 def test_read_at_a_spare_replica_does_not_wait_for_a_tick() -> None:

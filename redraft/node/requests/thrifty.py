@@ -5,6 +5,9 @@ replicas, which the quorum does not need, get the entries of a tick together, an
 quorum has not answered within `thrifty_delay_ms`, they are asked too, and one of them takes the place of the
 follower that has stalled.
 
+A group that defers entries counts as busy for its read rounds too, even if these are rare.  They prefer the
+followers that get the entries, which are awake anyway.
+
 Always true: messages are only delayed or left out, as by a bad network, so safety does not depend on anything
 here.
 """
@@ -54,8 +57,8 @@ class Thrifty:
         now_ms, delay_ms = self._context.now_ms(), self._context.config.thrifty_delay_ms
         if now_ms >= self._until_ms:
             race_ms = (self._last_ms // RACE_EVERY_MS + 1) * RACE_EVERY_MS
-            is_busy = now_ms - self._last_ms < TICK_MS / JOINED_MIN and now_ms < race_ms and delay_ms > 0
-            self._spare = self._choose(raft) if is_busy else ()
+            is_busy = bool(raft.spare) or now_ms - self._last_ms < TICK_MS / JOINED_MIN
+            self._spare = self._choose(raft) if is_busy and now_ms < race_ms and delay_ms > 0 else ()
             if self._spare:
                 self._until_ms = min(now_ms + delay_ms, now_ms + TICK_MS / JOINED_MIN, race_ms)
         self._last_ms = now_ms
@@ -75,5 +78,5 @@ class Thrifty:
         if len(quorum) < needed or outgoing or raft.transferring_to:
             return ()
         if len(quorum) > needed:
-            quorum = sorted(quorum, key=lambda peer: peer != self.preferred)[:needed]
+            quorum = sorted(quorum, key=lambda peer: (peer != self.preferred, peer in raft.spare))[:needed]
         return raft.progress.keys() - quorum
