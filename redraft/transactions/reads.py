@@ -56,6 +56,7 @@ def look_up(node: NodeApi, count: CountLookups, batch: list[Transaction], done: 
             keys[group] += branch.keys
             requests[group] += branch.requests
         known.update(lookup.indexes)
+    node.latches.wait_for_commit(chain.from_iterable(keys.values()))
     lookups = {
         group: encode_lookup(max(node.applied_index(group), known.get(group, 0)), requests[group], own)
         for group, own in keys.items()
@@ -119,6 +120,7 @@ def read(steps: Steps, transaction: Transaction) -> Executed:
     keys = {group: own for group in plan.by_group if (own := plan.keys(group))}
     if transaction.waits_for_locks and plan.names <= SPLIT_BY_KEY:
         keys = {}
+    steps.node.latches.wait_for_commit(chain.from_iterable(keys.values()))
     indexes = _indexes(steps.node, transaction, keys)
     requests = {
         group: plan.exec_request(

@@ -88,6 +88,13 @@ class Latches:
             self._pause_ms = 0 if with_write else min(2 * self._pause_ms + 1, PAUSE_MS_MAX)
             self.next_write.notify()
 
+    def wait_for_commit(self, keys: Iterable[bytes]) -> None:
+        """Let a read over several groups wait for a transaction that has voted; until then it would fail."""
+        if self.by_key and (latch := self.holder(keys)) is not None:
+            self.send_commits()
+            if latch.is_ending and latch.keys:
+                wait(latch)
+
     def delays(self, request: Request) -> bool:
         """Return whether a request has to wait.  If so, it is sent in its turn."""
         words = _words_of(request)

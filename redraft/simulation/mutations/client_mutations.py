@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 
 from redraft.accel.scan import key_slot
 from redraft.base.long_reply import LongReply, Piece
 from redraft.node.control import cluster_users
-from redraft.replica.state import group_transactions
+from redraft.replica.state import group_transactions, prediction
 from redraft.server.execution.script_calls import _Caller
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
@@ -19,12 +19,12 @@ from redraft.transactions.read_set import ReadSet
 
 @mutation("each reply of a transaction is in the protocol of its client")
 def branches_reply_in_resp2() -> Iterator[None]:
-    runs = group_transactions._runs
+    runs = group_transactions.runs_of
 
-    def in_resp2(branches: Sequence[Branch]) -> list[tuple[int, list[bytes]]]:
-        return [(2, requests) for _proto, requests in runs(branches)]
+    def in_resp2(branches: Sequence[Branch], left_out: Container[int] = ()) -> group_transactions.Runs:
+        return [(2, requests) for _proto, requests in runs(branches, left_out)]
 
-    with replaced(group_transactions, _runs=in_resp2):
+    with replaced(group_transactions, runs_of=in_resp2), replaced(prediction, runs_of=in_resp2):
         yield
 
 
