@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 from redraft.node.requests.batch_delay import ANSWER_MS_MAX, CLIENTS_MIN
+from redraft.node.runtime.health import BACKLOG_ENTRIES_MAX
 from redraft.node.transport.node_messages import ForwardRead
-from tests.node.cluster_in_memory import Cluster, RecordedRequest
+from redraft.raft.messages import LAGGING
+from redraft.replica.replica import Replica
+from tests.node.cluster_in_memory import Cluster, RecordedRequest, elected_cluster
 
 
 def spread_cluster() -> Cluster:
@@ -75,3 +80,16 @@ def test_a_leader_that_needs_no_round_does_not_wait_for_its_own_clients() -> Non
     cluster.elect()
     assert are_answered(cluster, read_together(cluster, 1, 1, 12))
     assert are_answered(cluster, read_together(cluster, 2, 1, 1))
+
+
+def test_voter_with_a_backlog_forwards_reads_and_says_that_it_lags() -> None:
+    cluster = elected_cluster()
+    cluster.run(2000)
+    follower = next(each for each in cluster.nodes if each != cluster.leader(1))
+    node = cluster.nodes[follower]
+    with patch.object(Replica, "is_stalled", property(lambda replica: replica is node.replicas[1])):
+        for _ in range(BACKLOG_ENTRIES_MAX + 2):
+            cluster.call(cluster.leader(1), [b"INCR", b"n"], write=True)
+        cluster.run(200)
+        assert node.health.flags & LAGGING
+        assert cluster.call(follower, [b"EXISTS", b"n"], write=False) == [b":1\r\n"]

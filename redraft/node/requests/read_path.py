@@ -22,6 +22,7 @@ from redraft.commands.reply import REFUSED
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
 from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.node.requests.thrifty import Thrifty
+from redraft.node.runtime.health import has_backlog
 from redraft.node.transport.node_messages import ForwardRead, ReadIndexReply, ReadIndexRequest, ReadReply
 from redraft.raft.core import LEADER
 from redraft.replica.read_index import ReadBatch
@@ -208,7 +209,7 @@ class ReadPath:
         if (
             replica
             and replica.is_voter
-            and not replica.applier.guard.set_aside
+            and not (replica.applier.guard.set_aside or has_backlog(replica))
             and self._node.health.has_room(0)
         ):
             if self.delay.is_over(count_connections(queue.pending), alone=queue.from_peers > 0):
