@@ -180,7 +180,7 @@ class Counters(Load):
     def __init__(self, node: Node) -> None:
         super().__init__()
         self._client, self._rounds = redis.RedisCluster(host=node.host, port=node.port), itertools.count(1)
-        self.hands = [Hand(node, self._count, rest_s=0.5)]
+        self.hands = [Hand(node, self._count, rest_s=2.0)]
 
     def _count(self, _client: redis.Redis) -> None:
         if (counts := {self._client.incr(key) for key in "abc"}) != {next(self._rounds)}:
@@ -277,7 +277,7 @@ def main(keys: int, clients: int, stay_s: float, split_mb: int) -> None:
         with cluster.client(first) as client:
             client.mset(dict.fromkeys(MARKERS, ""))
         time.sleep(TRAFFIC_REPORTS + 1)  # Nodes report once a second, and that load must be forgotten.
-        others = [ClusterClients(second, 3, 3, rest_s=0.5), Counters(first), Scanner(third)]
+        others = [ClusterClients(second, 3, 3, rest_s=1.0), Counters(first), Scanner(third)]
         for each in others:
             each.start()
         phases = [

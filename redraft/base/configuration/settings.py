@@ -504,8 +504,8 @@ class Settings(KeyspaceSettings):
         PERCENT,
         CONTROLLER,
         """A node that uses at least this percentage of a CPU core is given no more replicas or slots. If the
-        nodes are this busy on average, the controller neither drains nor balances them. A leader that is
-        busy for this percentage of the time counts as saturated.""",
+        nodes are this busy on average, the controller neither drains nor balances them. The load at which
+        leaders are spread is proportional to this value.""",
         low=1,
         high=100,
         live=True,

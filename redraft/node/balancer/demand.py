@@ -58,12 +58,16 @@ def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
     limits, busy, known = cluster.thresholds, cluster.busy, cluster.facts.groups
     leaders = {known[each.group_id].leader for each in cluster.main_groups if each.group_id in known}
     node = max(sorted(leaders & busy.keys()), key=busy.__getitem__, default=0)
-    if demand is None or cluster.changes or len(cluster.may_lead) < 2 or busy.get(node, 0) < limits.busy_cpu:
+    if demand is None or cluster.changes or len(cluster.may_lead) < 2 or not node:
         return 0
     works_for_idle_nodes = (
         cluster.has_spare_nodes
+        and busy[node] >= limits.busy_cpu
         and demand.shares[node] <= limits.spread_own_share
         and demand.shares[demand.top_node] <= limits.spread_node_share
         and median_low(busy.values()) <= limits.light_cpu
     )
-    return node if demand.cluster_share >= limits.spread_cluster_share or works_for_idle_nodes else 0
+    delays_cluster_clients = (
+        demand.cluster_share >= limits.spread_cluster_share and busy[node] >= limits.spread_cpu
+    )
+    return node if delays_cluster_clients or works_for_idle_nodes else 0

@@ -119,7 +119,7 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
 def _split_busiest(cluster: ClusterState) -> list[Decision]:
     """Split for load, once the existing groups have had leaders of their own for a while."""
     node, known = bottleneck(cluster, demand_of(cluster, lasting=True)), cluster.facts.groups
-    led = [each for each in cluster.main_groups if each.voters[0] == node]
+    led = [each for each in cluster.main_groups if each.voters[0] == node and node not in cluster.unloaded]
     if not led or cluster.layout.leader is not UNSET or not all(is_steady(cluster, each) for each in led):
         return []
     record = max(led, key=lambda each: known[each.group_id].requests)

@@ -56,6 +56,10 @@ class Thresholds:
     the living nodes use as much on average, nothing is balanced or drained.  A leader whose event loop runs
     or waits for a core for this share of the time is saturated."""
 
+    spread_cpu: float = 0.5
+    """For cluster clients, a leader is saturated from this share on, which is two thirds of `busy_cpu`.  It
+    also waits for syncs and followers, so even hundreds of writers may not keep it much busier."""
+
     light_cpu: float = 0.375
     """A load of up to this share of the time clearly fits one node.  It is half of `busy_cpu`."""
 
@@ -180,7 +184,7 @@ class Thresholds:
         _require(
             self.gather_cluster_share < self.spread_cluster_share
             and self.gather_node_share > max(0.5, self.spread_node_share)
-            and self.light_cpu < self.busy_cpu,
+            and self.light_cpu < min(self.spread_cpu, self.busy_cpu),
             "the thresholds for gathering and for spreading must leave a gap, or slots would move back.",
         )
         _require(

@@ -344,6 +344,7 @@ def thresholds_of(config: Config) -> Thresholds:
         restores_at_once=config.controller_restores_at_once,
         changes_at_once=config.controller_changes_at_once,
         busy_cpu=config.controller_busy_percent / 100,
+        spread_cpu=config.controller_busy_percent / 150,
         light_cpu=config.controller_busy_percent / 200,
     )
     size = config.controller_split_bytes
