@@ -31,7 +31,7 @@ INSTALL = "python3 -m venv .venv && .venv/bin/pip install . && "
 NOT_RUN = re.compile(r"pip install |docker build |.*/pytest$")
 """These need a registry or a container engine; CI itself runs the last."""
 SERVER = re.compile(r"(?:\.venv/bin/)?redraft (local|server)\b")
-OBSERVER = re.compile(r"redraft (?:controller|group list|node list)$")
+OBSERVER = re.compile(r"redraft (?:controller|group list|node list)(?: --at \S+)?$")
 """These change nothing, and are repeated until the cluster has got as far as a reader would find it."""
 TERMINAL = {"FORCE_COLOR": "1", "TERM": "dumb", "COLUMNS": "200", "LINES": "50"}
 
