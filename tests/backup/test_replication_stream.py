@@ -49,6 +49,8 @@ def test_commands_are_sent_as_redis_would(site):
         ).split("|"):
             if line.startswith("BLPOP"):
                 site.run(40)  # until the replica has the list: a pop on a workspace is sent as its effect
+            elif line.startswith("SADD"):
+                site.run(20)  # Writes to different groups are ordered only to the millisecond.
             client.call(*line.split())
         site.run(1000)
         assert units_of(stream) == [
