@@ -27,6 +27,10 @@ from redraft.transactions.transaction import Transaction
 
 _WITHOUT_EFFECT: Final = (*NOT_EXECUTED, error(TRANSACTION_TOO_LARGE), error(TOO_MUCH_WORK))
 _FOLDED: Final = b"*5\r\n$4\r\nEXEC\r\n"
+_TAKING_VALUES: Final = frozenset((
+    b"getdel", b"getex", b"getset", b"hgetdel", b"hgetex", b"lmove", b"lpop", b"rpop", b"rpoplpush", b"spop",
+    b"xautoclaim", b"xclaim", b"zpopmax", b"zpopmin",
+))  # fmt: skip
 
 
 class BundleTransaction(Transaction):
@@ -40,8 +44,13 @@ class BundleTransaction(Transaction):
         self.clients, self.count = request.connections, request.count
 
     def make_plan(self) -> Plan | None:
-        """Divide the request by `slot_map`."""
-        return plan_requests(self._request.data, self._request.proto, self.slot_map)
+        """Divide the request by `slot_map`, or return None if it has to fall apart.
+
+        A transaction drops the replies that exceed its budget, but a pipeline must get every value it takes.
+        """
+        plan = plan_requests(self._request.data, self._request.proto, self.slot_map)
+        has_pipelines = self.count > self.clients
+        return None if plan and has_pipelines and _takes_values(plan, self._request.data) else plan
 
     def by_client(self) -> Sequence[Transaction]:
         """Return a transaction for each client.  These are answered instead of this one."""
@@ -63,10 +72,15 @@ class BundleTransaction(Transaction):
     def fall_apart(self) -> None:
         """Go on with each client, or with each command of the only client."""
         if self.clients == 1:
-            _send_one_by_one(self._node, self._request)
+            refuse_all([self._request], self._node.clients.refused)
         else:
             for part in self.by_client():
                 self.start(part)
+
+
+def _takes_values(plan: Plan, data: bytes) -> bool:
+    """Whether a write may reply with stored values, as SET does with the option GET."""
+    return not _TAKING_VALUES.isdisjoint(plan.names) or (b"set" in plan.names and b"\nget\r" in data.lower())
 
 
 def _answer(node: NodeApi, request: Request, outcome: Outcome) -> None:
@@ -74,12 +88,7 @@ def _answer(node: NodeApi, request: Request, outcome: Outcome) -> None:
     if isinstance(outcome, Executed):
         request.complete(outcome.replies)
     elif request.count > 1 and (outcome.reply.startswith(_WITHOUT_EFFECT) or not request.write):
-        _send_one_by_one(node, request)
+        refuse_all([request], node.clients.refused)
     else:
         is_exec = request.data.startswith(_FOLDED)
         request.fail(reply_to_failed_exec(outcome, request.proto) if is_exec else outcome.reply)
-
-
-def _send_one_by_one(node: NodeApi, request: Request) -> None:
-    request.submitted_ms = node.request_clock_ms()
-    refuse_all((request,), node.clients.refused)

@@ -182,7 +182,7 @@ class Coordinator:
             read.then(outcome)
 
     def _start_on_workspace(self, transaction: Transaction) -> None:
-        if isinstance(transaction, BundleTransaction):  # The keys of a command have migrated apart.
+        if isinstance(transaction, BundleTransaction):  # A workspace takes only single transactions.
             transaction.fall_apart()
         elif self.node.semantics < RELEASE_0_2:
             transaction.then(Failed(error(CROSSSLOT)))

@@ -26,7 +26,7 @@ from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.replica.request import TRYAGAIN
-from redraft.replica.state.group_reads import NO_REPLY, Found, decode_found, encode_lookup
+from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.commit import Commit, Steps
 from redraft.transactions.outcomes import Executed, outcome_of_error
@@ -70,7 +70,7 @@ def look_up(node: NodeApi, count: CountLookups, batch: list[Transaction], done: 
     # A group is not available; or it is gone, or the error may concern one command only.
     for client in [client for each in batch for client in each.by_client()]:
         if (
-            failures[0].startswith((REFUSED, b"-ERR"))
+            failures[0].startswith((REFUSED, *LIMIT_CODES))
             or keys.keys() != cast("Plan", client.plan).by_group.keys()
         ):
             client.start_alone()

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Sequence
+from operator import itemgetter
 
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request, error
@@ -55,8 +56,6 @@ def split_by_slot(words: Sequence[bytes], group_of_slot: Sequence[int]) -> list[
 def merge_replies(name: bytes, replies: Sequence[bytes]) -> bytes:
     """Return the one reply to a command (`name` in lower case) of those of its groups, in any order."""
     row = COMMANDS_BY_NAME[_MERGED_LIKE.get(name, name)]
-    if row.merge is Merge.SUM and min(replies) >= b":":  # no error
-        return _sum(replies)
     return merge_errors(replies, write=row.kind is CommandKind.WRITE) or _MERGED[row.merge](replies)
 
 
@@ -90,10 +89,6 @@ def _concatenate(replies: Sequence[bytes]) -> bytes:
     return b"".join(bodies)
 
 
-def _first(replies: Sequence[bytes]) -> bytes:
-    return replies[0]
-
-
 def _any_key(replies: Sequence[bytes]) -> bytes:
     """Return one of the keys.  RANDOMKEY is split only when slots have just migrated: then it is biased."""
     return random.choice([reply for reply in replies if reply not in NIL] or replies)
@@ -101,7 +96,7 @@ def _any_key(replies: Sequence[bytes]) -> bytes:
 
 _MERGED: dict[Merge | None, Callable[[Sequence[bytes]], bytes]] = {
     Merge.SUM: _sum,
-    Merge.ALL_SUCCEEDED: _first,
+    Merge.ALL_SUCCEEDED: itemgetter(0),
     Merge.CONCATENATED: _concatenate,
     Merge.ANY: _any_key,
 }

@@ -7,9 +7,13 @@ from random import Random
 
 import pytest
 
+from redraft.base.resp import encode_request
 from redraft.commands.context import Context
+from redraft.commands.reply import bulk
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.node.runtime.scheduler import Scheduler
+from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.group_reads import decode_found, encode_lookup
 from redraft.replica.state.preload import preload
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -19,6 +23,7 @@ from redraft.storage.engine.store_format import SLOT_BYTES
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.worker import Worker
+from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.engine import twins
 from tests.engine.python_engines import PythonDiskEngine
@@ -38,7 +43,7 @@ class WatchedStore(MemoryStore):
         return super().get(key)
 
 
-def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int) -> Prefetch:
+def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int | None) -> Prefetch:
     """Fetch until the requests lack nothing, as a node does."""
     reader = keyspace.engine.reader
     prefetch = Prefetch(reader.fetcher, reader)
@@ -92,3 +97,23 @@ def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogC
     assert prefetcher.fetched
     for engine in engines:
         assert twins.contents(engine) == twins.contents(in_memory.keyspace.engine)
+
+
+def test_members_for_a_lookup_are_fetched_together() -> None:
+    """With a try for each collection, the read would give up and make the node wait for the disk."""
+    engine, worker = DiskEngine(MemoryStore()), Worker(threaded=False)
+    engine.reader.fetcher = Prefetcher(worker, Scheduler(lambda: 1.0))
+    ctx, keys = Context(Keyspace(engine, range(SLOTS))), [b"%d" % number for number in range(20)]
+    ctx.begin(now_ms=1000, write=True)
+    fields = [b"%0100d" % number for number in range(400)]
+    execute_batch(ctx, b"".join(encode_request([b"HSET", key, *fields]) for key in keys), [(len(keys), 2)])
+    for step in range(8):
+        continue_checkpoint(engine, step)
+    for kind in Cached:
+        engine.evict(kind, 0)
+    lookup = encode_lookup(1, [encode_request([b"HGET", key, fields[0]]) for key in keys], keys)
+    assert load(ctx.keyspace, lookup, worker, None).tries > 1
+    ctx.begin(now_ms=1000, write=False)
+    (reply,) = engine.reader.read_now(partial(execute_batch, ctx, lookup, [(1, 2)]))
+    assert decode_found(reply).replies == [bulk(fields[1])] * len(keys)
+    worker.close()

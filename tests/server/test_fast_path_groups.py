@@ -5,12 +5,15 @@ The keys "b", "c" and "a" are in the groups 1, 2 and 3.
 
 from __future__ import annotations
 
+from functools import partialmethod
+
 import msgspec
 import pytest
 
 from redraft.accel.words import split_request
 from redraft.base.limits import MIB
 from redraft.base.resp import encode_request
+from redraft.commands.context import Context
 from redraft.commands.reply import OK, array, bulk
 from redraft.node.runtime.questions import send
 from redraft.replica.state.group_transactions import YES, branches_of_step
@@ -90,3 +93,54 @@ def test_groups_answer_the_lookups_of_older_nodes(site: Site) -> None:
         site.node.submit, 3, encode_request([b"REDRAFT", b"LOOKUP", b"9", b"GET", keys]), write=False
     )
     assert msgspec.msgpack.decode(answered.value.bulk, type=Found).replies == [bulk(b"1"), b"", NIL, NIL]
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [("XPENDING c g", b"NOGROUP"), ("PFCOUNT {c}1", b"WRONGTYPE"), ("LRANGE c x y", b"ERR")],
+)
+def test_an_error_concerns_only_its_read(site: Site, command: str, code: bytes) -> None:
+    """It fails neither the rest of its transaction nor the other clients of the lookup."""
+    site.client().ask("SET", "{c}1", "1")
+    failing, other = send_together(site, f"MULTI; GET a; {command}; EXEC", "MGET a c")
+    assert other.reply() == array([NIL, NIL])
+    assert failing.read().startswith(OK + QUEUED * 2 + b"*2\r\n" + NIL + b"-" + code)
+
+
+@pytest.fixture
+def _small_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Context, "begin", partialmethod(Context.begin, memory_bytes_max=MIB))
+
+
+@pytest.mark.usefixtures("_small_budget")
+def test_a_lookup_beyond_the_budget_fails_no_client(site: Site) -> None:
+    """Each tries again with a budget of its own."""
+    site.client().ask("SET", "a", "x" * 100_000)
+    greedy, other = send_together(site, "MGET b" + " a" * 20, "EXISTS a b")
+    assert other.reply() == b":1\r\n"
+    assert greedy.reply().startswith(b"*21")
+
+
+@pytest.mark.usefixtures("_small_budget")
+@pytest.mark.parametrize("command", ["GETDEL {a}%d", "SET {a}%d new Get"])
+def test_a_pipeline_gets_all_values_that_it_removes(site: Site, command: str) -> None:
+    """As one transaction it would lose the replies that exceed the budget."""
+    client, value = site.client(), b"x" * 100_000
+    for number in range(12):
+        client.ask("SET", f"{{a}}{number}", value)
+    (client,) = send_together(site, ";".join([command % number for number in range(12)]) + "; DEL b c")
+    assert [len(client.reply()) for _ in range(12)] == [len(bulk(value))] * 12
+    client.expect(b":0\r\n")
+
+
+def test_a_pipeline_that_falls_apart_needs_no_time_to_wait() -> None:
+    """Each command is executed, however long the earlier ones have taken."""
+    with Site(leader_wait_ms=0) as site:
+        (client,) = attached(site, 1)
+        site.node.held = True
+        client.send(request("LPOP", "c") + request("MSET", *"a1b1") + request("MSET", *"a2b2"))
+        site.node.clock_ms += 1
+        site.node.held = False
+        site.node.release()
+        client.expect(NIL + OK + OK)
+        assert client.ask("GET", "a") == bulk(b"2")

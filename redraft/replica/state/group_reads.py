@@ -30,6 +30,8 @@ from redraft.replica.state.request_slots import keys_of_requests
 
 NAME: Final = b"LOOKUP"
 NO_REPLY: Final = b""
+LIMIT_CODES: Final = (b"-ERR", b"-OOM")
+"""Such an error may be due to limits that the requests share.  The lookup fails, and each is tried alone."""
 
 _HEAD: Final = b"*5\r\n" + bulk(b"REDRAFT") + bulk(NAME)
 _ERROR: Final = ord("-")
@@ -60,6 +62,13 @@ def keys_of_lookup(request: bytes) -> list[bytes]:
     return _decode_list(split_request(request)[4]) if request.startswith(_HEAD) else []
 
 
+def requests_of_lookup(words: list[bytes]) -> list[bytes]:
+    """Return the requests that a lookup of any release executes."""
+    if words[3].isalpha():
+        return [encode_request([words[3], key]) for key in _decode_list(words[4])]
+    return _decode_list(words[3])
+
+
 def decode_found(reply: bytes) -> Found:
     """Read the reply."""
     return _decode_found(memoryview(reply)[reply.index(b"\n") + 1 : -2])
@@ -68,8 +77,7 @@ def decode_found(reply: bytes) -> Found:
 def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
     """Execute the request."""
     assert not ctx.write, "the replies depend on the memory that is left for them"
-    keys, is_per_key = _decode_list(words[4]), words[3].isalpha()
-    requests = [encode_request([words[3], key]) for key in keys] if is_per_key else _decode_list(words[3])
+    keys, requests = _decode_list(words[4]), requests_of_lookup(words)
     left_out = []
     if unsettled := _unsettled(ctx, keys, int(words[2])):
         # Another argument that equals such a key only costs its client a try.
@@ -81,7 +89,7 @@ def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
     for at in left_out:
         if at <= len(found.replies):
             found.replies.insert(at, NO_REPLY)
-    if is_per_key:  # MGET has a null for a key of another type.
+    if words[3].isalpha():  # MGET has a null for a key of another type.
         found.replies = [NIL[ctx.proto] if reply == error(WRONG_TYPE) else reply for reply in found.replies]
     encoded = msgspec.msgpack.encode(found)
     ctx.check_reply_size(len(encoded))
@@ -115,8 +123,8 @@ def _execute(ctx: Context, requests: list[bytes], keys: list[bytes], execute: Ex
             last.slices.close()
         replies = [whole(reply) for reply in replies if not isinstance(reply, LongRead)]
     ctx.reply_bytes_left, ctx.long_replies = left, long_replies  # The caller counts the one reply.
-    if failed := [reply for reply in replies if reply[0] == _ERROR and reply != error(WRONG_TYPE)]:
-        raise CommandError.of(failed[0])  # It may be due to the budget, which the requests share.
+    if failed := [reply for reply in replies if reply[0] == _ERROR and reply.startswith(LIMIT_CODES)]:
+        raise CommandError.of(failed[0])
     if has_missed and len(replies) < len(requests):  # The other values may be large, and on disk.
         keys = keys_of_requests(b"".join(requests[: len(replies)])) or []
     records = map(engine.get, slots_of_keys(keys), keys) if has_missed else ()

@@ -21,7 +21,7 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands.collections.key_reader import has_many_keys
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
-from redraft.replica.state import group_transactions, write_sets
+from redraft.replica.state import group_reads, group_transactions, write_sets
 from redraft.replica.state.execute import execute_served
 from redraft.replica.state.migration.imported_keys import replaced_keys
 from redraft.replica.state.rehearsal import StoredKeys, overlay_context
@@ -142,6 +142,8 @@ class _Survey:
             branches = group_transactions.branches_of_step(self._keyspace.transactions, words)
             self._keys += [key for branch in branches for key in branch.keys]
             self._add_nested(b"".join([request for branch in branches for request in branch.requests]))
+        elif words[1] == group_reads.NAME and self._engine.reader.is_cold:
+            self.add(b"".join(group_reads.requests_of_lookup(words)), may_be_long=True)
         elif words[1] == b"UPLOADED":
             self._keys += words[5 + 3 * int(words[3]) :][:1]
         elif words[1:3] == [b"MOVE", b"IMPORT"] and len(words) > 7:

@@ -166,8 +166,10 @@ class _Redirection(LightTask):
             yield from self._wait(
                 first.group, slots, keys, is_locked=is_locked, may_be_reserved=may_be_reserved
             )
+        elif first.group == JOINED:  # No group has got it by itself, so its time begins now.
+            self._request.submitted_ms = node.request_clock_ms()
         # Waiting for large replies neither times a command out nor gives it priority.
-        waited_ms = 0 if first.reply == POSTPONED else self._waited_ms()
+        waited_ms = 0 if first.reply == POSTPONED or first.group == JOINED else self._waited_ms()
         if waited_ms > node.config.leader_wait_ms:
             cause = self._locks.cause(first.group, slots, keys) if is_locked else TRYAGAIN
             for command in pending:
@@ -183,8 +185,9 @@ class _Redirection(LightTask):
             first.reply = self._failure or (
                 yield from self._execute_in_several_groups(ClientCommand(first.data, self._request.proto))
             )
-            self._failed_ms += self._waited_ms() if first.reply.startswith(NOT_EXECUTED) else 0
-            self._failure = first.reply if self._failed_ms >= node.config.leader_wait_ms else b""
+            if first.reply.startswith(NOT_EXECUTED):
+                self._failed_ms += self._waited_ms()
+                self._failure = first.reply if self._failed_ms >= node.config.leader_wait_ms else b""
             self._request.submitted_ms = node.request_clock_ms()
 
     def _waited_ms(self) -> float:
