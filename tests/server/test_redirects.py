@@ -228,6 +228,9 @@ def test_command_is_split_when_its_keys_migrate_to_several_groups(migrating: Mig
     migrating.node.hand_over([slot_of(two)], 2)
     client.send(request("DEL", one, two) + request("MSET", one, "1", two, "2") + request("GET", one))
     migrating.node.show()
+    # The fake node latches no reads, so GET meets the lock of the answered MSET and is sent again.
+    assert client.read() == b""
+    migrating.tick(REDIRECT_RETRY_MS)
     client.expect(b":2\r\n+OK\r\n$1\r\n1\r\n")
 
 
