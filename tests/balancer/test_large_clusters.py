@@ -212,11 +212,12 @@ def test_gathered_slots_that_outgrow_their_group_are_split_not_migrated() -> Non
     assert not cluster.bytes_moved
 
 
-def test_added_nodes_take_data_before_maxmemory_is_reached() -> None:
+@pytest.mark.parametrize("first", [0, 55])
+def test_added_nodes_take_data_before_maxmemory_is_reached(first: int) -> None:
     """Six nodes hold more than one could, and no slot with data migrates."""
     cluster = gathered(6, 0)
     cluster.on_disk, cluster.maxmemory, cluster.strict = False, 100 * MIB, False
-    for megabytes in range(10, 170, 15):
+    for megabytes in range(first, 170, 15):
         cluster.load(even(megabytes * MIB))
         cluster.run(100)
         assert max(cluster.stored().values()) < cluster.maxmemory

@@ -19,6 +19,7 @@ from redraft.node.balancer.plan import Decision, DecisionKind, Plan
 from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.load_reporter import NEARLY_FULL
+from redraft.node.startup.initial_cluster import with_gathered_slots
 from redraft.topology.map_builder import build_map
 from redraft.topology.records import Gathering, Topology, decode_topology, encode_topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration, EndMigration, MigrationAccepted
@@ -298,6 +299,35 @@ def test_slots_migrate_only_while_nodes_have_memory_for_all_keys_twice() -> None
     model.maxmemory = 2 * model.stored / NEARLY_FULL
     model.run(5, everywhere(cluster=1.0))
     assert (model.slots(), model.topology.gathering.home) == ([GATHERED, 1, 1], 0)
+
+
+def test_all_machines_get_slots_before_data_arrives_under_maxmemory() -> None:
+    """Otherwise a quick fill would be refused or evicted while two of five nodes are empty."""
+    model = Model(nodes=5)
+    model.topology, model.stored, model.maxmemory = with_gathered_slots(model.topology), 0.0, 256 * MIB
+    for clients in ({}, at(1)):
+        model.run(15, clients)
+        assert model.slots() == pytest.approx([SLOTS / 5] * 5, abs=3)
+
+
+def test_cache_of_cluster_clients_is_spread_before_it_is_full() -> None:
+    """Full nodes are given neither slots nor new groups, so one leader would serve it forever."""
+    model = gathered()
+    model.maxmemory = 256 * MIB
+    assert not model.run(5, at(1))
+    model.run(5, {1: Traffic(900, cluster=900)})
+    assert (model.slots(), model.leaders()) == (Model().slots(), [1, 1, 1])
+    model.stored = model.maxmemory
+    model.run(5, everywhere(cluster=1.0))
+    assert model.leaders() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("limit", [{"groups_max": 3}, {"switched_off": frozenset({DecisionKind.SPLIT})}])
+def test_large_home_group_that_may_not_be_split_gives_slots_to_the_others(limit: dict) -> None:
+    model = gathered()
+    model.thresholds, model.stored = Thresholds(**limit), 4 * GIB
+    model.run(1200, at(1), step_s=60)
+    assert min(model.slots()) >= SLOTS / 6
 
 
 @pytest.mark.parametrize("home", [1, 2, 3])

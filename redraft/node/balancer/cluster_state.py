@@ -135,6 +135,8 @@ class ClusterState:
         """Whether there are more nodes than a group has replicas, so that more groups can use more cores."""
         self.has_spare_machines = len(machines) > self.replication_factor
         """Whether there are also more machines, so that more groups can use more memory and disks."""
+        self.is_capped = facts.maxmemory < math.inf
+        """Whether `maxmemory` limits the data.  Nothing can move to nodes that have reached it."""
         self._count_replicas()
         self._weigh_replicas()
         self._find_changes()
@@ -185,13 +187,9 @@ class ClusterState:
         self.hosted: dict[int, list[GroupRecord]] = {}
         """By node: its groups when the plan was begun."""
         for record in self.groups:
-            voters = record.voters
-            self.leads[voters[0]] += 1
-            for voter in voters:
-                if voter in self.hosted:
-                    self.hosted[voter].append(record)
-                else:
-                    self.hosted[voter] = [record]
+            self.leads[record.voters[0]] += 1
+            for voter in record.voters:
+                self.hosted.setdefault(voter, []).append(record)
         self.replicas.update({node: len(groups) for node, groups in self.hosted.items()})
 
     def _weigh_replicas(self) -> None:
@@ -256,16 +254,12 @@ class ClusterState:
                 self.migrations_of.setdefault(group, []).append(migration)
         self.changes = len(self.reconfiguring) + len(self.facts.topology.migrations)
         """The number of changes in progress, those of this plan included."""
-        self.changing_groups: set[int] = set(self.reconfiguring)
+        self.changing_groups = {*self.reconfiguring, *self.migrations_of}
         self.changing_nodes: set[int] = set()
         """Nodes with a replica of a group that is being changed."""
-        for group in sorted({*self.reconfiguring, *self.migrations_of}):
-            self.changing_groups.add(group)
-            if group in self.by_id:
-                known = self.facts.groups.get(group)
-                self.changing_nodes.update(
-                    self.by_id[group].voters, known.configuration if known is not None else ()
-                )
+        for group in self.changing_groups & self.by_id.keys():
+            known = self.facts.groups.get(group)
+            self.changing_nodes.update(self.by_id[group].voters, known.configuration if known else ())
 
     def _count_transfers(self, group: int, present: Sequence[int], voters: Sequence[int]) -> None:
         new = [node for node in voters if node not in present]
@@ -281,7 +275,7 @@ class ClusterState:
         """A process can also use the free memory of its machine, because its share grows with its slots."""
         free, processes = self.facts.nodes[node].free_memory, self.domains.processes[node]
         memory = math.inf if free is None else free - self.incoming_bytes[node]
-        if len(processes) > 1 and self.facts.maxmemory < math.inf:
+        if len(processes) > 1 and self.is_capped:
             coming = sum([self.incoming_bytes[each] for each in processes])
             memory = max(memory, self.facts.maxmemory - self.on_machine[node] - coming)
         return min(self._disk_room(node), memory)

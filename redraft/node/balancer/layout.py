@@ -15,6 +15,7 @@ Invariants:
 - Loads that take turns are followed more and more slowly.  Each gathering and each new shared leader doubles
   the rest before the next one, and calm halves it.  Spreading never waits.
 - Slots migrate only while the cluster is small.  A large one is split in place, which copies nothing.
+- Under `maxmemory`, slots that will be needed elsewhere are spread early, because full nodes can take none.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def adapt_layout(cluster: ClusterState) -> RuleResult:
     if home is None or not _can_move_slots(cluster):
         return RuleResult((), held)
     steps = _spread_slots(cluster, home) if cluster.layout.spreading else _gather_slots(cluster, home)
-    return RuleResult(list(islice(steps, MIGRATIONS_MAX)), held)
+    return RuleResult(list(islice(steps, MIGRATIONS_MAX)) or _spread_before_full(cluster), held)
 
 
 def describe(cluster: ClusterState) -> str:
@@ -114,6 +115,17 @@ def _spread(cluster: ClusterState, demand: Demand) -> Decision | None:
     return None
 
 
+def _spread_before_full(cluster: ClusterState) -> list[Decision]:
+    """Give up the home group under `maxmemory`, if there are spare machines or cluster clients."""
+    kind, demand, limits = DecisionKind.SPREAD, demand_of(cluster, lasting=True), cluster.thresholds
+    is_useful = cluster.has_spare_machines or (
+        demand and demand.cluster_share >= limits.spread_cluster_share and len(cluster.may_lead) > 1
+    )
+    if not (cluster.is_capped and is_useful and cluster.facts.may_gather) or kind in limits.switched_off:
+        return []
+    return [_change(cluster, kind, "spread the slots before the nodes reach maxmemory", spreading=True)]
+
+
 def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
     """Choose a home group and a shared leader if more leaders are clearly of no use."""
     layout, limits = cluster.layout, cluster.thresholds
@@ -123,7 +135,13 @@ def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
     leader = layout.leader
     if one_is_best and (is_plain or leader):
         leader = _shared_leader(cluster, demand) or leader
-    if is_plain and one_is_enough and layout.home not in cluster.by_id and _may_gather(cluster):
+    if (
+        is_plain
+        and one_is_enough
+        and not (cluster.is_capped and cluster.has_spare_machines)
+        and layout.home not in cluster.by_id
+        and _may_gather(cluster)
+    ):
         home = max(cluster.main_groups, key=lambda each: (leader in each.voters, -each.group_id)).group_id
         reason = f"{demand}: gather the slots in group {home}"
         return _change(cluster, DecisionKind.GATHER, reason, home=home, spreading=False, leader=leader)

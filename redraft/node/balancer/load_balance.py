@@ -6,10 +6,10 @@ down to the mean, to groups that stay below `fill` times the mean in every measu
 keep at least `lean` times the mean.  So no migration creates a surplus or a light group: slots never move
 back, and changes of load between the thresholds move nothing.
 
-A large cluster is balanced by splits and by moving replicas instead, which copy no single keys.  Only where
-operators lay out the groups is a light one still filled: they may have created it for that.
+A large cluster is balanced by splits and by moving replicas instead, which copy no single keys.  A light
+group is still filled if operators lay out the groups, or if no group may be split.
 
-Groups that share a leader gain nothing from being equal, so no slots move then.
+Small groups that share a leader gain nothing from being equal, so no slots move then.
 
 Groups are compared only while all of them are known; groups whose slots have just changed are left alone.
 """
@@ -44,7 +44,10 @@ class _Offer(NamedTuple):
 
 def move_slots(cluster: ClusterState) -> RuleResult:
     """Move slots from the groups with the largest surplus, or to light groups."""
-    if cluster.layout.leader or (cluster.is_large and cluster.facts.may_gather):
+    limits = cluster.thresholds
+    may_split = len(cluster.groups) < limits.groups_max and DecisionKind.SPLIT not in limits.switched_off
+    is_small = cluster.total_bytes <= cluster.large_bytes
+    if (is_small and cluster.layout.leader) or (cluster.is_large and cluster.facts.may_gather and may_split):
         return RuleResult()
     weights = weigh_groups(cluster)
     if weights is None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from itertools import accumulate
-from typing import Final, NamedTuple
+from typing import Final
 
 from redraft.node.balancer.cluster_state import GroupFacts
 from redraft.node.balancer.thresholds import Thresholds
@@ -24,13 +24,6 @@ Weight = tuple[float, ...]
 """By measure."""
 
 
-class Choice(NamedTuple):
-    """Slots to move, and their weight."""
-
-    slots: SlotRanges
-    weight: Weight
-
-
 def weight_of(facts: GroupFacts) -> Weight:
     """Return the weight of a whole group."""
     return facts.bytes, facts.requests, facts.keys
@@ -38,8 +31,8 @@ def weight_of(facts: GroupFacts) -> Weight:
 
 def choose_slots(
     owned: SlotRanges, facts: GroupFacts, caps: Mapping[int, float], limits: Thresholds
-) -> Choice:
-    """Return as many slots as one migration may take, with at most `caps` of these measures."""
+) -> tuple[SlotRanges, Weight]:
+    """Return as many slots as one migration may take within `caps`, and their weight."""
     total, weight = slot_count(owned), weight_of(facts)
     count = int(
         min(
@@ -50,9 +43,9 @@ def choose_slots(
         )
     )
     if count < 1:
-        return Choice((), (0.0,) * len(MEASURES))
+        return (), ()
     slots = ranges_of(sorted(slots_in(owned))[-count:])
-    return Choice(tuple(slots), tuple(each * count / total for each in weight))
+    return tuple(slots), tuple(each * count / total for each in weight)
 
 
 def median_slot(slots: Sequence[int], sizes: Sequence[float]) -> tuple[int, float]:
