@@ -185,12 +185,11 @@ class LockWaits:
         """Serve those who wait for new votes or their keys; return the followers that predict replies."""
         node, votes = self._node, replica.transactions
         new, votes.new_votes = votes.new_votes, {}
+        # Coordinators know of blocked pops, but not of stream readers.
         if replica.wait_queue and replica.wait_queue.waits_in(
             votes.locked.difference(node.reservations.waited_slots)
         ):
-            self.contend(
-                replica.group.group_id
-            )  # Coordinators know of blocked pops, but not of stream readers.
+            self.contend(replica.group.group_id)
         if new.pop(node.node_id, None) and self.voted.waiters:
             self.voted.notify()
         return (

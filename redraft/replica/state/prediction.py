@@ -16,6 +16,8 @@ from typing import Final
 
 from redraft.accel.native import NATIVE
 from redraft.base.limits import KIB, REQUEST_MEMORY_BYTES_MIN
+from redraft.base.resp import error
+from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.replica.state import write_sets
 from redraft.replica.state.execute import execute_served
 from redraft.replica.state.group_transactions import runs_of
@@ -56,8 +58,6 @@ def predict(keyspace: Keyspace, vote: Vote, left_out: Container[int]) -> list[by
             replies += execute_served(stage, b"".join(requests), [(len(requests), proto)])
     finally:
         overlay.close()
-    return (
-        None
-        if stage.has_used_random or stage.bugs or budget.refusal or stage.reply_bytes_left < 0
-        else replies
-    )
+    # COMMIT has a larger budget.  JSON.GET derives a limit from it, and fails without a refusal.
+    has_met_limit = budget.refusal or stage.reply_bytes_left < 0 or error(REPLY_TOO_LARGE) in replies
+    return None if has_met_limit or stage.has_used_random or stage.bugs else replies
