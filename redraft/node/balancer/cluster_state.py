@@ -355,6 +355,10 @@ class ClusterState:
         """Whether a node's disk and memory have room for a replica, after those that are on their way."""
         return self.sizes[record.group_id] <= self._room[node]
 
+    def room_of(self, record: GroupRecord) -> float:
+        """Return how many more bytes fit on every voter of a group, all of which must be known."""
+        return min(self._room[voter] for voter in record.voters)
+
     def place_all(self, groups: Iterable[GroupRecord]) -> int:
         """Plan the placements of some groups; return the first node that has no room for them, or 0."""
         for group in groups:

@@ -23,7 +23,7 @@ from redraft.base.plurals import counted
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.group_weights import Weights, format_amount, is_steady, weigh_groups
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
-from redraft.node.balancer.slot_choice import choose_slots
+from redraft.node.balancer.slot_choice import BYTES, choose_slots
 from redraft.topology.records import GroupRecord
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.slots import slot_count
@@ -112,7 +112,7 @@ def _accept(cluster: ClusterState, weights: Weights, offer: _Offer) -> Decision 
         if target == source or caps[measure] < least / 2 or not cluster.can_change(cluster.by_id[target]):
             continue
         slots, moved = choose_slots(record.slots, cluster.facts.groups[source], caps, limits)
-        if slots and moved[measure] >= least / 4:
+        if slots and moved[measure] >= least / 4 and moved[BYTES] <= cluster.room_of(cluster.by_id[target]):
             cluster.begin_change({*record.voters, *cluster.by_id[target].voters}, source, target)
             reason = (
                 f"group {source} has {format_amount(weights.by_group[source][measure], measure)}, "
