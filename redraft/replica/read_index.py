@@ -58,12 +58,12 @@ class ReadIndexQueue:
         """Whether another batch may begin."""
         return len(self.unconfirmed) < self._unconfirmed_max
 
-    def begin(self, batch_id: int, read_index: int, clock_ms: int, now_ms: float) -> ReadBatch:
+    def begin(self, batch_id: int, read_index: int, clock_ms: int, now_ms: float) -> None:
         """Put everything pending into one batch; a follower does not know the index and the clock yet."""
-        batch = ReadBatch(batch_id, self.pending, self.followers, read_index, clock_ms, now_ms)
+        self.unconfirmed.append(
+            ReadBatch(batch_id, self.pending, self.followers, read_index, clock_ms, now_ms)
+        )
         self.pending, self.followers = [], []
-        self.unconfirmed.append(batch)
-        return batch
 
     def confirm(self, round_id: int) -> list[ReadBatch]:
         """Note that leadership is confirmed up to a round.  Return the batches that followers wait for."""
@@ -96,9 +96,8 @@ class ReadIndexQueue:
 
     def take_ready(self, applied_index: int) -> ReadBatch | None:
         """Return the next batch whose read index is applied."""
-        ready = self.ready
-        if ready and ready[0].read_index <= applied_index:
-            return ready.popleft()
+        if self.ready and self.ready[0].read_index <= applied_index:
+            return self.ready.popleft()
         return None
 
     def take_pending(self) -> list[Request]:

@@ -9,7 +9,7 @@ no group can execute them, so they run on a workspace (`redraft.transactions.opt
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import starmap
 from operator import attrgetter
@@ -169,10 +169,6 @@ class Plan:
         self.proto = proto
         """The protocol of all replies.  It is 0 if they differ, or if RULES could not divide a command."""
 
-    def keys(self, group: int) -> list[bytes]:
-        """Return the keys that the group's commands concern."""
-        return list(dict.fromkeys(self.by_group[group].keys))
-
     def exec_request(self, group: int, watched: Sequence[tuple[bytes, int]], *, is_counted: bool) -> bytes:
         """Return the EXEC for a group; `is_counted`: whether its keys are hits and misses."""
         branch = self.by_group[group]
@@ -187,14 +183,11 @@ class Plan:
             own, slots=own.slots + slots_of_keys(keys), keys=own.keys + keys, watched=tuple(watched)
         )
 
-    def merge_execs(self, replies: Mapping[int, bytes]) -> list[bytes]:
-        """Return the reply to each command, given the groups' replies to EXEC."""
-        return self.merge(
-            {
-                group: _split_reply(reply, len(self.by_group[group].requests))
-                for group, reply in replies.items()
-            }
-        )
+    def split_exec(self, group: int, reply: bytes) -> Iterator[bytes]:
+        """Return the reply to each of a group's requests, given its reply to `exec_request`."""
+        if len(self.by_group[group].requests) == 1:
+            return iter((reply[reply.index(b"\n") + 1 :],))
+        return iter(split_request(reply))  # An array of bulk strings reads like a request.
 
     def merge(self, following: Following) -> list[bytes]:
         """Return the reply to each command, and take those of the groups for that."""
@@ -204,10 +197,3 @@ class Plan:
 def _merge(name: bytes, groups: Iterable[int], following: Following) -> bytes:
     replies = list(map(next, map(following.__getitem__, groups)))
     return replies[0] if len(replies) == 1 else merge_replies(name, replies)
-
-
-def _split_reply(reply: bytes, count: int) -> Iterator[bytes]:
-    """Return the replies to `count` commands that a group executed as one transaction, each a segment."""
-    if count == 1:
-        return iter((reply[reply.index(b"\n") + 1 :],))
-    return iter(split_request(reply))  # an array of bulk strings reads like a request

@@ -117,7 +117,7 @@ def read(steps: Steps, transaction: Transaction) -> Executed:
     assert plan is not None
     if 0 in plan.by_group:
         raise AbortError(error(SLOT_UNSERVED))
-    keys = {group: own for group in plan.by_group if (own := plan.keys(group))}
+    keys = {group: list(dict.fromkeys(own.keys)) for group, own in plan.by_group.items() if own.keys}
     if transaction.waits_for_locks and plan.names <= SPLIT_BY_KEY:
         keys = {}
     steps.node.latches.wait_for_commit(chain.from_iterable(keys.values()))
@@ -134,7 +134,9 @@ def read(steps: Steps, transaction: Transaction) -> Executed:
     transaction.counted |= {group for group, reply in replies.items() if reply not in NULL_ARRAY}
     if any(reply in NULL_ARRAY for reply in replies.values()):
         raise ConflictError
-    return Executed(plan.merge_execs(_checked(replies)))
+    return Executed(
+        plan.merge({group: plan.split_exec(group, replies[group]) for group in _checked(replies)})
+    )
 
 
 def _indexes(node: NodeApi, transaction: Transaction, keys: Mapping[int, list[bytes]]) -> dict[int, int]:

@@ -50,7 +50,8 @@ def test_reads_collect_while_others_are_unconfirmed() -> None:
     assert not queue.has_room()
     queue.confirm(1)
     assert queue.has_room()
-    assert len(queue.begin(2, 1, 0, 0.0).requests) == 2
+    queue.begin(2, 1, 0, 0.0)
+    assert len(queue.unconfirmed[-1].requests) == 2
 
 
 def test_reads_are_pending_again_after_a_change_of_leader() -> None:
