@@ -24,6 +24,11 @@ from redraft.commands.semantics import OLDEST
 if TYPE_CHECKING:
     from redraft.commands.context import Context
 
+ONE_KEY = (1, 1, 1)
+"""Key positions are given as (first, last, step), and a negative position counts from the end."""
+ALL_KEYS = (1, -1, 1)
+ALL_BUT_LAST = (1, -2, 1)
+
 Words = list[bytes]
 """A request: [name, argument, ...]."""
 Handler = Callable[["Context", list[bytes]], bytes]

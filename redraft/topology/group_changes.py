@@ -188,7 +188,7 @@ def _create(known: Groups, voters: tuple[int, ...], index: int) -> tuple[Groups,
 def _split(
     known: Groups, command: SplitGroup, voters: tuple[int, ...], index: int
 ) -> tuple[Groups, int] | str:
-    source = _group(known, command.group_id)
+    source = find_group(known.groups, command.group_id)
     if source is None:
         return no_such_group(known.groups, command.group_id)
     slots = command.slots or _upper_half(source.slots)
@@ -205,7 +205,7 @@ def _split(
 def _in_place(known: Groups, index: int) -> Groups:
     """Let the split that was just begun be one in place: the group starts on its parent's nodes."""
     child, migration = known.groups[-1], known.migrations[-1]
-    parent = _group(known, migration.source)
+    parent = find_group(known.groups, migration.source)
     assert parent is not None
     born = replace(
         child,
@@ -218,7 +218,7 @@ def _in_place(known: Groups, index: int) -> Groups:
 
 
 def _adopt(known: Groups, command: AdoptSplit, index: int) -> tuple[Groups, int] | str:
-    parent = _group(known, command.parent)
+    parent = find_group(known.groups, command.parent)
     if parent is None or command.child < known.next_id:
         return known, index
     created = _create(known._replace(next_id=command.child), parent.voters, index)
@@ -248,7 +248,7 @@ def _decide(known: Groups, command: SplitDecided) -> Groups:
         accepted = MigrationAccepted(migration.migration_id)
         groups, migrations, _ = apply_migration(known.groups, known.migrations, accepted, 0)
         return known._replace(groups=groups, migrations=migrations)
-    child = _group(known, migration.target)
+    child = find_group(known.groups, migration.target)
     assert child is not None
     empty = replace(child, initial_voters=child.voters, settled=child.placed, stored_birth=msgspec.UNSET)
     copied = replace(migration, stored_in_place=msgspec.UNSET)
@@ -262,7 +262,7 @@ def _upper_half(ranges: SlotRanges) -> SlotRanges:
 
 
 def _merge(known: Groups, command: MergeGroups, index: int) -> tuple[Groups, int] | str:
-    source = _group(known, command.source)
+    source = find_group(known.groups, command.source)
     if source is None:
         return no_such_group(known.groups, command.source)
     if source.dropping:
@@ -280,7 +280,7 @@ def _merge(known: Groups, command: MergeGroups, index: int) -> tuple[Groups, int
 
 
 def _drop(known: Groups, group_id: int, index: int) -> tuple[Groups, int] | str:
-    group = _group(known, group_id)
+    group = find_group(known.groups, group_id)
     if group is None:
         return no_such_group(known.groups, group_id)
     if group.dropping:
@@ -299,7 +299,7 @@ def _drop(known: Groups, group_id: int, index: int) -> tuple[Groups, int] | str:
 
 
 def _forget(known: Groups, group_id: int, index: int) -> tuple[Groups, int] | str:
-    group = _group(known, group_id)
+    group = find_group(known.groups, group_id)
     if group is None or not can_forget_group(group, known.migrations):
         return known, index  # late, or repeated
     at = position_of(known.groups, GROUP_ID, group_id)
@@ -310,10 +310,6 @@ def _begin_migration(known: Groups, command: BeginMigration, index: int) -> tupl
     number = max(index, known.next_migration_id)
     groups, migrations, refused = apply_migration(known.groups, known.migrations, command, number)
     return refused or (Groups(groups, migrations, known.next_id, number + 1), number)
-
-
-def _group(known: Groups, group_id: int) -> GroupRecord | None:
-    return find_group(known.groups, group_id)
 
 
 def _with_group(known: Groups, changed: GroupRecord) -> Groups:

@@ -6,7 +6,7 @@ from functools import partial
 
 from redraft.commands import costs
 from redraft.commands.collections.member_scan import NAMES_ONLY_OPTIONS
-from redraft.commands.command import make_command
+from redraft.commands.command import ONE_KEY, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.hashes import (
     expiring_fields,
@@ -19,99 +19,98 @@ from redraft.commands.semantics import RELEASE_0_3
 from redraft.storage.engine.value_record import EXPIRING_HASH, HASH, PACKED_EXPIRING_HASH, PACKED_HASH
 
 _hash = partial(make_command, group="hash", cost=costs.PLAIN)
-_ONE = (1, 1, 1)
 _BY_FIELDS = "O(N) where N is the number of fields given"
 _BY_SIZE = "O(N) where N is the size of the hash"
 
 _COMMANDS = (
     _hash(
-        "hset", -4, "write denyoom fast", _ONE, "RW update",
+        "hset", -4, "write denyoom fast", ONE_KEY, "RW update",
         since="2.0.0", summary="Sets fields of a hash and returns how many are new",
         usage="key <field value> [field value ...]", complexity=_BY_FIELDS, handler=hash_commands.hset,
         members=slice(2, None, 2), verbatim=True, idempotent=True,
     ),
     _hash(
-        "hmset", -4, "write denyoom fast", _ONE, "RW update",
+        "hmset", -4, "write denyoom fast", ONE_KEY, "RW update",
         since="2.0.0", summary="Sets several fields of a hash", usage="key <field value> [field value ...]",
         complexity=_BY_FIELDS, handler=hash_commands.hmset, event=b"hset", verbatim=True, idempotent=True,
     ),
     _hash(
-        "hsetnx", 4, "write denyoom fast", _ONE, "RW insert",
+        "hsetnx", 4, "write denyoom fast", ONE_KEY, "RW insert",
         since="2.0.0", summary="Sets a field of a hash unless it exists", usage="key field value",
         handler=hash_commands.hsetnx, event=b"hset", verbatim=True, idempotent=True,
     ),
     _hash(
-        "hget", 3, "readonly fast", _ONE, "RO access",
+        "hget", 3, "readonly fast", ONE_KEY, "RO access",
         since="2.0.0", summary="Returns the value of a field of a hash", usage="key field",
         handler=hash_commands.hget,
     ),
     _hash(
-        "hmget", -3, "readonly fast", _ONE, "RO access",
+        "hmget", -3, "readonly fast", ONE_KEY, "RO access",
         since="2.0.0", summary="Returns the values of several fields of a hash",
         usage="key field [field ...]", complexity=_BY_FIELDS, handler=hash_commands.hmget,
     ),
     _hash(
-        "hdel", -3, "write fast", _ONE, "RW delete",
+        "hdel", -3, "write fast", ONE_KEY, "RW delete",
         since="2.0.0", summary="Deletes fields of a hash", usage="key field [field ...]",
         complexity=_BY_FIELDS, handler=hash_commands.hdel, members=slice(2, None), verbatim=True,
     ),
     _hash(
-        "hexists", 3, "readonly fast", _ONE, "RO",
+        "hexists", 3, "readonly fast", ONE_KEY, "RO",
         since="2.0.0", summary="Returns whether a hash has a field", usage="key field",
         handler=hash_commands.hexists,
     ),
     _hash(
-        "hlen", 2, "readonly fast", _ONE, "RO",
+        "hlen", 2, "readonly fast", ONE_KEY, "RO",
         since="2.0.0", summary="Returns the number of fields of a hash", usage="key",
         handler=hash_commands.hlen,
     ),
     _hash(
-        "hstrlen", 3, "readonly fast", _ONE, "RO",
+        "hstrlen", 3, "readonly fast", ONE_KEY, "RO",
         since="3.2.0", summary="Returns the length of the value of a field of a hash", usage="key field",
         handler=hash_commands.hstrlen,
     ),
     _hash(
-        "hincrby", 4, "write denyoom fast", _ONE, "RW access update",
+        "hincrby", 4, "write denyoom fast", ONE_KEY, "RW access update",
         since="2.0.0", summary="Increments the integer value of a field of a hash",
         usage="key field increment", handler=hash_commands.hincrby, verbatim=True,
     ),
     _hash(
-        "hincrbyfloat", 4, "write denyoom fast", _ONE, "RW access update",
+        "hincrbyfloat", 4, "write denyoom fast", ONE_KEY, "RW access update",
         since="2.6.0", summary="Increments the floating-point value of a field of a hash",
         usage="key field increment", handler=hash_commands.hincrbyfloat,
         rewrite=lambda done: [b"HSET", *done.words[1:3], done.reply],
     ),
     _hash(
-        "hgetall", 2, "readonly", _ONE, "RO access",
+        "hgetall", 2, "readonly", ONE_KEY, "RO access",
         since="2.0.0", summary="Returns all fields and values of a hash", usage="key", complexity=_BY_SIZE,
         tips="nondeterministic_output_order", handler=hash_commands.hgetall,
     ),
     _hash(
-        "hkeys", 2, "readonly", _ONE, "RO access",
+        "hkeys", 2, "readonly", ONE_KEY, "RO access",
         since="2.0.0", summary="Returns all fields of a hash", usage="key", complexity=_BY_SIZE,
         tips="nondeterministic_output_order", handler=hash_commands.hkeys,
     ),
     _hash(
-        "hvals", 2, "readonly", _ONE, "RO access",
+        "hvals", 2, "readonly", ONE_KEY, "RO access",
         since="2.0.0", summary="Returns all values of a hash", usage="key", complexity=_BY_SIZE,
         tips="nondeterministic_output_order", handler=hash_commands.hvals,
     ),
     _hash(
-        "hscan", -3, "readonly", _ONE, "RO access",
+        "hscan", -3, "readonly", ONE_KEY, "RO access",
         since="2.8.0", summary="Iterates over the fields and values of a hash",
         usage="key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         complexity="O(1) per call, O(N) for all N fields",
         tips="nondeterministic_output", handler=hash_commands.hscan, newer_options=NAMES_ONLY_OPTIONS,
     ),
     _hash(
-        "hrandfield", -2, "readonly", _ONE, "RO access",
+        "hrandfield", -2, "readonly", ONE_KEY, "RO access",
         since="6.2.0", summary="Returns random fields of a hash", usage="key [count [WITHVALUES]]",
         complexity="O(N) where N is the number of fields returned", tips="nondeterministic_output",
         handler=hash_commands.hrandfield,
     ),
 )  # fmt: skip
 
-_expiry = partial(_hash, keys=_ONE, since="7.4.0", complexity=_BY_FIELDS, semantics=RELEASE_0_3)
+_expiry = partial(_hash, keys=ONE_KEY, since="7.4.0", complexity=_BY_FIELDS, semantics=RELEASE_0_3)
 _FIELDS = "FIELDS numfields field [field ...]"
 _IF = f"[NX|XX|GT|LT] {_FIELDS}"
 _TIME = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"

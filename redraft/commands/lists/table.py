@@ -8,15 +8,13 @@ from functools import partial
 from redraft.base.changes import KeyEvent
 from redraft.commands import costs
 from redraft.commands.arguments import multi_pop
-from redraft.commands.command import Blocking, make_command
+from redraft.commands.command import ALL_BUT_LAST, ONE_KEY, Blocking, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys
 from redraft.commands.lists import elements, list_commands, list_payload
 from redraft.storage.engine.value_record import LIST, PACKED_LIST
 
 _list = partial(make_command, group="list", cost=costs.PLAIN)
-_ONE = (1, 1, 1)
-_ALL_BUT_LAST = (1, -2, 1)
 _BY_ADDED = "O(N) where N is the number of elements added"
 _BY_REMOVED = "O(N) where N is the number of elements removed"
 _BY_SIZE = "O(N) where N is the length of the list"
@@ -49,36 +47,36 @@ _blocking_move = partial(
 
 _COMMANDS = (
     _list(
-        "lpush", -3, "write denyoom fast", _ONE, "RW insert",
+        "lpush", -3, "write denyoom fast", ONE_KEY, "RW insert",
         since="1.0.0", summary="Prepends elements to a list", usage="key element [element ...]",
         complexity=_BY_ADDED, handler=partial(list_commands.push, left=True), only_adds=True, verbatim=True,
     ),
     _list(
-        "rpush", -3, "write denyoom fast", _ONE, "RW insert",
+        "rpush", -3, "write denyoom fast", ONE_KEY, "RW insert",
         since="1.0.0", summary="Appends elements to a list", usage="key element [element ...]",
         complexity=_BY_ADDED, handler=partial(list_commands.push, left=False), only_adds=True, verbatim=True,
     ),
     _list(
-        "lpushx", -3, "write denyoom fast", _ONE, "RW insert",
+        "lpushx", -3, "write denyoom fast", ONE_KEY, "RW insert",
         since="2.2.0", summary="Prepends elements to a list, if the list exists",
         usage="key element [element ...]", complexity=_BY_ADDED,
         handler=partial(list_commands.push, left=True, creates=False), event=b"lpush",
         verbatim=True,
     ),
     _list(
-        "rpushx", -3, "write denyoom fast", _ONE, "RW insert",
+        "rpushx", -3, "write denyoom fast", ONE_KEY, "RW insert",
         since="2.2.0", summary="Appends elements to a list, if the list exists",
         usage="key element [element ...]", complexity=_BY_ADDED,
         handler=partial(list_commands.push, left=False, creates=False), event=b"rpush",
         verbatim=True,
     ),
     _list(
-        "lpop", -2, "write fast", _ONE, "RW access delete",
+        "lpop", -2, "write fast", ONE_KEY, "RW access delete",
         since="1.0.0", summary="Removes and returns the first elements of a list", usage="key [count]",
         complexity=_BY_REMOVED, handler=partial(list_commands.pop, left=True), verbatim=True,
     ),
     _list(
-        "rpop", -2, "write fast", _ONE, "RW access delete",
+        "rpop", -2, "write fast", ONE_KEY, "RW access delete",
         since="1.0.0", summary="Removes and returns the last elements of a list", usage="key [count]",
         complexity=_BY_REMOVED, handler=partial(list_commands.pop, left=False), verbatim=True,
     ),
@@ -101,56 +99,56 @@ _COMMANDS = (
         usage="source destination", handler=list_commands.rpoplpush, verbatim=True, event=_move_events,
     ),
     _list(
-        "llen", 2, "readonly fast", _ONE, "RO",
+        "llen", 2, "readonly fast", ONE_KEY, "RO",
         since="1.0.0", summary="Returns the length of a list", usage="key", handler=list_commands.llen,
     ),
     _list(
-        "lrange", 4, "readonly", _ONE, "RO access",
+        "lrange", 4, "readonly", ONE_KEY, "RO access",
         since="1.0.0", summary="Returns the elements in a range of indexes", usage="key start stop",
         complexity="O(N) where N is the number of elements returned", handler=list_commands.lrange,
     ),
     _list(
-        "lindex", 3, "readonly", _ONE, "RO access",
+        "lindex", 3, "readonly", ONE_KEY, "RO access",
         since="1.0.0", summary="Returns the element at an index of a list", usage="key index",
         handler=list_commands.lindex,
     ),
     _list(
-        "lpos", -3, "readonly", _ONE, "RO access",
+        "lpos", -3, "readonly", ONE_KEY, "RO access",
         since="6.0.6", summary="Returns the indexes of matching elements of a list",
         usage="key element [RANK rank] [COUNT num-matches] [MAXLEN len]", complexity=_BY_SIZE,
         handler=list_commands.lpos, cost=costs.SEARCHES_IN_PYTHON,
     ),
     _list(
-        "lset", 4, "write denyoom", _ONE, "RW update",
+        "lset", 4, "write denyoom", ONE_KEY, "RW update",
         since="1.0.0", summary="Sets the element at an index of a list", usage="key index element",
         handler=list_commands.lset, verbatim=True,
     ),
     _list(
-        "linsert", 5, "write denyoom", _ONE, "RW insert",
+        "linsert", 5, "write denyoom", ONE_KEY, "RW insert",
         since="2.2.0", summary="Inserts an element before or after another element of a list",
         usage="key <BEFORE|AFTER> pivot element", complexity=_BY_SIZE, handler=list_commands.linsert,
         verbatim=True, cost=costs.SEARCHES,
     ),
     _list(
-        "lrem", 4, "write", _ONE, "RW delete",
+        "lrem", 4, "write", ONE_KEY, "RW delete",
         since="1.0.0", summary="Removes elements that equal a value from a list", usage="key count element",
         complexity=_BY_SIZE, handler=list_commands.lrem, verbatim=True, cost=costs.SEARCHES,
     ),
     _list(
-        "ltrim", 4, "write", _ONE, "RW delete",
+        "ltrim", 4, "write", ONE_KEY, "RW delete",
         since="1.0.0", summary="Removes the elements outside a range of indexes from a list",
         usage="key start stop", complexity="O(N) where N is the number of elements deleted",
         handler=list_commands.ltrim, verbatim=True,
     ),
     _blocking_pop(
-        "blpop", -3, "write noscript blocking", _ALL_BUT_LAST, "RW access delete",
+        "blpop", -3, "write noscript blocking", ALL_BUT_LAST, "RW access delete",
         since="2.0.0", summary="Removes and returns the first element of the first non-empty list, or blocks",
         usage="key [key ...] timeout", complexity=_BY_KEYS,
         handler=partial(list_commands.blocking_pop, left=True),
         blocks=Blocking(LIST, push_behind=b"rpush"), event=b"lpop",
     ),
     _blocking_pop(
-        "brpop", -3, "write noscript blocking", _ALL_BUT_LAST, "RW access delete",
+        "brpop", -3, "write noscript blocking", ALL_BUT_LAST, "RW access delete",
         since="2.0.0", summary="Removes and returns the last element of the first non-empty list, or blocks",
         usage="key [key ...] timeout", complexity=_BY_KEYS,
         handler=partial(list_commands.blocking_pop, left=False),

@@ -10,7 +10,7 @@ from redraft.base.changes import KeyEvent
 from redraft.commands import costs
 from redraft.commands.arguments import multi_pop, parse_integer
 from redraft.commands.collections.member_scan import NAMES_ONLY_OPTIONS
-from redraft.commands.command import Blocking, make_command
+from redraft.commands.command import ALL_BUT_LAST, ONE_KEY, Blocking, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys, single_key
 from redraft.commands.newer_options import NewerOptions
@@ -25,8 +25,6 @@ from redraft.commands.sorted_sets.range_commands import RangeType
 from redraft.storage.engine.value_record import PACKED_ZSET, ZSET
 
 _sorted = partial(make_command, group="sorted-set", cost=costs.PLAIN)
-_ONE = (1, 1, 1)
-_ALL_BUT_LAST = (1, -2, 1)
 _COUNTED = (counted_keys(1, "RO access"),)
 _STORED = (single_key(1, "OW update"), counted_keys(2, "RO access"))
 _WEIGHED = "[WEIGHTS <weight [weight ...]>] [AGGREGATE <SUM|MIN|MAX|COUNT>]"
@@ -66,61 +64,61 @@ _blocking_pop = partial(_sorted, blocks=Blocking(ZSET), rewrite=lambda done: [do
 
 _COMMANDS = (
     _sorted(
-        "zadd", -4, "write denyoom fast", _ONE, "RW update",
+        "zadd", -4, "write denyoom fast", ONE_KEY, "RW update",
         since="1.2.0", summary="Adds members to a sorted set or updates their scores",
         usage="key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
         complexity="O(log(N)) for each member", handler=sorted_set_commands.zadd, members=slice(None, 2, -2),
         only_adds=True, verbatim=True, event=_zadd_events,
     ),
     _sorted(
-        "zincrby", 4, "write denyoom fast", _ONE, "RW access update",
+        "zincrby", 4, "write denyoom fast", ONE_KEY, "RW access update",
         since="1.2.0", summary="Increments the score of a member of a sorted set",
         usage="key increment member", complexity="O(log(N))", handler=sorted_set_commands.zincrby,
         event=b"zincr", verbatim=True,
     ),
     _sorted(
-        "zrem", -3, "write fast", _ONE, "RW delete",
+        "zrem", -3, "write fast", ONE_KEY, "RW delete",
         since="1.2.0", summary="Removes members from a sorted set", usage="key member [member ...]",
         complexity="O(log(N)) for each member", handler=sorted_set_commands.zrem, members=slice(2, None),
         verbatim=True,
     ),
     _sorted(
-        "zcard", 2, "readonly fast", _ONE, "RO",
+        "zcard", 2, "readonly fast", ONE_KEY, "RO",
         since="1.2.0", summary="Returns the number of members of a sorted set", usage="key",
         handler=sorted_set_commands.zcard,
     ),
     _sorted(
-        "zscore", 3, "readonly fast", _ONE, "RO access",
+        "zscore", 3, "readonly fast", ONE_KEY, "RO access",
         since="1.2.0", summary="Returns the score of a member of a sorted set", usage="key member",
         handler=sorted_set_commands.zscore,
     ),
     _sorted(
-        "zmscore", -3, "readonly fast", _ONE, "RO access",
+        "zmscore", -3, "readonly fast", ONE_KEY, "RO access",
         since="6.2.0", summary="Returns the scores of several members of a sorted set",
         usage="key member [member ...]", complexity="O(N) where N is the number of members given",
         handler=sorted_set_commands.zmscore,
     ),
     _sorted(
-        "zrank", -3, "readonly fast", _ONE, "RO access",
+        "zrank", -3, "readonly fast", ONE_KEY, "RO access",
         since="2.0.0", summary="Returns the rank of a member, in ascending order of scores",
         usage="key member [WITHSCORE]", complexity="O(log(N))",
         handler=partial(sorted_set_commands.zrank, reverse=False),
     ),
     _sorted(
-        "zrevrank", -3, "readonly fast", _ONE, "RO access",
+        "zrevrank", -3, "readonly fast", ONE_KEY, "RO access",
         since="2.0.0", summary="Returns the rank of a member, in descending order of scores",
         usage="key member [WITHSCORE]", complexity="O(log(N))",
         handler=partial(sorted_set_commands.zrank, reverse=True),
     ),
     _sorted(
-        "zpopmin", -2, "write fast", _ONE, "RW access delete",
+        "zpopmin", -2, "write fast", ONE_KEY, "RW access delete",
         since="5.0.0", summary="Removes and returns the lowest-scored members of a sorted set",
         usage="key [count]", complexity="O(log(N)) for each member",
         handler=partial(sorted_set_commands.zpop, reverse=False),
         verbatim=True,
     ),
     _sorted(
-        "zpopmax", -2, "write fast", _ONE, "RW access delete",
+        "zpopmax", -2, "write fast", ONE_KEY, "RW access delete",
         since="5.0.0", summary="Removes and returns the highest-scored members of a sorted set",
         usage="key [count]", complexity="O(log(N)) for each member",
         handler=partial(sorted_set_commands.zpop, reverse=True),
@@ -134,30 +132,30 @@ _COMMANDS = (
         handler=sorted_set_commands.zmpop,
     ),
     _sorted(
-        "zrandmember", -2, "readonly", _ONE, "RO access",
+        "zrandmember", -2, "readonly", ONE_KEY, "RO access",
         since="6.2.0", summary="Returns random members of a sorted set", usage="key [count [WITHSCORES]]",
         complexity="O(N) where N is the number of members returned", tips="nondeterministic_output",
         handler=sorted_set_commands.zrandmember,
     ),
     _sorted(
-        "zscan", -3, "readonly", _ONE, "RO access",
+        "zscan", -3, "readonly", ONE_KEY, "RO access",
         since="2.8.0", summary="Iterates over the members and scores of a sorted set",
         usage="key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         complexity="O(1) per call, O(N) for all N members",
         tips="nondeterministic_output", handler=sorted_set_commands.zscan, newer_options=NAMES_ONLY_OPTIONS,
     ),
     _sorted(
-        "zcount", 4, "readonly fast", _ONE, "RO access",
+        "zcount", 4, "readonly fast", ONE_KEY, "RO access",
         since="2.0.0", summary="Returns the number of members in a range of scores", usage="key min max",
         complexity="O(log(N))", handler=range_commands.zcount,
     ),
     _sorted(
-        "zlexcount", 4, "readonly fast", _ONE, "RO access",
+        "zlexcount", 4, "readonly fast", ONE_KEY, "RO access",
         since="2.8.9", summary="Returns the number of members in a lexicographical range",
         usage="key min max", complexity="O(log(N))", handler=range_commands.zlexcount,
     ),
     _sorted(
-        "zrange", -4, "readonly", _ONE, "RO access",
+        "zrange", -4, "readonly", ONE_KEY, "RO access",
         since="1.2.0", summary="Returns the members in a range of ranks, scores or members",
         usage="key min max [BYSCORE|BYLEX] [REV] [LIMIT <offset count>] [WITHSCORES]", complexity=_RANGE,
         handler=range_commands.zrange,
@@ -169,47 +167,47 @@ _COMMANDS = (
         handler=range_commands.zrangestore, cost=costs.SORTS,
     ),
     _sorted(
-        "zrevrange", -4, "readonly", _ONE, "RO access",
+        "zrevrange", -4, "readonly", ONE_KEY, "RO access",
         since="1.2.0", summary="Returns the members in a range of ranks, in descending order of scores",
         usage="key start stop [WITHSCORES]", complexity=_RANGE,
         handler=partial(range_commands.zrange, by=RangeType.RANK, reverse=True),
     ),
     _sorted(
-        "zrangebyscore", -4, "readonly", _ONE, "RO access",
+        "zrangebyscore", -4, "readonly", ONE_KEY, "RO access",
         since="1.0.5", summary="Returns the members in a range of scores",
         usage="key min max [WITHSCORES] [LIMIT <offset count>]", complexity=_RANGE,
         handler=partial(range_commands.zrange, by=RangeType.SCORE),
     ),
     _sorted(
-        "zrevrangebyscore", -4, "readonly", _ONE, "RO access",
+        "zrevrangebyscore", -4, "readonly", ONE_KEY, "RO access",
         since="2.2.0", summary="Returns the members in a range of scores, in descending order",
         usage="key max min [WITHSCORES] [LIMIT <offset count>]", complexity=_RANGE,
         handler=partial(range_commands.zrange, by=RangeType.SCORE, reverse=True),
     ),
     _sorted(
-        "zrangebylex", -4, "readonly", _ONE, "RO access",
+        "zrangebylex", -4, "readonly", ONE_KEY, "RO access",
         since="2.8.9", summary="Returns the members in a lexicographical range",
         usage="key min max [LIMIT <offset count>]", complexity=_RANGE,
         handler=partial(range_commands.zrange, by=RangeType.LEX),
     ),
     _sorted(
-        "zrevrangebylex", -4, "readonly", _ONE, "RO access",
+        "zrevrangebylex", -4, "readonly", ONE_KEY, "RO access",
         since="2.8.9", summary="Returns the members in a lexicographical range, in descending order",
         usage="key max min [LIMIT <offset count>]", complexity=_RANGE,
         handler=partial(range_commands.zrange, by=RangeType.LEX, reverse=True),
     ),
     _sorted(
-        "zremrangebyrank", 4, "write", _ONE, "RW delete",
+        "zremrangebyrank", 4, "write", ONE_KEY, "RW delete",
         since="2.0.0", summary="Removes the members in a range of ranks", usage="key start stop",
         complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.RANK), verbatim=True,
     ),
     _sorted(
-        "zremrangebyscore", 4, "write", _ONE, "RW delete",
+        "zremrangebyscore", 4, "write", ONE_KEY, "RW delete",
         since="1.2.0", summary="Removes the members in a range of scores", usage="key min max",
         complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.SCORE), verbatim=True,
     ),
     _sorted(
-        "zremrangebylex", 4, "write", _ONE, "RW delete",
+        "zremrangebylex", 4, "write", ONE_KEY, "RW delete",
         since="2.8.9", summary="Removes the members in a lexicographical range", usage="key min max",
         complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.LEX),
     ),
@@ -232,19 +230,19 @@ _COMMANDS = (
         cost=costs.SORTS,
     ),
     _sorted(
-        "zunionstore", -4, "write denyoom movablekeys", _ONE, key_specs=_STORED,
+        "zunionstore", -4, "write denyoom movablekeys", ONE_KEY, key_specs=_STORED,
         since="2.0.0", summary="Stores the union of several sorted sets in a key",
         usage=f"destination numkeys key [key ...] {_WEIGHED}", complexity=_COMBINED,
         handler=sorted_set_operations.zunionstore, newer_options=_aggregate_count(2), cost=costs.SORTS,
     ),
     _sorted(
-        "zinterstore", -4, "write denyoom movablekeys", _ONE, key_specs=_STORED,
+        "zinterstore", -4, "write denyoom movablekeys", ONE_KEY, key_specs=_STORED,
         since="2.0.0", summary="Stores the intersection of several sorted sets in a key",
         usage=f"destination numkeys key [key ...] {_WEIGHED}", complexity=_COMBINED,
         handler=sorted_set_operations.zinterstore, newer_options=_aggregate_count(2), cost=costs.SORTS,
     ),
     _sorted(
-        "zdiffstore", -4, "write denyoom movablekeys", _ONE, key_specs=_STORED,
+        "zdiffstore", -4, "write denyoom movablekeys", ONE_KEY, key_specs=_STORED,
         since="6.2.0", summary="Stores the difference of several sorted sets in a key",
         usage="destination numkeys key [key ...]", complexity=_COMBINED,
         handler=sorted_set_operations.zdiffstore, cost=costs.SORTS,
@@ -257,7 +255,7 @@ _COMMANDS = (
         handler=sorted_set_operations.zintercard, cost=costs.COMBINES,
     ),
     _blocking_pop(
-        "bzpopmin", -3, "write noscript blocking fast", _ALL_BUT_LAST, "RW access delete",
+        "bzpopmin", -3, "write noscript blocking fast", ALL_BUT_LAST, "RW access delete",
         since="5.0.0",
         summary="Removes and returns the lowest-scored member of the first non-empty sorted set, or blocks",
         usage="key [key ...] timeout", complexity="O(log(N))",
@@ -265,7 +263,7 @@ _COMMANDS = (
         event=b"zpopmin",
     ),
     _blocking_pop(
-        "bzpopmax", -3, "write noscript blocking fast", _ALL_BUT_LAST, "RW access delete",
+        "bzpopmax", -3, "write noscript blocking fast", ALL_BUT_LAST, "RW access delete",
         since="5.0.0",
         summary="Removes and returns the highest-scored member of the first non-empty sorted set, or blocks",
         usage="key [key ...] timeout", complexity="O(log(N))",

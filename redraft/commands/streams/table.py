@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.commands import costs
-from redraft.commands.command import Blocking, make_command
+from redraft.commands.command import ONE_KEY, Blocking, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.newer_options import NewerOptions
 from redraft.commands.semantics import RELEASE_0_3
@@ -25,7 +25,6 @@ from redraft.storage.engine.value_record import STREAM
 
 _stream = partial(make_command, group="stream", cost=costs.PLAIN, since="5.0.0")
 _newer = partial(_stream, semantics=RELEASE_0_3)
-_ONE = (1, 1, 1)
 _SECOND = (2, 2, 1)
 _TRIM = "<MAXLEN|MINID> [=|~] threshold [LIMIT count]"
 _RULE = "[KEEPREF|DELREF|ACKED]"
@@ -92,7 +91,7 @@ _XINFO = (
 
 _COMMANDS = (
     _stream(
-        "xadd", -5, "write denyoom fast", _ONE, "RW update",
+        "xadd", -5, "write denyoom fast", ONE_KEY, "RW update",
         summary="Appends an entry to a stream",
         usage=f"key [NOMKSTREAM] {_RULE} [IDMPAUTO pid|IDMP pid iid] [{_TRIM}] <*|id> <field value> "
         "[field value ...]",
@@ -102,83 +101,83 @@ _COMMANDS = (
         newer_options=_NEWER_TRIM._replace(names=_NEWER_TRIM.names + b" idmp idmpauto"),
     ),
     _stream(
-        "xlen", 2, "readonly fast", _ONE, "RO",
+        "xlen", 2, "readonly fast", ONE_KEY, "RO",
         summary="Returns the number of entries of a stream", usage="key", handler=stream_commands.xlen,
     ),
     _stream(
-        "xrange", -4, "readonly", _ONE, "RO access",
+        "xrange", -4, "readonly", ONE_KEY, "RO access",
         summary="Returns the entries in a range of IDs", usage="key start end [COUNT count]",
         complexity=_BY_REPLY, handler=stream_commands.xrange,
     ),
     _stream(
-        "xrevrange", -4, "readonly", _ONE, "RO access",
+        "xrevrange", -4, "readonly", ONE_KEY, "RO access",
         summary="Returns the entries in a range of IDs, newest first", usage="key end start [COUNT count]",
         complexity=_BY_REPLY, handler=stream_commands.xrevrange,
     ),
     _stream(
-        "xdel", -3, "write fast", _ONE, "RW delete",
+        "xdel", -3, "write fast", ONE_KEY, "RW delete",
         summary="Deletes entries of a stream", usage="key id [id ...]", complexity=_BY_IDS,
         handler=delete_commands.xdel, verbatim=True,
     ),
     _newer(
-        "xdelex", -5, "write fast", _ONE, "RW delete",
+        "xdelex", -5, "write fast", ONE_KEY, "RW delete",
         since="8.2.0", summary="Deletes stream entries, with options for consumer groups' references",
         usage=f"key {_RULE} {_IDS}", complexity=_BY_IDS, handler=delete_commands.xdelex,
     ),
     _newer(
-        "xackdel", -6, "write fast", _ONE, "RW update delete",
+        "xackdel", -6, "write fast", ONE_KEY, "RW update delete",
         since="8.2.0", summary="Acknowledges entries for a consumer group, and deletes them",
         usage=f"key group {_RULE} {_IDS}", complexity=_BY_IDS, handler=delete_commands.xackdel,
     ),
     _newer(
-        "xnack", -7, "write fast", _ONE, "RW update",
+        "xnack", -7, "write fast", ONE_KEY, "RW update",
         since="8.8.0", summary="Releases pending entries so that any consumer can claim them",
         usage=f"key group <SILENT|FAIL|FATAL> {_IDS} [RETRYCOUNT count] [FORCE]", complexity=_BY_IDS,
         handler=pending_entries.xnack,
     ),
     _newer(
-        "xcfgset", -2, "write fast", _ONE, "RW update",
+        "xcfgset", -2, "write fast", ONE_KEY, "RW update",
         since="8.6.0", summary="Configures how a stream detects duplicate messages",
         usage="key [IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]",
         complexity="O(N) where N is the number of messages that it forgets", handler=idempotence.xcfgset,
     ),
     _newer(
-        "xidmprecord", 5, "write denyoom fast", _ONE, "RW update",
+        "xidmprecord", 5, "write denyoom fast", ONE_KEY, "RW update",
         since="8.6.2", summary="Records an entry as a producer's message, to detect duplicates",
         usage="key pid iid stream-id", handler=idempotence.xidmprecord,
     ),
     _stream(
-        "xtrim", -4, "write", _ONE, "RW delete",
+        "xtrim", -4, "write", ONE_KEY, "RW delete",
         summary="Deletes the oldest entries of a stream", usage=f"key {_TRIM} {_RULE}",
         complexity=_BY_DELETED, tips="nondeterministic_output", handler=stream_commands.xtrim,
         newer_options=_NEWER_TRIM,
     ),
     _stream(
-        "xsetid", -3, "write denyoom fast", _ONE, "RW update",
+        "xsetid", -3, "write denyoom fast", ONE_KEY, "RW update",
         summary="Sets the last ID of a stream",
         usage="key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         handler=stream_commands.xsetid, verbatim=True,
     ),
     _stream(
-        "xack", -4, "write fast", _ONE, "RW update",
+        "xack", -4, "write fast", ONE_KEY, "RW update",
         summary="Acknowledges entries that a consumer group has delivered", usage="key group id [id ...]",
         complexity=_BY_IDS, handler=consumer_group_commands.xack, only_adds=True, verbatim=True,
     ),
     _stream(
-        "xpending", -3, "readonly", _ONE, "RO access",
+        "xpending", -3, "readonly", ONE_KEY, "RO access",
         summary="Returns the pending entries of a consumer group: delivered but not acknowledged",
         usage="key group [[IDLE min-idle-time] start end count [consumer]]", complexity=_BY_REPLY,
         tips="nondeterministic_output", handler=pending_entries.xpending, cost=costs.SEARCHES,
     ),
     _stream(
-        "xclaim", -6, "write fast", _ONE, "RW update",
+        "xclaim", -6, "write fast", ONE_KEY, "RW update",
         summary="Transfers the given pending entries to a consumer",
         usage="key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] "
         "[RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]", complexity=_BY_IDS,
         tips="nondeterministic_output", handler=pending_entries.xclaim, cost=costs.REPEATS,
     ),
     _stream(
-        "xautoclaim", -6, "write fast", _ONE, "RW delete",
+        "xautoclaim", -6, "write fast", ONE_KEY, "RW delete",
         since="6.2.0",
         summary="Transfers pending entries that have been idle for a minimum time to a consumer",
         usage="key group consumer min-idle-time start [COUNT count] [JUSTID]",

@@ -7,7 +7,7 @@ from functools import partial
 
 from redraft.base.changes import KeyEvent
 from redraft.commands import costs
-from redraft.commands.command import Merge, make_command
+from redraft.commands.command import ONE_KEY, Merge, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys, single_key
 from redraft.commands.newer_options import NewerOptions, options_from
@@ -25,7 +25,6 @@ from redraft.commands.strings.comparisons import COMPARISONS
 from redraft.storage.engine import value_record
 
 _string = partial(make_command, group="string", cost=costs.PLAIN)
-_ONE = (1, 1, 1)
 _UPDATE = "RW access update"
 _EXPIRY = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
 _COMPARE = "IFEQ ifeq-value|IFNE ifne-value|IFDEQ ifdeq-digest|IFDNE ifdne-digest"
@@ -59,119 +58,121 @@ def _increx_events(words: Sequence[bytes], keys: Iterable[bytes]) -> list[KeyEve
 
 _COMMANDS = (
     _string(
-        "get", 2, "readonly fast", _ONE, "RO access",
+        "get", 2, "readonly fast", ONE_KEY, "RO access",
         since="1.0.0", summary="Returns the value of a string key", usage="key", handler=string_commands.get,
     ),
     _string(
-        "set", -3, "write denyoom", _ONE, key_specs=(single_key(1, f"{_UPDATE} variable_flags", _set_flags),),
+        "set", -3, "write denyoom", ONE_KEY, key_specs=(single_key(1, f"{_UPDATE} variable_flags",
+        _set_flags),),
         since="1.0.0", summary="Sets the value of a string key, whatever type the key had",
         usage=f"key value [NX|XX|{_COMPARE}] [GET] [{_EXPIRY}|KEEPTTL]", handler=string_commands.set_,
         idempotent=True, stores_at=2, keeps_expiry=_set_keeps_expiry,
         newer_options=NewerOptions(b"ifeq ifne ifdeq ifdne", _options_of_set),
     ),
     _string(
-        "incr", 2, "write denyoom fast", _ONE, _UPDATE,
+        "incr", 2, "write denyoom fast", ONE_KEY, _UPDATE,
         since="1.0.0", summary="Increments an integer by one", usage="key", handler=string_commands.incr,
         event=b"incrby", verbatim=True,
     ),
     _string(
-        "decr", 2, "write denyoom fast", _ONE, _UPDATE,
+        "decr", 2, "write denyoom fast", ONE_KEY, _UPDATE,
         since="1.0.0", summary="Decrements an integer by one", usage="key", handler=string_commands.decr,
         event=b"incrby", verbatim=True,
     ),
     _string(
-        "incrby", 3, "write denyoom fast", _ONE, _UPDATE,
+        "incrby", 3, "write denyoom fast", ONE_KEY, _UPDATE,
         since="1.0.0", summary="Increments an integer by a number", usage="key increment",
         handler=string_commands.incrby, verbatim=True,
     ),
     _string(
-        "decrby", 3, "write denyoom fast", _ONE, _UPDATE,
+        "decrby", 3, "write denyoom fast", ONE_KEY, _UPDATE,
         since="1.0.0", summary="Decrements an integer by a number", usage="key decrement",
         handler=string_commands.decrby, event=b"incrby", verbatim=True,
     ),
     _string(
-        "incrbyfloat", 3, "write denyoom fast", _ONE, _UPDATE,
+        "incrbyfloat", 3, "write denyoom fast", ONE_KEY, _UPDATE,
         since="2.6.0", summary="Increments a floating-point number", usage="key increment",
         handler=string_commands.incrbyfloat,
     ),
     _string(
-        "increx", -2, "write denyoom fast", _ONE, _UPDATE,
+        "increx", -2, "write denyoom fast", ONE_KEY, _UPDATE,
         since="8.8.0", summary="Increments a number within bounds, and sets or removes its expiry time",
         usage="key [BYFLOAT float|BYINT increment] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] "
         f"[{_EXPIRY}|PERSIST] [ENX]", handler=increx.increx, semantics=RELEASE_0_3, event=_increx_events,
     ),
     _string(
-        "getex", -2, "write fast", _ONE, _UPDATE,
+        "getex", -2, "write fast", ONE_KEY, _UPDATE,
         since="6.2.0", summary="Returns the value of a string key and sets or removes its expiry time",
         usage=f"key [{_EXPIRY}|PERSIST]", handler=string_commands.getex, event=b"expire",
     ),
     _string(
-        "getdel", 2, "write fast", _ONE, "RW access delete",
+        "getdel", 2, "write fast", ONE_KEY, "RW access delete",
         since="6.2.0", summary="Returns the value of a string key and deletes the key", usage="key",
         handler=string_commands.getdel, event=b"del",
     ),
     _string(
-        "delex", -2, "write fast", _ONE, key_specs=(single_key(1, "RW delete variable_flags", _delex_flags),),
+        "delex", -2, "write fast", ONE_KEY, key_specs=(single_key(1, "RW delete variable_flags",
+        _delex_flags),),
         since="8.4.0", summary="Deletes a key, optionally only if its value or digest meets a condition",
         usage=f"key [{_COMPARE}]", complexity=f"O(1); with a condition {_BY_LENGTH}",
         handler=comparisons.delex, semantics=RELEASE_0_3, event=b"del", cost=costs.SEARCHES,
     ),
     _string(
-        "delifeq", 3, "write fast", _ONE, "RM delete",
+        "delifeq", 3, "write fast", ONE_KEY, "RM delete",
         since="9.0.0", summary="Deletes a string key if it has the given value", usage="key value",
         complexity=_BY_LENGTH, handler=comparisons.delifeq, semantics=RELEASE_0_3, event=b"del",
         cost=costs.SEARCHES,
     ),
     _string(
-        "digest", 2, "readonly fast", _ONE, "RO access",
+        "digest", 2, "readonly fast", ONE_KEY, "RO access",
         since="8.4.0", summary="Returns the XXH3 hash of a string, for IFDEQ and IFDNE", usage="key",
         complexity=_BY_LENGTH, handler=comparisons.digest, semantics=RELEASE_0_3, cost=costs.SEARCHES,
     ),
     _string(
-        "getset", 3, "write denyoom fast", _ONE, _UPDATE,
+        "getset", 3, "write denyoom fast", ONE_KEY, _UPDATE,
         since="1.0.0", summary="Sets a string key and returns its previous value", usage="key value",
         handler=string_commands.getset, event=b"set", stores_at=2,
     ),
     _string(
-        "setnx", 3, "write denyoom fast", _ONE, "OW insert",
+        "setnx", 3, "write denyoom fast", ONE_KEY, "OW insert",
         since="1.0.0", summary="Sets a string key, unless the key exists", usage="key value",
         handler=string_commands.setnx, event=b"set", verbatim=True, idempotent=True, stores_at=2,
     ),
     _string(
-        "setex", 4, "write denyoom", _ONE, "OW update",
+        "setex", 4, "write denyoom", ONE_KEY, "OW update",
         since="2.0.0", summary="Sets a string key and its time to live in seconds", usage="key seconds value",
         handler=partial(string_commands.setex, unit=b"ex"), event=b"set", stores_at=3,
     ),
     _string(
-        "psetex", 4, "write denyoom", _ONE, "OW update",
+        "psetex", 4, "write denyoom", ONE_KEY, "OW update",
         since="2.6.0", summary="Sets a string key and its time to live in milliseconds",
         usage="key milliseconds value",
         handler=partial(string_commands.setex, unit=b"px"), event=b"set", stores_at=3,
     ),
     _string(
-        "append", 3, "write denyoom fast", _ONE, "RW insert",
+        "append", 3, "write denyoom fast", ONE_KEY, "RW insert",
         since="2.0.0", summary="Appends bytes to a string; creates the key if it does not exist",
         usage="key value", handler=string_commands.append,
         complexity="O(N) where N is the length of the new value", verbatim=True, edits_at=2,
     ),
     _string(
-        "strlen", 2, "readonly fast", _ONE, "RO",
+        "strlen", 2, "readonly fast", ONE_KEY, "RO",
         since="2.2.0", summary="Returns the length of a string", usage="key", handler=string_commands.strlen,
     ),
     _string(
-        "setrange", 4, "write denyoom", _ONE, "RW update",
+        "setrange", 4, "write denyoom", ONE_KEY, "RW update",
         since="2.2.0", summary="Overwrites part of a string, starting at an offset", usage="key offset value",
         complexity="O(N) where N is the length of the new value", handler=string_commands.setrange,
         verbatim=True, idempotent=True, edits_at=3, cost=costs.up_to_offset(1),
         check_lengths=string_commands.check_setrange,
     ),
     _string(
-        "getrange", 4, "readonly", _ONE, "RO access",
+        "getrange", 4, "readonly", ONE_KEY, "RO access",
         since="2.4.0", summary="Returns a part of a string", usage="key start end",
         complexity="O(N) where N is the length of the reply", handler=string_commands.getrange,
     ),
     _string(
-        "substr", 4, "readonly", _ONE, "RO access",
+        "substr", 4, "readonly", ONE_KEY, "RO access",
         since="1.0.0", summary="Returns a part of a string; superseded by GETRANGE", usage="key start end",
         complexity="O(N) where N is the length of the reply", handler=string_commands.getrange,
     ),

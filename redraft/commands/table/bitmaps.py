@@ -6,13 +6,12 @@ from collections.abc import Sequence
 from functools import partial
 
 from redraft.commands import costs
-from redraft.commands.command import Command, Executed, Words, make_command
+from redraft.commands.command import ONE_KEY, Command, Executed, Words, make_command
 from redraft.commands.key_specs import range_specs, single_key
 from redraft.commands.newer_options import NewerOptions
 from redraft.commands.strings import bitfield, bitmaps
 
 _bitmap = partial(make_command, group="bitmap", cost=costs.PLAIN)
-_ONE = (1, 1, 1)
 
 
 def _bitfield_flags(words: Sequence[bytes]) -> str:
@@ -33,21 +32,21 @@ def _unless_newer(done: Executed) -> Words | None:
 
 BITMAPS: tuple[Command, ...] = (
     _bitmap(
-        "setbit", 4, "write denyoom", _ONE, "RW access update",
+        "setbit", 4, "write denyoom", ONE_KEY, "RW access update",
         since="2.2.0", summary="Sets or clears one bit of a string", usage="key offset value",
         handler=bitmaps.setbit, verbatim=True, cost=costs.up_to_offset(8),
     ),
     _bitmap(
-        "getbit", 3, "readonly fast", _ONE, "RO access",
+        "getbit", 3, "readonly fast", ONE_KEY, "RO access",
         since="2.2.0", summary="Returns one bit of a string", usage="key offset", handler=bitmaps.getbit,
     ),
     _bitmap(
-        "bitcount", -2, "readonly", _ONE, "RO access",
+        "bitcount", -2, "readonly", ONE_KEY, "RO access",
         since="2.6.0", summary="Counts the set bits of a string", usage="key [start [end [BYTE|BIT]]]",
         complexity="O(N) where N is the length of the value", handler=bitmaps.bitcount, cost=costs.SEARCHES,
     ),
     _bitmap(
-        "bitpos", -3, "readonly", _ONE, "RO access",
+        "bitpos", -3, "readonly", ONE_KEY, "RO access",
         since="2.8.7", summary="Returns the position of the first set or clear bit of a string",
         usage="key bit [start [end [BYTE|BIT]]]", complexity="O(N) where N is the length of the value",
         handler=bitmaps.bitpos, cost=costs.SEARCHES,
@@ -63,7 +62,7 @@ BITMAPS: tuple[Command, ...] = (
         cost=costs.COPIES,
     ),
     _bitmap(
-        "bitfield", -2, "write denyoom", _ONE,
+        "bitfield", -2, "write denyoom", ONE_KEY,
         key_specs=(single_key(1, "RW access update variable_flags", _bitfield_flags),),
         since="3.2.0", summary="Reads and changes integers of any width in a string",
         usage="key [<GET <encoding offset>|[OVERFLOW <WRAP|SAT|FAIL>] <SET <encoding offset value>"
@@ -73,7 +72,7 @@ BITMAPS: tuple[Command, ...] = (
         rewrite=_unless_saturating, cost=costs.UNKNOWN,
     ),
     _bitmap(
-        "bitfield_ro", -2, "readonly fast", _ONE, "RO access",
+        "bitfield_ro", -2, "readonly fast", ONE_KEY, "RO access",
         since="6.0.0", summary="Reads integers of any width in a string",
         usage="key [GET <encoding offset> [GET <encoding offset> ...]]", complexity="O(1) for each number",
         handler=bitfield.bitfield_ro,

@@ -8,7 +8,7 @@ from functools import partial
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import MARK
 from redraft.commands import costs, semantics
-from redraft.commands.command import Command, Merge, make_command
+from redraft.commands.command import ALL_KEYS, ONE_KEY, Command, Merge, make_command
 from redraft.commands.generic import (
     database_commands,
     dump_restore,
@@ -25,9 +25,7 @@ from redraft.commands.semantics import RELEASE_0_2
 
 _generic = partial(make_command, group="generic", cost=costs.PLAIN)
 _server = partial(make_command, group="server", cost=costs.PLAIN)
-_ONE = (1, 1, 1)
 _PAIR = (1, 2, 1)
-_ALL = (1, -1, 1)
 _BY_KEYS = "O(N) where N is the number of keys"
 _SUM = "request_policy:multi_shard response_policy:agg_sum"
 _EVERYWHERE = "request_policy:all_shards response_policy:all_succeeded"
@@ -93,27 +91,27 @@ def _restore_events(words: Sequence[bytes], keys: Iterable[bytes]) -> list[KeyEv
 
 GENERIC: tuple[Command, ...] = (
     _generic(
-        "del", -2, "write", _ALL, "RM delete",
+        "del", -2, "write", ALL_KEYS, "RM delete",
         since="1.0.0", summary="Deletes keys", usage="key [key ...]", complexity=_BY_KEYS, tips=_SUM,
         handler=key_commands.delete, merge=Merge.SUM, verbatim=True, idempotent=True,
     ),
     _generic(
-        "unlink", -2, "write fast", _ALL, "RM delete",
+        "unlink", -2, "write fast", ALL_KEYS, "RM delete",
         since="4.0.0", summary="Deletes keys; the same as DEL", usage="key [key ...]", complexity=_BY_KEYS,
         tips=_SUM, handler=key_commands.delete, merge=Merge.SUM, event=b"del", verbatim=True, idempotent=True,
     ),
     _generic(
-        "exists", -2, "readonly fast", _ALL, "RO",
+        "exists", -2, "readonly fast", ALL_KEYS, "RO",
         since="1.0.0", summary="Returns how many of the given keys exist", usage="key [key ...]",
         complexity=_BY_KEYS, tips=_SUM, handler=key_commands.exists, merge=Merge.SUM, no_touch=True,
     ),
     _generic(
-        "touch", -2, "readonly fast", _ALL, "RO",
+        "touch", -2, "readonly fast", ALL_KEYS, "RO",
         since="3.2.1", summary="Marks keys as accessed and returns how many exist",
         usage="key [key ...]", complexity=_BY_KEYS, tips=_SUM, handler=key_commands.exists, merge=Merge.SUM,
     ),
     _generic(
-        "type", 2, "readonly fast", _ONE, "RO",
+        "type", 2, "readonly fast", ONE_KEY, "RO",
         since="1.0.0", summary="Returns the type of the value of a key", usage="key",
         handler=key_commands.type_, no_touch=True,
     ),
@@ -128,7 +126,7 @@ GENERIC: tuple[Command, ...] = (
         handler=key_commands.renamenx, event=b"rename", verbatim=True, cost=costs.SEARCHES,
     ),
     _generic(
-        "move", 3, "write fast", _ONE, "RW access update",
+        "move", 3, "write fast", ONE_KEY, "RW access update",
         since="1.0.0", summary="Moves a key to another database", usage="key db",
         handler=key_commands.move, semantics=semantics.RELEASE_0_2, databases=lambda _words: (2,),
         cost=costs.SEARCHES,
@@ -140,52 +138,52 @@ GENERIC: tuple[Command, ...] = (
         verbatim=True, databases=_after_db, cost=costs.COPIES,
     ),
     _generic(
-        "expire", -3, "write fast", _ONE, "RW update",
+        "expire", -3, "write fast", ONE_KEY, "RW update",
         since="1.0.0", summary="Sets the time to live of a key in seconds", usage=f"key seconds {_COMPARE}",
         handler=partial(expiry.expire, unit_ms=1000, is_relative=True),
     ),
     _generic(
-        "pexpire", -3, "write fast", _ONE, "RW update",
+        "pexpire", -3, "write fast", ONE_KEY, "RW update",
         since="2.6.0", summary="Sets the time to live of a key in milliseconds",
         usage=f"key milliseconds {_COMPARE}",
         handler=partial(expiry.expire, unit_ms=1, is_relative=True), event=b"expire",
     ),
     _generic(
-        "expireat", -3, "write fast", _ONE, "RW update",
+        "expireat", -3, "write fast", ONE_KEY, "RW update",
         since="1.2.0", summary="Sets the expiry time of a key to a Unix time in seconds",
         usage=f"key unix-time-seconds {_COMPARE}",
         handler=partial(expiry.expire, unit_ms=1000, is_relative=False), event=b"expire",
     ),
     _generic(
-        "pexpireat", -3, "write fast", _ONE, "RW update",
+        "pexpireat", -3, "write fast", ONE_KEY, "RW update",
         since="2.6.0", summary="Sets the expiry time of a key to a Unix time in milliseconds",
         usage=f"key unix-time-milliseconds {_COMPARE}",
         handler=partial(expiry.expire, unit_ms=1, is_relative=False), event=b"expire",
     ),
     _generic(
-        "ttl", 2, "readonly fast", _ONE, "RO access",
+        "ttl", 2, "readonly fast", ONE_KEY, "RO access",
         since="1.0.0", summary="Returns the remaining time to live of a key in seconds", usage="key",
         tips="nondeterministic_output",
         handler=partial(expiry.ttl, unit_ms=1000, is_relative=True), no_touch=True,
     ),
     _generic(
-        "pttl", 2, "readonly fast", _ONE, "RO access",
+        "pttl", 2, "readonly fast", ONE_KEY, "RO access",
         since="2.6.0", summary="Returns the remaining time to live of a key in milliseconds", usage="key",
         tips="nondeterministic_output",
         handler=partial(expiry.ttl, unit_ms=1, is_relative=True), no_touch=True,
     ),
     _generic(
-        "expiretime", 2, "readonly fast", _ONE, "RO access",
+        "expiretime", 2, "readonly fast", ONE_KEY, "RO access",
         since="7.0.0", summary="Returns the expiry time of a key as a Unix time in seconds", usage="key",
         handler=partial(expiry.ttl, unit_ms=1000, is_relative=False), no_touch=True,
     ),
     _generic(
-        "pexpiretime", 2, "readonly fast", _ONE, "RO access",
+        "pexpiretime", 2, "readonly fast", ONE_KEY, "RO access",
         since="7.0.0", summary="Returns the expiry time of a key as a Unix time in milliseconds",
         usage="key", handler=partial(expiry.ttl, unit_ms=1, is_relative=False), no_touch=True,
     ),
     _generic(
-        "persist", 2, "write fast", _ONE, "RW update",
+        "persist", 2, "write fast", ONE_KEY, "RW update",
         since="2.2.0", summary="Removes the expiry time of a key", usage="key", handler=expiry.persist,
         verbatim=True,
     ),
@@ -200,7 +198,7 @@ GENERIC: tuple[Command, ...] = (
         subcommands=_MEMORY, handler=memory_usage.memory,
     ),
     _generic(
-        "dump", 2, "readonly", _ONE, "RO access",
+        "dump", 2, "readonly", ONE_KEY, "RO access",
         since="2.6.0", summary="Returns the serialized value of a key", usage="key",
         complexity="O(N) where N is the size of the value", tips="nondeterministic_output",
         handler=dump_restore.dump, cost=costs.COPIES,
@@ -216,7 +214,7 @@ GENERIC: tuple[Command, ...] = (
         secrets=password_positions,
     ),
     _generic(
-        "restore", -4, "write denyoom", _ONE, "OW update",
+        "restore", -4, "write denyoom", ONE_KEY, "OW update",
         since="2.6.0", summary="Creates a key from a value that DUMP serialized",
         usage="key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         complexity="O(N) where N is the size of the value", handler=dump_restore.restore,
@@ -224,7 +222,7 @@ GENERIC: tuple[Command, ...] = (
         cost=costs.UNKNOWN,
     ),
     _generic(
-        "sort", -2, "write denyoom movablekeys", _ONE,
+        "sort", -2, "write denyoom movablekeys", ONE_KEY,
         key_specs=(*_SORTED, computed_keys(sort.store_position, "OW update")),
         since="1.0.0", summary="Returns or stores the sorted elements of a list, a set or a sorted set",
         usage=f"key {_SORT} [STORE destination]", complexity="O(N*log(N)) where N is the number of elements",
@@ -232,7 +230,7 @@ GENERIC: tuple[Command, ...] = (
         event=b"sortstore", cost=costs.UNKNOWN,
     ),
     _generic(
-        "sort_ro", -2, "readonly movablekeys", _ONE, key_specs=_SORTED,
+        "sort_ro", -2, "readonly movablekeys", ONE_KEY, key_specs=_SORTED,
         since="7.0.0", summary="Returns the sorted elements of a list, a set or a sorted set",
         usage=f"key {_SORT}", complexity="O(N*log(N)) where N is the number of elements",
         handler=sort.sort_ro, has_patterns=True, categories="set sortedset list read slow dangerous",

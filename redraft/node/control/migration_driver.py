@@ -28,7 +28,7 @@ import math
 from collections import deque
 from collections.abc import Mapping
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -36,10 +36,14 @@ from redraft.base.plurals import counted
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.control.topology_client import TopologyClient
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
+from redraft.node.runtime.pacer import Budget
 from redraft.node.runtime.questions import Answer, Submit, ask, send
-from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait
+from redraft.node.runtime.scheduler import Event, defer, sleep, wait
+from redraft.replica.replica import Replica
 from redraft.replica.state.migration.imported_keys import (
     encode_operations,
     item_count,
@@ -49,16 +53,10 @@ from redraft.replica.state.migration.imported_keys import (
 from redraft.replica.state.migration.migration_commands import ACCEPTED, LOCKED, MigrationStatus, SourceState
 from redraft.replica.state.migration.slot_copier import AHEAD_BYTES
 from redraft.replica.state.migration.slot_copy import SlotCopy, decode_progress
+from redraft.storage.engine.store_reader import NotCachedError
+from redraft.topology.records import MigrationRecord
 from redraft.topology.slot_migrations import EndMigration, MigrationAccepted
 from redraft.topology.slots import format_ranges
-
-if TYPE_CHECKING:
-    from redraft.node.control.topology_client import TopologyClient
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.pacer import Budget
-    from redraft.replica.replica import Replica
-    from redraft.storage.engine.store_reader import NotCachedError
-    from redraft.topology.records import MigrationRecord
 
 IMPORT_BYTES: Final = 512 * 1024
 """An import is small, because it stands in the target's log between the clients' requests."""
@@ -145,10 +143,7 @@ class SlotMigration:
         self._attempt = self._import_number = self._clock_offset_ms = 0
         self._sent_bytes = self._sent_items = self._copied_keys = self._total_keys = 0
         self._began_ms = self._frozen_ms = self._next_import_ms = 0.0
-        self.task = self._start()
-
-    def _start(self) -> Task:
-        return self._context.scheduler.spawn(self._run, only_while=self.is_current)
+        self.task = context.scheduler.spawn(self._run, only_while=self.is_current)
 
     def is_current(self) -> bool:
         """Whether this node still leads the source, in the same term."""

@@ -288,16 +288,8 @@ def _encode_leader_claims(message: LeaderClaims) -> _Encoded:
     return LEADER_CLAIMS, 0, [head, *[_PAIR.pack(*pair) for pair in message.groups]]
 
 
-def _encode_support(message: Support) -> _Encoded:
-    return SUPPORT, 0, [_COUNT.pack(len(message.pairs)), *[_PAIR.pack(*pair) for pair in message.pairs]]
-
-
-def _encode_withdraw_support(message: WithdrawSupport) -> _Encoded:
-    return (
-        WITHDRAW_SUPPORT,
-        0,
-        [_COUNT.pack(len(message.pairs)), *[_PAIR.pack(*pair) for pair in message.pairs]],
-    )
+def _encode_support(kind: int, message: Support | WithdrawSupport) -> _Encoded:
+    return kind, 0, [_COUNT.pack(len(message.pairs)), *[_PAIR.pack(*pair) for pair in message.pairs]]
 
 
 def _encode_forward_batch(message: ForwardBatch) -> _Encoded:
@@ -379,14 +371,11 @@ def _decode_leader_claims(buffer: Buffer, at: int, end: int, _flags: int) -> Lea
     return LeaderClaims(version, full, _decode_pairs(buffer, at + _LEADER_CLAIMS.size, end, count))
 
 
-def _decode_support(buffer: Buffer, at: int, end: int, _flags: int) -> Support:
+def _decode_support(
+    kind: type[Support | WithdrawSupport], buffer: Buffer, at: int, end: int, _flags: int
+) -> Message:
     (count,) = _COUNT.unpack_from(buffer, at)
-    return Support(_decode_pairs(buffer, at + _COUNT.size, end, count))
-
-
-def _decode_withdraw_support(buffer: Buffer, at: int, end: int, _flags: int) -> WithdrawSupport:
-    (count,) = _COUNT.unpack_from(buffer, at)
-    return WithdrawSupport(_decode_pairs(buffer, at + _COUNT.size, end, count))
+    return kind(_decode_pairs(buffer, at + _COUNT.size, end, count))
 
 
 def _decode_pairs(buffer: Buffer, at: int, end: int, count: int) -> tuple[tuple[int, int], ...]:
@@ -484,8 +473,8 @@ _ENCODERS: Final[dict[type[Any], Callable[[Any], _Encoded]]] = {
     AppendEntries: _encode_append_entries,
     InstallSnapshot: _encode_install_snapshot,
     LeaderClaims: _encode_leader_claims,
-    Support: _encode_support,
-    WithdrawSupport: _encode_withdraw_support,
+    Support: partial(_encode_support, SUPPORT),
+    WithdrawSupport: partial(_encode_support, WITHDRAW_SUPPORT),
     ForwardBatch: _encode_forward_batch,
     BatchReply: _encode_batch_reply,
     ForwardRead: _encode_forward_read,
@@ -499,8 +488,8 @@ _DECODERS: Final[dict[int, Callable[[Buffer, int, int, int], Message]]] = {
     APPEND_ENTRIES: _decode_append_entries,
     INSTALL_SNAPSHOT: _decode_install_snapshot,
     LEADER_CLAIMS: _decode_leader_claims,
-    SUPPORT: _decode_support,
-    WITHDRAW_SUPPORT: _decode_withdraw_support,
+    SUPPORT: partial(_decode_support, Support),
+    WITHDRAW_SUPPORT: partial(_decode_support, WithdrawSupport),
     FORWARD_BATCH: _decode_forward_batch,
     BATCH_REPLY: _decode_batch_reply,
     FORWARD_READ: _decode_forward_read,

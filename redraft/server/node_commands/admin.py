@@ -20,7 +20,7 @@ from redraft.server.sessions.handler import Handler, ask_groups, begin_wait, in_
 from redraft.server.sessions.session import Session
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
-from redraft.topology.slots import SLOTS, SlotRanges, parse_ranges
+from redraft.topology.slots import SLOTS, SlotRanges, parse_ranges, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Drain, Place, Remove
 
 _NO_ROOM = (
@@ -68,9 +68,7 @@ def _move_group(connection: Session, args: list[bytes]) -> Value:
 def _move_slots(connection: Session, args: list[bytes]) -> Value:
     (target,) = _parse_ids(args[3:])
     slots = _parse_slots(args[2])
-    owners = {
-        connection.front.node.group_of_slot[slot] for low, high in slots for slot in range(low, high + 1)
-    }
+    owners = {connection.front.node.group_of_slot[slot] for slot in slots_in(slots)}
     if len(owners) > 1:
         named = ", ".join(map(str, sorted(owners)))
         raise CommandError(f"ERR These slots belong to several groups ({named}): move one group's at a time")

@@ -7,8 +7,9 @@ Otherwise KILL concerns the machine there, like PAUSE and UNPAUSE.
 from __future__ import annotations
 
 from redraft.base.resp import CommandError
-from redraft.commands.arguments import parse_integer, timeout_in_milliseconds
-from redraft.commands.errors import NOT_INTEGER, SYNTAX, subcommand_syntax
+from redraft.commands import arguments
+from redraft.commands.arguments import timeout_in_milliseconds
+from redraft.commands.errors import SYNTAX, subcommand_syntax
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
@@ -125,9 +126,7 @@ def _unblock_here(front: Services, args: list[bytes]) -> int:
     reason = args[3].lower() if len(args) > 3 else b"timeout"
     if reason not in (b"timeout", b"error"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    number = parse_integer(args[2])
-    if number is None:
-        raise CommandError(NOT_INTEGER)
+    number = arguments.integer(args[2])
     return int(front.blocked_clients.unblock(number, with_error=reason == b"error"))
 
 

@@ -39,7 +39,6 @@ AHEAD_SLOTS: Final = 256
 """After a miss, the keys of the next slots are fetched with it, up to these limits."""
 
 T = TypeVar("T")
-_Page = tuple[list[tuple[bytes, bytes]], bytes | None]
 
 
 class Cursor(msgspec.Struct, array_like=True):
