@@ -5,15 +5,13 @@ A dozing node runs the table only twice a second (`redraft.node.doze`).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.node.blocking.reservations import RESTATE_MS
 from redraft.node.memory import heap_feedback
+from redraft.node.parts import NodeParts
 from redraft.node.runtime.periodic import EVERY_TICK, Periodic
 from redraft.node.startup.topology_cache import SAVE_MS
-
-if TYPE_CHECKING:
-    from redraft.node.parts import NodeParts
 
 OFTEN_MS: Final = 100.0
 RECOVERY_MS: Final = 250.0

@@ -14,19 +14,15 @@ from collections import deque
 from collections.abc import Iterable
 from enum import IntEnum
 from math import inf
-from typing import TYPE_CHECKING
 
 from redraft.node.parts import NodeParts
+from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime import timers
-from redraft.raft.state import FOLLOWER, LEADER
+from redraft.node.runtime.node_log import NodeLog
+from redraft.raft.state import FOLLOWER, LEADER, Output
+from redraft.replica.replica import Replica
 from redraft.replica.slow_entries import SlowEntries
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.requests.pending_work import GroupQueues
-    from redraft.node.runtime.node_log import NodeLog
-    from redraft.raft.state import Output
-    from redraft.replica.replica import Replica
 
 
 class NextFlush(IntEnum):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
+from redraft.node.parts import NodeParts
 from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion
 from redraft.node.transport.crash_messages import Decision, SetAside
 from redraft.node.transport.keyspace_messages import (
@@ -56,10 +57,7 @@ from redraft.raft.messages import (
     VoteReply,
     WithdrawSupport,
 )
-
-if TYPE_CHECKING:
-    from redraft.node.parts import NodeParts
-    from redraft.replica.replica import Replica
+from redraft.replica.replica import Replica
 
 Handler: TypeAlias = Callable[[int, int, Any], None]
 """Takes the peer, the group and the message."""

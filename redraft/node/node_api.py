@@ -4,24 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from redraft.base.configuration.config import Config
+from redraft.node.parts import NodeParts
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.context import Clients, Transactions
+from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.snapshots.reloads import reload_all
+from redraft.node.startup.startup_state import StartupState
 from redraft.node.status import info_of, status_in_parts, status_of
 from redraft.replica import local_reads
+from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import Phase
+from redraft.topology.cluster_map import ClusterMap, Group, Member
+from redraft.topology.records import MigrationRecord, Topology
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.base.configuration.config import Config
-    from redraft.node.parts import NodeParts
-    from redraft.node.runtime.context import Clients, Transactions
-    from redraft.node.runtime.machine_share import MachineShare
-    from redraft.node.startup.startup_state import StartupState
-    from redraft.replica.replica import Replica
-    from redraft.topology.cluster_map import ClusterMap, Group, Member
-    from redraft.topology.records import MigrationRecord, Topology
 
 
 class NodeApi:

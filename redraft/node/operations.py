@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from redraft.base.progress import BYTES, Countdown, Operation, TimeLeft
+from redraft.node.control.controller import Controller
+from redraft.node.control.migration_scheduler import MigrationScheduler
+from redraft.node.control.split_driver import SplitDriver
+from redraft.node.runtime.context import NodeContext
+from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.storage.engine.disk_engine import DiskEngine
-
-if TYPE_CHECKING:
-    from redraft.node.control.controller import Controller
-    from redraft.node.control.migration_scheduler import MigrationScheduler
-    from redraft.node.control.split_driver import SplitDriver
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 
 KINDS: Final = ("snapshot", "migration", "rebalance", "backup", "digest", "defrag", "freeing")
 """They are labels of metrics."""

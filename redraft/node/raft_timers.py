@@ -11,21 +11,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from math import inf
-from typing import TYPE_CHECKING
 
 from redraft.node.doze import DOZE_TICK_MS
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.context import NodeContext
 from redraft.raft.core import FOLLOWER, NEVER_MS
+from redraft.raft.liveness import Liveness
 from redraft.raft.progress import ProgressState
 from redraft.replica.group_clock import AGREES_MS
-
-if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
-    from redraft.raft.liveness import Liveness
-    from redraft.replica.replica import Replica
+from redraft.replica.replica import Replica
 
 
 class RaftTimers:

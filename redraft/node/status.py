@@ -9,23 +9,21 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from redraft.base.databases import name_of
+from redraft.node.parts import NodeParts
 from redraft.raft.core import Role
 from redraft.raft.messages import DISK_FULL, OVER_MEMORY
 from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import LOCKING, Phase
+from redraft.topology.cluster_map import Group, Member
 from redraft.topology.machines import by_machine
+from redraft.topology.records import NodeRecord
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.parts import NodeParts
-    from redraft.topology.cluster_map import Group, Member
-    from redraft.topology.records import NodeRecord
 
 SHOWN_LOCKS_MAX: Final = 16
 """Transactions of one group."""

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
@@ -28,12 +27,10 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit import NOT_UPGRADED, Branches, Commit, Steps
+from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
-
-if TYPE_CHECKING:
-    from redraft.transactions.read_set import ReadSet
-    from redraft.transactions.transaction import Retries
-    from redraft.transactions.workspace import Workspace
+from redraft.transactions.transaction import Retries
+from redraft.transactions.workspace import Workspace
 
 
 class UnconfirmedError(Exception):

@@ -11,12 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
+from redraft.node.node_api import NodeApi
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchDelay, BatchWindow
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
 
 BATCH_CLIENTS_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 256 * 1024

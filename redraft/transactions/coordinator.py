@@ -12,13 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4
+from redraft.node.node_api import NodeApi
 from redraft.replica.request import Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions import optimistic, reads, writes
@@ -36,9 +37,6 @@ from redraft.transactions.plan import LIGHT_READS, ClientCommand
 from redraft.transactions.recovery import Recovery
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import READ_TRIES, WRITE_TRIES, Transaction, WatchedKey
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
 
 SHARED_QUEUE_GROUPS_MAX: Final = 8
 """A batch has a branch for each client in each of its groups, if only an empty one."""

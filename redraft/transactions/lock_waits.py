@@ -8,22 +8,20 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
 from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_4
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica import local_reads
+from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import YES
 from redraft.replica.state.prediction import is_worth_predicting
 from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.topology.slots import encode_ranges, ranges_of
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.replica.replica import Replica
 
 PATIENT_MS: Final = 400.0
 """How long a transaction that has locked some groups waits for the keys of others before it releases all."""

@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from itertools import accumulate, chain
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.errors import CorruptionError
@@ -34,6 +34,7 @@ from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import current_task, pause_if_due, sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.attempt import Attempt, OvertakenError, UnconfirmedError
+from redraft.transactions.batches import RunningBatch
 from redraft.transactions.commit import Steps
 from redraft.transactions.outcomes import (
     Executed,
@@ -46,12 +47,14 @@ from redraft.transactions.outcomes import (
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import WORKSPACE_READ_TRIES, WORKSPACE_WRITE_TRIES, Retries
+from redraft.transactions.transaction import (
+    WORKSPACE_READ_TRIES,
+    WORKSPACE_WRITE_TRIES,
+    Retries,
+    Transaction,
+    WatchedKey,
+)
 from redraft.transactions.workspace import AllKeysNeededError, Workspace
-
-if TYPE_CHECKING:
-    from redraft.transactions.batches import RunningBatch
-    from redraft.transactions.transaction import Transaction, WatchedKey
 
 log = logging.getLogger("redraft.transactions")
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -28,6 +28,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import (
@@ -42,17 +43,13 @@ from redraft.replica.state.stored_reads import (
     decode_answer,
     encode_fetch,
 )
+from redraft.storage.engine.interface import Bounds
+from redraft.storage.engine.overlay import Member
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import shifted
 from redraft.storage.keyspace.keyspace import KEY_BYTES
 from redraft.transactions.scripting.interpreter import AbortError
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.storage.engine.interface import Bounds
-    from redraft.storage.engine.overlay import Member
-    from redraft.transactions.transaction import WatchedKey
-
+from redraft.transactions.transaction import WatchedKey
 
 GAPS_MAX: Final = 4
 """How many ranges without members are remembered; a consumer group writes to two in turn."""

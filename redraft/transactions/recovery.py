@@ -8,16 +8,14 @@ quorum.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.commands.reply import REFUSED
 from redraft.node.runtime.questions import Answer
+from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import NO, is_yes, left_out_by
 from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
 from redraft.transactions.commit import NOT_FORWARDED, Steps
-
-if TYPE_CHECKING:
-    from redraft.replica.replica import Replica
 
 ABANDONED_MS: Final = 1000.0
 """A transaction counts as abandoned after this time without a step, if its coordinator is silent too."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from redraft.base.limits import SCRIPT_TRIES_MIN
 from redraft.base.resp import error
@@ -20,13 +20,10 @@ from redraft.commands.errors import KEYS_KEPT_CHANGING, KEYS_KEPT_LOCKED
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions.outcomes import Failed, Refused, WatchedKeyChanged, outcome_of_error
+from redraft.storage.keyspace.group_votes import Branch
+from redraft.transactions.outcomes import Failed, Refused, Then, WatchedKeyChanged, outcome_of_error
 from redraft.transactions.plan import ClientCommand, Plan, make_plan
 from redraft.transactions.scripting.interpreter import AbortError
-
-if TYPE_CHECKING:
-    from redraft.storage.keyspace.group_votes import Branch
-    from redraft.transactions.outcomes import Then
 
 READ_TRIES: Final = 6
 """Optimistic tries of divided reads, which are cheap and need no entries."""

@@ -7,11 +7,12 @@ sees the writes until they are committed, so dropping a workspace undoes everyth
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final, cast
 
 from redraft.accel.by_slot import SlotNumbers
 from redraft.accel.glob import matching_texts
+from redraft.accel.multiplexer import Permit
 from redraft.accel.native import NATIVE
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.accel.table import Overlay
@@ -22,13 +23,14 @@ from redraft.base.databases import name_of, prefix_of, split_database
 from redraft.base.limits import REQUEST_STEPS_MAX, TRANSACTION_BYTES_MAX
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.reserved_keys import observed_keys
-from redraft.commands.command import CommandKind
+from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
 from redraft.commands.semantics import RELEASE_0_4
+from redraft.commands.splitmix import SplitMix64
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME
 from redraft.node.node_api import NodeApi
 from redraft.replica.state.change_recorder import ChangeRecorder
@@ -36,6 +38,7 @@ from redraft.replica.state.execute import count_lookups
 from redraft.replica.state.execute_native import native_limits
 from redraft.replica.state.stored_reads import ALL_KEYS, NOW, KeyUse, WholeKeyspace
 from redraft.replica.state.write_sets import KeyWrite
+from redraft.storage.engine.interface import Engine
 from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.engine.overlay import WRITE_BYTES, OverlayEngine
 from redraft.storage.engine.value_record import collection_id, collection_size, payload, shifted
@@ -45,16 +48,7 @@ from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.slots import SLOTS
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from redraft.accel.multiplexer import Permit
-    from redraft.commands.command import Command
-    from redraft.commands.splitmix import SplitMix64
-    from redraft.node.node_api import NodeApi
-    from redraft.storage.engine.interface import Engine
-    from redraft.transactions.transaction import WatchedKey
+from redraft.transactions.transaction import WatchedKey
 
 DEFERRED_BYTES: Final = 400
 """The memory of a deferred action itself."""

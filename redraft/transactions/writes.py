@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from itertools import chain, repeat
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
@@ -25,10 +25,12 @@ from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
 from redraft.commands.table.all_commands import COMMANDS
+from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
 from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
+from redraft.transactions.batches import Done, RunningBatch
 from redraft.transactions.commit import Commit, Replies, Steps
 from redraft.transactions.lock_waits import PATIENT_MS
 from redraft.transactions.outcomes import (
@@ -41,12 +43,7 @@ from redraft.transactions.outcomes import (
 )
 from redraft.transactions.plan import SHORT_WRITES, ClientCommand, Plan
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import LockedError
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.transactions.batches import Done, RunningBatch
-    from redraft.transactions.transaction import Transaction, WatchedKey
+from redraft.transactions.transaction import LockedError, Transaction, WatchedKey
 
 _SEEING_ELEMENTS: Final = frozenset(
     row.name

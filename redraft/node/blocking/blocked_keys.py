@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 from msgspec import Struct
 
@@ -29,17 +29,15 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.node.blocking.reservations import RESTATE_MS, Reservations
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.requests.pending_work import Route
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import send
 from redraft.node.transport.keyspace_messages import Reserved, Waiting
 from redraft.node.transport.node_messages import CancelWait, Wait, Wake
+from redraft.replica.replica import Replica
 from redraft.replica.wait_queue import Ticket, Waiter, WaitQueue
-
-if TYPE_CHECKING:
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.pending_work import Route
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
 
 INCARNATION_SHIFT: Final = 32
 """The upper half of a ticket is this node's incarnation: one of an earlier process wakes nobody now."""

@@ -27,7 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from redraft.accel.scan import key_slot, scan_args
 from redraft.base.databases import name_of
@@ -35,14 +35,12 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.keyspace_messages import Hold, WaitedSlots
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.replica.state.request_slots import named_keys
-
-if TYPE_CHECKING:
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.wait_queue import Ticket
+from redraft.replica.wait_queue import Ticket
 
 RESTATE_MS: Final = 1000.0
 """How often a node says again where its clients wait.  The slots count for three times as long."""

@@ -12,18 +12,16 @@ from __future__ import annotations
 
 from collections import deque
 from statistics import fmean, median_low
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
 from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.startup.known_members import KnownMembers
+from redraft.topology.records import Topology
 from redraft.topology.slots import SlotRanges
-
-if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.startup.known_members import KnownMembers
-    from redraft.topology.records import Topology
 
 STALE_MS: Final = 5000.0
 """A report older than this counts for nothing."""

@@ -18,7 +18,6 @@ import logging
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -29,19 +28,17 @@ from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import describe
 from redraft.commands.errors import not_upgraded
 from redraft.node.control.acl_file import TOO_LARGE, Users, is_too_large
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import ask
 from redraft.node.runtime.scheduler import Event, wait, wait_until
+from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport.node_messages import NO_GROUP, AclVersion
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import ACL_VERSION_KEY, reason_of, topology_request
 from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.topology.users import CONFLICT, DEFAULT_USER, AclRecord, ChangeUsers
-
-if TYPE_CHECKING:
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.startup.startup_state import StartupState
 
 Edit = Callable[[Users], Users]
 """Returns the users after a change, or raises CommandError; is called again if another change came first."""

@@ -16,10 +16,11 @@ import math
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
+from redraft.base.configuration.config import Config
 from redraft.base.limits import GROUPS_MAX, GROUPS_MAX_0_2
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
@@ -31,25 +32,22 @@ from redraft.node.balancer.remaining import Remaining, remaining
 from redraft.node.balancer.split import TOO_LARGE, split_size
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.cluster_stats import ClusterStats
+from redraft.node.control.fills import Fills
 from redraft.node.control.load_reporter import LoadReporter
+from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.peers.group_leaders import GroupLeaders
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.health import Health
 from redraft.node.runtime.questions import ask
 from redraft.node.runtime.scheduler import wait_until
+from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport.node_messages import NO_GROUP, LoadReport
+from redraft.replica.replica import Replica
+from redraft.replica.request import Request
 from redraft.replica.topology_applier import reason_of, topology_request
 from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings, Command, Remove, SetGathering, apply
-
-if TYPE_CHECKING:
-    from redraft.base.configuration.config import Config
-    from redraft.node.control.fills import Fills
-    from redraft.node.control.topology_follower import TopologyFollower
-    from redraft.node.peers.group_leaders import GroupLeaders
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
-    from redraft.node.startup.startup_state import StartupState
-    from redraft.replica.replica import Replica
-    from redraft.replica.request import Request
 
 REPORT_MS: Final = 1000.0
 """How often a node reports its load."""

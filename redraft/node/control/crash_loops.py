@@ -20,7 +20,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from statistics import mode
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -29,20 +29,18 @@ from redraft.base.limits import MIB
 from redraft.base.plurals import listed
 from redraft.base.resp import CommandError, error
 from redraft.commands.semantics import RELEASE_0_4
+from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.peers.group_leaders import GroupLeaders
+from redraft.node.peers.peer_links import Links
+from redraft.node.peers.peer_progress import PeerProgress
+from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.requests.pending_work import PendingWork
+from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.crash_messages import Decision, SetAside
 from redraft.raft.entry import EntryKind
+from redraft.replica.replica import Replica
 from redraft.replica.request_batch import decode_header
-
-if TYPE_CHECKING:
-    from redraft.node.control.topology_follower import TopologyFollower
-    from redraft.node.peers.group_leaders import GroupLeaders
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.peers.peer_progress import PeerProgress
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
-    from redraft.replica.witness import Incident
+from redraft.replica.witness import Incident
 
 REPORT_MS: Final = 1200.0
 """A report expires if it is not repeated within this time."""

@@ -10,14 +10,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct
 
-if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.snapshots.snapshot_sender import SnapshotSender
-    from redraft.replica.replica import Replica
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.snapshots.snapshot_sender import SnapshotSender
+from redraft.replica.replica import Replica
 
 STALLED_MS: Final = 30_000.0
 

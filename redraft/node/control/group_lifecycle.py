@@ -13,18 +13,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from redraft.node.control.topology_client import TopologyClient
+from redraft.node.hosting.hosted_replicas import HostedReplicas
+from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.requests.group_gateway import GatewayServices, GroupGateway, UnusedGateway
+from redraft.topology.cluster_map import Group
 from redraft.topology.group_changes import ForgetGroup, can_forget_group
+from redraft.topology.records import GroupRecord, Topology
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.control.topology_client import TopologyClient
-    from redraft.node.hosting.hosted_replicas import HostedReplicas
-    from redraft.node.hosting.replica_loader import ReplicaLoader
-    from redraft.topology.cluster_map import Group
-    from redraft.topology.records import GroupRecord, Topology
 
 RETRY_MS: Final = 100.0
 """How soon a replica that could not be opened is tried again."""

@@ -12,23 +12,20 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.node.balancer.leader_choice import choose_successor, choose_transfer
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
-from redraft.raft.core import Role
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.health import Health
+from redraft.raft.core import Raft, Role
+from redraft.raft.liveness import Liveness
 from redraft.raft.messages import DISK_FULL, LAGGING, STOPPING, TimeoutNow
-
-if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
-    from redraft.raft.core import Raft
-    from redraft.raft.liveness import Liveness
-    from redraft.replica.replica import Replica
-    from redraft.topology.cluster_map import Group
+from redraft.replica.replica import Replica
+from redraft.topology.cluster_map import Group
 
 SETTLED_MS: Final = 1500.0
 """How long a link must have been up, or this node, before leadership is moved to where it should be."""

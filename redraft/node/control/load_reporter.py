@@ -11,21 +11,19 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.node.balancer.slot_choice import median_slot
+from redraft.node.control.fills import Fills
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.health import Health
 from redraft.replica import statistics
+from redraft.replica.apply import Applier
+from redraft.replica.replica import Replica
 from redraft.topology.slots import SlotRanges
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.control.fills import Fills
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
-    from redraft.replica.apply import Applier
-    from redraft.replica.replica import Replica
 
 DECAY_MS: Final = 15_000.0
 """What was counted so long ago counts for about a third (1/e)."""

@@ -13,21 +13,19 @@ migrations of a node share one budget of the node's pacer.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from redraft.node.control.migration_driver import SlotMigration, move_command
+from redraft.node.control.topology_client import TopologyClient
+from redraft.node.requests.prefetcher import Prefetcher
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Question
+from redraft.node.startup.known_members import KnownMembers
+from redraft.replica.replica import Replica
+from redraft.replica.request import Request
+from redraft.topology.records import MigrationRecord
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.control.topology_client import TopologyClient
-    from redraft.node.requests.prefetcher import Prefetcher
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.startup.known_members import KnownMembers
-    from redraft.replica.replica import Replica
-    from redraft.replica.request import Request
-    from redraft.topology.records import MigrationRecord
 
 FINISHED_MAX: Final = 1000
 """How many finished migrations a group remembers one by one; then it keeps the lowest open id instead."""

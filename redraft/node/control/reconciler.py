@@ -14,14 +14,26 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.commands import semantics
+from redraft.node.control.crash_loops import CrashLoops
+from redraft.node.control.fills import Fills
+from redraft.node.control.group_lifecycle import GroupLifecycle
+from redraft.node.control.topology_client import TopologyClient
+from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.hosting.hosted_replicas import HostedReplicas
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.context import NodeContext
+from redraft.node.startup.startup_state import StartupState
+from redraft.raft.core import Raft
 from redraft.raft.progress import ProgressState
+from redraft.replica.replica import Replica
 from redraft.topology.changes import edit_of
 from redraft.topology.placement_steps import is_settled, next_step, reachable_voters
-from redraft.topology.records import GROUP_ID
+from redraft.topology.records import GROUP_ID, GroupRecord, Topology
 from redraft.topology.state import (
     TOPOLOGY_GROUP,
     Announce,
@@ -32,21 +44,6 @@ from redraft.topology.state import (
     can_forget_node,
     topology_group_placement,
 )
-
-if TYPE_CHECKING:
-    from redraft.node.control.crash_loops import CrashLoops
-    from redraft.node.control.fills import Fills
-    from redraft.node.control.group_lifecycle import GroupLifecycle
-    from redraft.node.control.topology_client import TopologyClient
-    from redraft.node.control.topology_follower import TopologyFollower
-    from redraft.node.hosting.hosted_replicas import HostedReplicas
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.startup.startup_state import StartupState
-    from redraft.raft.core import Raft
-    from redraft.replica.replica import Replica
-    from redraft.topology.records import GroupRecord, Topology
 
 CHECK_ALL_MS: Final = 5000.0
 """How often a node looks at all its groups: there should be nothing to do for the others."""

@@ -10,19 +10,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.commands import semantics
+from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.pending_work import PendingWork
+from redraft.node.runtime.context import NodeContext
+from redraft.replica.replica import Replica
 from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.control.topology_follower import TopologyFollower
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
 
 LEARNING_MS: Final = 3000.0
 """How long clients of a new node wait at most until it uses the newest version."""

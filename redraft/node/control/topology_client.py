@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import topology_question
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Command, Settled
-
-if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
 
 log = logging.getLogger("redraft.node")
 

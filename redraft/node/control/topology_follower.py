@@ -10,30 +10,27 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import DirectoryError
 from redraft.base.plurals import counted
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.control.group_lifecycle import GroupLifecycle
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.requests.pending_work import PendingWork
+from redraft.node.runtime.context import NodeContext
+from redraft.node.startup.startup_state import StartupState
 from redraft.node.startup.topology_cache import TopologyCache
+from redraft.replica.replica import Replica
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.topology.change_checks import objection
 from redraft.topology.changes import Change, change_of
 from redraft.topology.map_builder import topology_group
-from redraft.topology.records import GROUP_ID
+from redraft.topology.records import GROUP_ID, GroupRecord, Topology
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Refused
-
-if TYPE_CHECKING:
-    from redraft.node.control.group_lifecycle import GroupLifecycle
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.startup.startup_state import StartupState
-    from redraft.replica.replica import Replica
-    from redraft.topology.records import GroupRecord, Topology
-    from redraft.topology.users import AclRecord
+from redraft.topology.users import AclRecord
 
 RETRY_MS: Final = 1000.0
 """How long after a failure (a full disk) a topology is saved again."""

@@ -8,25 +8,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.node.hosting.replica_loader import ReplicaLoader
+from redraft.node.peers.group_leaders import GroupLeaders
+from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.requests.pending_work import PendingWork
+from redraft.node.runtime.awake import Awake
+from redraft.node.runtime.node_log import NodeLog
+from redraft.node.startup.startup_state import NodeMetadata
+from redraft.raft.configuration import Configuration
+from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
+from redraft.replica.replica import Replica
+from redraft.replica.witness import Witness
+from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.hosting.replica_loader import ReplicaLoader
-    from redraft.node.peers.group_leaders import GroupLeaders
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.awake import Awake
-    from redraft.node.runtime.node_log import NodeLog
-    from redraft.node.startup.startup_state import NodeMetadata
-    from redraft.raft.configuration import Configuration
-    from redraft.replica.apply import Applier
-    from redraft.replica.replica import Replica
-    from redraft.replica.witness import Witness
-    from redraft.topology.cluster_map import Group
 
 log = logging.getLogger("redraft.node")
 

@@ -9,21 +9,19 @@ from __future__ import annotations
 
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
+from redraft.replica.replica import Replica
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import EXPIRING, memory_bytes
+from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
 from redraft.topology.slots import SLOTS
-
-if TYPE_CHECKING:
-    from redraft.node.hosting.checkpoints import Checkpoints
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
-    from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
 
 STEP_KEYS: Final = 10_000
 """Keys that one job reads, unless a single slot has more: checkpoints wait for it."""

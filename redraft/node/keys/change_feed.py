@@ -16,23 +16,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from redraft.base.changes import Author, KeyChange
 from redraft.commands import semantics
 from redraft.node.peers.broadcast_budget import BroadcastBudget
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.keyspace_messages import KeysChanged, Listen
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.replica.change_backlog import ChangeBacklog
+from redraft.replica.replica import Replica
 from redraft.replica.state.change_recorder import change_bytes
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
 
 KEPT_MS: Final = 5000.0
 """How long a replica keeps changes: longer than a failover takes."""

@@ -11,21 +11,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.key_usage import KeyUsage
+from redraft.node.requests.pending_work import PendingWork
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.health import Health
 from redraft.node.runtime.scheduler import Event, defer, wait
 from redraft.node.transport.keyspace_messages import EvictRequest
+from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import Sampler
-
-if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
-    from redraft.replica.replica import Replica
 
 KEPT_FREE_SHARE: Final = 4
 """Clients may not use a quarter of what an entry frees, until the group has reached its size."""

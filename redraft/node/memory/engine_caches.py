@@ -9,16 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import KIB, MIB
+from redraft.node.hosting.checkpoints import Checkpoints
+from redraft.node.runtime.awake import Awake
+from redraft.replica.replica import Replica
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Cached
-
-if TYPE_CHECKING:
-    from redraft.node.hosting.checkpoints import Checkpoints
-    from redraft.node.runtime.awake import Awake
-    from redraft.replica.replica import Replica
 
 EVICTED_SHARE: Final = 16
 """In its turn a group gives up 1/16 of its cache."""

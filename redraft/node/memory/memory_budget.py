@@ -10,21 +10,19 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from redraft.base.limits import GIB, KIB, MIB
 from redraft.base.system_memory import SystemMemory
+from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.memory.engine_caches import EngineCaches
 from redraft.node.memory.heap_feedback import Heap, HeapFeedback
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.prefetcher import Prefetcher
+from redraft.node.requests.request_router import RequestRouter
+from redraft.node.runtime.context import NodeContext
+from redraft.replica.replica import Replica
 from redraft.storage.engine.interface import Cached
-
-if TYPE_CHECKING:
-    from redraft.node.hosting.checkpoints import Checkpoints
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.prefetcher import Prefetcher
-    from redraft.node.requests.request_router import RequestRouter
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
 
 MEMTABLES_PERCENT: Final = 50
 MEMTABLES_BYTES_MIN: Final = 4 * MIB

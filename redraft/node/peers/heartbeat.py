@@ -14,24 +14,21 @@ supporters, the oldest of the peers' last answers is good enough for all.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Callable, Collection, Iterable
+from typing import Any, Final, NamedTuple
 
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.peers.group_leaders import GroupLeaders
+from redraft.node.peers.peer_links import Links
 from redraft.node.peers.ping_schedule import PingSchedule
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.health import Health
 from redraft.node.transport.node_messages import NO_GROUP, Missed
 from redraft.raft.core import NEVER_MS, Role
 from redraft.raft.messages import LAGGING, OVER_MEMORY, Busy, LeaderClaims
+from redraft.replica.replica import Replica
+from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable
-
-    from redraft.node.peers.group_leaders import GroupLeaders
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
-    from redraft.replica.replica import Replica
-    from redraft.topology.cluster_map import Group
 
 MISSED_MAX: Final = 2
 """A peer that left more heartbeats unanswered is not counted on."""

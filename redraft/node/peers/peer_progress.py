@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
 
 from redraft.commands import semantics
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.keyspace_messages import ProgressReply, ProgressRequest
 from redraft.node.transport.node_messages import NO_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
+from redraft.replica.replica import Replica
 
 
 def index_of(replica: Replica) -> int:

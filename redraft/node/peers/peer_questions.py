@@ -9,18 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX
 from redraft.commands import semantics
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
 from redraft.node.peers.publisher import is_congested
+from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion, Result, Subject
 from redraft.node.transport.node_messages import NO_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.runtime.context import NodeContext
 
 ANSWER_MS_MAX: Final = 1000.0
 """How long a peer is waited for, unless it is silent."""

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from redraft.commands import semantics
+from redraft.node.peers.peer_links import Links
 from redraft.node.transport.node_messages import NO_GROUP, VitalsReply, VitalsRequest
-
-if TYPE_CHECKING:
-    from redraft.node.peers.peer_links import Links
 
 
 class PeerVitals:

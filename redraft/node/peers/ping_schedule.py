@@ -17,16 +17,14 @@ confirms nothing, so safety does not depend on anything here.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.peers.group_leaders import GroupLeaders
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.context import NodeContext
 from redraft.raft.state import NEVER_MS
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.peers.group_leaders import GroupLeaders
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.runtime.context import NodeContext
 
 LATE_HEARTBEATS: Final = 1.5
 """A leader that has sent no Ping for this number of heartbeats is asked for a sign of life."""

@@ -12,18 +12,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from redraft.base.configuration.config import Config
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.peers.kept_messages import KEPT_MS, KeptMessages
+from redraft.node.peers.peer_links import Links, PeerLink
+from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.client_messages import CatchUp, PeerQuestion
 from redraft.node.transport.node_messages import NO_GROUP, Published
-
-if TYPE_CHECKING:
-    from redraft.base.configuration.config import Config
-    from redraft.node.peers.peer_links import Links, PeerLink
-    from redraft.node.runtime.context import NodeContext
 
 ARRIVALS_MAX: Final = 4096
 """For how many pairs of a peer and a channel the last arrival is noted."""

@@ -9,28 +9,26 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
+from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.peer_replies import ForwardedRead
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
+from redraft.node.requests.prefetcher import Prefetcher
+from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.node.requests.replica_prefetch import DELAYED_WRITE_BYTES_MIN, prefetch_for
 from redraft.node.requests.write_path import WritePath
+from redraft.node.startup.steady_wall_clock import SteadyWallClock
+from redraft.node.transport.node_messages import ForwardRead
 from redraft.raft.core import LEADER
 from redraft.replica.proposals import Proposals
 from redraft.replica.read_index import ReadIndexQueue
+from redraft.replica.replica import Replica
 from redraft.replica.request import Request, refuse_all
-
-if TYPE_CHECKING:
-    from redraft.node.requests.batch_delay import BatchWindow
-    from redraft.node.requests.prefetcher import Prefetcher
-    from redraft.node.requests.read_executor import ReadExecutor
-    from redraft.node.startup.steady_wall_clock import SteadyWallClock
-    from redraft.node.transport.node_messages import ForwardRead
-    from redraft.replica.replica import Replica
-    from redraft.topology.cluster_map import Group
+from redraft.topology.cluster_map import Group
 
 EXPIRY_MARGIN_MS: Final = 500
 """A leader wakes this long before a key expires: its clock may be corrected, and its node may doze."""

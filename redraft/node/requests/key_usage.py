@@ -10,19 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.accel import usage
 from redraft.commands import semantics
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.pending_work import GroupQueues
+from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.keyspace_messages import KeysUsed
 from redraft.node.transport.node_messages import NO_GROUP
+from redraft.replica.replica import Replica
 from redraft.topology.slots import SLOTS
-
-if TYPE_CHECKING:
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.pending_work import GroupQueues
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
 
 CELLS_MIN: Final = 1 << 16
 """Without a policy that needs more, a node knows the last use of about this many keys."""

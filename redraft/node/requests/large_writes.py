@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from redraft.accel.scan import key_slot, scan_buffer_args
 from redraft.base.limits import KIB, MIB
@@ -21,13 +21,11 @@ from redraft.commands.errors import UPLOAD_LOST
 from redraft.commands.reply import OK, REFUSED
 from redraft.commands.strings.uploads import Upload, encode_uploaded, upload_name
 from redraft.commands.table.all_commands import COMMANDS, ids_of
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Answer, Question, Submit, send
 from redraft.node.runtime.scheduler import Event, sleep
 from redraft.replica.request import Request, deliver
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
 
 ARGUMENT_BYTES_MIN: Final = MIB
 """Shorter arguments are sent with their command."""

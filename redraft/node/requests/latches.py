@@ -20,15 +20,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
+from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.runtime.scheduler import Event, Scheduler, wait
 from redraft.node.runtime.timers import Timers
-
-if TYPE_CHECKING:
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.replica.request import Request
+from redraft.replica.request import Request
 
 LATCHED_MS_MAX: Final = 40.0
 """After this time a transaction is in trouble, and those behind it go to the groups, which say why."""

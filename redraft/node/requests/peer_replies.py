@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX, PEER_REPLIES_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import REPLIES_TOO_LARGE
 from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.pending_work import GroupQueues
+from redraft.node.runtime.questions import Submit
 from redraft.node.transport.node_messages import ForwardRead, ForwardStatus, ReadReply
 from redraft.replica.request import Request
-
-if TYPE_CHECKING:
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.pending_work import GroupQueues
-    from redraft.node.runtime.questions import Submit
 
 REPLY_TOO_LARGE: Final = error(REPLIES_TOO_LARGE)
 

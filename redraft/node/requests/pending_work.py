@@ -7,24 +7,21 @@ follows from it; `flush_cycle` and the node's ticks carry it out, in the order t
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from redraft.node.peers.group_leaders import GroupLeaders
+from redraft.node.peers.heartbeat import Heartbeat
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.replica_prefetch import ReplicaPrefetch
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.health import Health
 from redraft.node.runtime.timers import Timers
-
-if TYPE_CHECKING:
-    from redraft.node.peers.group_leaders import GroupLeaders
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.replica_prefetch import ReplicaPrefetch
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
-    from redraft.raft.liveness import Liveness
-    from redraft.replica.proposals import Proposals
-    from redraft.replica.read_index import ReadIndexQueue
-    from redraft.replica.replica import Replica
-    from redraft.topology.cluster_map import Group
+from redraft.raft.liveness import Liveness
+from redraft.replica.proposals import Proposals
+from redraft.replica.read_index import ReadIndexQueue
+from redraft.replica.replica import Replica
+from redraft.topology.cluster_map import Group
 
 Route = tuple[int, int, int]
 """(leader, term, link id): where requests go; what is unanswered is sent again when it changes."""

@@ -15,7 +15,7 @@ import resource
 from collections.abc import Callable
 from functools import partial
 from math import ceil
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct, field
 
@@ -24,10 +24,8 @@ from redraft.base.limits import MIB
 from redraft.node.runtime.scheduler import Action, Event, Scheduler, wait
 from redraft.storage.engine.memtable import ENTRY_OVERHEAD_BYTES
 from redraft.storage.engine.store_reader import SLOW_MS, Interval, NotCachedError, StoreReader
-
-if TYPE_CHECKING:
-    from redraft.storage.snapshot.worker import Done, Job
-    from redraft.storage.stores.disk_store import DiskStore, PageRequest
+from redraft.storage.snapshot.worker import Done, Job
+from redraft.storage.stores.disk_store import DiskStore, PageRequest
 
 JOBS_MAX: Final = 16
 """One fetch uses at most this many threads, so that some are left for other requests."""

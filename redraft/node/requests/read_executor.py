@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Iterable
 from functools import partial
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -39,9 +39,15 @@ from redraft.commands.collections.long_read import LongRead
 from redraft.commands.collections.member_reader import MembersGoneError
 from redraft.commands.errors import INTERNAL_ERROR
 from redraft.commands.reply import POSTPONED
+from redraft.node.requests.expiry import Expiry
+from redraft.node.requests.key_usage import KeyUsage
 from redraft.node.requests.peer_replies import ForwardedRead, postpone_backed_up
+from redraft.node.requests.pending_work import GroupQueues
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.health import Health
 from redraft.node.runtime.scheduler import Event, Task, current_task, defer, wait
 from redraft.replica.proposals import CLUSTERDOWN
+from redraft.replica.replica import Replica
 from redraft.replica.request import (
     Request,
     count_connections,
@@ -51,14 +57,6 @@ from redraft.replica.request import (
 )
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
-
-if TYPE_CHECKING:
-    from redraft.node.requests.expiry import Expiry
-    from redraft.node.requests.key_usage import KeyUsage
-    from redraft.node.requests.pending_work import GroupQueues
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.health import Health
-    from redraft.replica.replica import Replica
 
 TASKS_MAX: Final = 1024
 """Further reads that meet an obstacle stand in line until a task ends."""

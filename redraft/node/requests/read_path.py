@@ -16,25 +16,22 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.commands.reply import REFUSED
+from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
+from redraft.node.requests.expiry import Expiry
+from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.node.requests.thrifty import Thrifty
 from redraft.node.runtime.health import has_backlog
 from redraft.node.transport.node_messages import ForwardRead, ReadIndexReply, ReadIndexRequest, ReadReply
-from redraft.raft.core import LEADER
+from redraft.raft.core import LEADER, Raft
+from redraft.raft.liveness import Liveness
 from redraft.replica.read_index import ReadBatch
+from redraft.replica.replica import Replica
 from redraft.replica.request import Request, count_connections, deliver_any
-
-if TYPE_CHECKING:
-    from redraft.node.peers.heartbeat import Heartbeat
-    from redraft.node.requests.expiry import Expiry
-    from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
-    from redraft.raft.core import Raft
-    from redraft.raft.liveness import Liveness
-    from redraft.replica.replica import Replica
 
 INCARNATION_SHIFT: Final = 32
 """The upper half of a request's id is this node's incarnation: no answer to an earlier process fits."""

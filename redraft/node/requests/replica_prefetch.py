@@ -8,22 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import MIB, REPLIES_BYTES_MAX
+from redraft.commands.collections.long_read import Slices
 from redraft.node.requests.prefetcher import JOBS_MAX, Prefetch, Prefetcher
+from redraft.node.runtime.questions import Submit
 from redraft.node.runtime.scheduler import Action, Event, Task, defer, wait
 from redraft.raft.entry import Entry, EntryKind
+from redraft.replica.apply import BatchResult
+from redraft.replica.replica import Replica
+from redraft.replica.request import Request
 from redraft.replica.state.preload import ALL_KEYS
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
-
-if TYPE_CHECKING:
-    from redraft.commands.collections.long_read import Slices
-    from redraft.node.runtime.questions import Submit
-    from redraft.replica.apply import BatchResult
-    from redraft.replica.replica import Replica
-    from redraft.replica.request import Request
 
 SHORT_READ_BYTES_MAX: Final = 128
 """A shorter read has too few keys to gain by loading them together."""

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import GIB, LONG_REQUEST_BYTES
+from redraft.node.requests.batch_delay import BatchWindow
+from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.large_writes import LargeWrites
 from redraft.node.requests.latches import Latches
+from redraft.node.requests.pending_work import PendingWork
+from redraft.node.runtime.context import NodeContext
 from redraft.replica.request import Request, refuse_all
-
-if TYPE_CHECKING:
-    from redraft.node.requests.batch_delay import BatchWindow
-    from redraft.node.requests.group_gateway import GroupGateway
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
 
 BACKLOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Request bytes waiting in the node beyond which sockets are not read."""

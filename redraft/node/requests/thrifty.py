@@ -15,15 +15,13 @@ here.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import TICK_MS
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.timers import Action, Timers
+from redraft.raft.core import Raft
 from redraft.raft.quorum import majority
-
-if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.timers import Action, Timers
-    from redraft.raft.core import Raft
 
 JOINED_MIN: Final = 3
 """A delay that joins fewer messages saves less than it costs to do without the fastest answer."""

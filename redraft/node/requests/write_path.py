@@ -7,28 +7,23 @@ in a batch; when the route to the leader changes, every unanswered batch is sent
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.commands.reply import REFUSED
-from redraft.node.requests.batch_delay import CLIENTS_MIN, BatchDelay, ReturningNodes
+from redraft.node.requests.batch_delay import CLIENTS_MIN, BatchDelay, BatchWindow, ReturningNodes
 from redraft.node.requests.peer_replies import sendable
+from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.thrifty import Thrifty
 from redraft.node.transport.node_messages import BatchReply, ForwardBatch, ForwardStatus
+from redraft.raft.core import Raft
+from redraft.replica.apply import BatchResult
 from redraft.replica.proposals import MISCONF, InflightBatch
-from redraft.replica.replica import SMALL_ENTRY_BYTES
+from redraft.replica.replica import SMALL_ENTRY_BYTES, Replica
 from redraft.replica.request import count_connections
 from redraft.replica.request_batch import batch_identity
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from redraft.node.requests.batch_delay import BatchWindow
-    from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
-    from redraft.raft.core import Raft
-    from redraft.replica.apply import BatchResult
-    from redraft.replica.replica import Replica
-    from redraft.topology.cluster_map import Group
+from redraft.topology.cluster_map import Group
 
 _DONE: Final = ForwardStatus.DONE
 EAGER_SHARE: Final = 4

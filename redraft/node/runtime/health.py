@@ -8,19 +8,17 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import REQUEST_MEMORY_BYTES_MIN
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.node_log import NodeLog
 from redraft.raft.messages import DISK_FULL, LAGGING, OVER_MEMORY, STOPPING
 from redraft.replica import statistics
+from redraft.replica.replica import Replica
 from redraft.replica.request_batch import uses_reserve
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
-    from redraft.node.runtime.node_log import NodeLog
-    from redraft.replica.replica import Replica
 
 log = logging.getLogger("redraft.node")
 

@@ -8,14 +8,11 @@ processes that are still empty.  A node without a supervisor has the whole of ea
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
+from redraft.base.configuration.config import Config
 from redraft.topology.machines import processes_of
+from redraft.topology.records import NodeRecord, Topology
 from redraft.topology.slots import slot_count
-
-if TYPE_CHECKING:
-    from redraft.base.configuration.config import Config
-    from redraft.topology.records import NodeRecord, Topology
 
 
 class MachineShare:

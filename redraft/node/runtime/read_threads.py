@@ -11,10 +11,9 @@ import os
 import threading
 from collections import deque
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from redraft.storage.snapshot.worker import Done, Job
+from redraft.storage.snapshot.worker import Done, Job
 
 THREADS_MAX: Final = 32
 

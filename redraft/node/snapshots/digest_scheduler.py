@@ -10,17 +10,15 @@ the other, for a part of each tick, as far as the pacer allows.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import TICK_MS
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.jobs import SingleTask
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.digest import DigestBuilder
-
-if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
+from redraft.replica.replica import Replica
 
 STEP_KEYS: Final = 200
 """Keys read between two looks at the clock."""

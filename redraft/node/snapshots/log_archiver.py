@@ -13,21 +13,19 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 import trio
 
 from redraft.base.limits import KIB, MIB
 from redraft.commands import semantics
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Answer, Question, Submit
+from redraft.replica.replica import Replica
 from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.storage.archive.frames import Frame, Kind, Watermark, encode_entries
-
-if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
-    from redraft.storage.archive.writer import ArchiveWriter
+from redraft.storage.archive.writer import ArchiveWriter
 
 INTERVAL_S: Final = 0.5
 RETRY_S: Final = 2.0

@@ -8,14 +8,12 @@ snapshot which a follower or a backup is taking, unless that would let the logs 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.configuration.config import Config
-
-if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
-    from redraft.storage.snapshot.store import SnapshotStore
+from redraft.node.runtime.context import NodeContext
+from redraft.replica.replica import Replica
+from redraft.storage.snapshot.store import SnapshotStore
 
 PINNED_FACTOR: Final = 2
 """Followers, backups and the archive may let the logs grow to this many times `log_bytes_max`."""

@@ -6,14 +6,10 @@ does nothing else meanwhile.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from redraft.base.errors import CorruptionError, StorageFailedError
+from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.runtime.scheduler import sleep
-
-if TYPE_CHECKING:
-    from redraft.node.hosting.hosted_replicas import HostedReplicas
-    from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
+from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 
 
 def reload_all(hosted: HostedReplicas, snapshots: SnapshotScheduler) -> str:

@@ -6,14 +6,11 @@ Writes are durable without it; it shortens the log, and so the next start.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from redraft.node.hosting.jobs import SingleTask
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.scheduler import sleep
-
-if TYPE_CHECKING:
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
+from redraft.replica.replica import Replica
 
 
 class Saves:

@@ -16,12 +16,17 @@ instead (`checkpoints`).  What followers and backups get is made while it is sen
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.defrag import Defrag
+from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.jobs import SingleTask, run_job
+from redraft.node.hosting.replica_loader import ReplicaLoader
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.scheduler import defer, sleep, wait_until
 from redraft.node.snapshots.backup_pins import BackupPins
 from redraft.node.snapshots.digest_scheduler import Digests
@@ -30,16 +35,9 @@ from redraft.node.snapshots.saves import Saves
 from redraft.node.snapshots.snapshot_receiver import SnapshotReceiver
 from redraft.node.snapshots.snapshot_sender import SnapshotSender
 from redraft.node.snapshots.snapshot_sources import NO_ROOM, SnapshotSources
+from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import SnapshotBuilder
-
-if TYPE_CHECKING:
-    from redraft.node.hosting.hosted_replicas import HostedReplicas
-    from redraft.node.hosting.replica_loader import ReplicaLoader
-    from redraft.node.peers.peer_links import Links
-    from redraft.node.requests.pending_work import PendingWork
-    from redraft.node.runtime.context import NodeContext
-    from redraft.replica.replica import Replica
-    from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.store import SnapshotStore
 
 STEP_KEYS: Final = 3000
 """Keys written in one tick at most."""

@@ -9,12 +9,10 @@ two clocks is on disk.  A step that lasts is taken over, later than the groups h
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from redraft.node.startup.startup_state import NodeMetadata
 from redraft.replica.group_clock import STEP_LASTS_MS
-
-if TYPE_CHECKING:
-    from redraft.node.startup.startup_state import NodeMetadata
 
 DRIFT_MS: Final = 1000.0
 """A smaller difference is drift, and not saved."""

@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.base.limits import TICK_MS
@@ -35,20 +35,17 @@ from redraft.commands.blocking.wait_conditions import NULL_REPLIES, BlockingComm
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED, UNBLOCKED, WRONG_TYPE
 from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.commands.semantics import RELEASE_0_2
-from redraft.node.blocking.blocked_keys import JUST_NOW
+from redraft.node.blocking.blocked_keys import JUST_NOW, BlockedRequest
 from redraft.node.runtime.light_task import LightTask, Pausing
 from redraft.node.runtime.questions import Answer, Question
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.stored_reads import NOW, Records, decode_answer, encode_fetch
+from redraft.server.clients.connection import Connection
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.outcomes import Outcome, Refused, WatchedKeyChanged
 from redraft.transactions.plan import ClientCommand
-
-if TYPE_CHECKING:
-    from redraft.node.blocking.blocked_keys import BlockedRequest
-    from redraft.server.clients.connection import Connection
 
 AT_WORK_MS: Final = 1000.0
 """How long after a blocking pop its client counts as one that is about to report on the element."""

@@ -22,11 +22,11 @@ import logging
 import math
 import select
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self
+from typing import Any, Final, Protocol, Self
 
 from redraft.accel.scan import ScanResult
 from redraft.base.address import Audience
@@ -51,16 +51,12 @@ from redraft.server.clients.client_memory import EVICTED, ClientMemory, Holder
 from redraft.server.clients.request_reader import RequestReader
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
 from redraft.server.diagnostics.client_counters import ClientCounters
+from redraft.server.diagnostics.command_stats import Calls
+from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, format_address
 from redraft.server.protocol.output_buffer import OutputBuffer, join_small
 from redraft.server.protocol.partial_command import PartialCommand
 from redraft.storage.keyspace.budget import too_much_memory
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from redraft.server.diagnostics.command_stats import Calls
-    from redraft.server.ports.client_ports import Port
 
 log = logging.getLogger("redraft.server")
 

@@ -16,18 +16,16 @@ import sys
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.limits import CLIENT_BULK_READ_BYTES, KIB, MIB, PUBLISHED_BYTES_MAX
 from redraft.base.resp import CommandError, error
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.scheduler import sleep
+from redraft.node.transport.node_messages import Published
+from redraft.server.clients.connection import Connection
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.protocol.resp_encoder import Value
-
-if TYPE_CHECKING:
-    from redraft.node.transport.node_messages import Published
-    from redraft.server.clients.connection import Connection
 
 IN_MEMORY_BYTES_MAX: Final = 256 * MIB
 """With more data in the node, the child unpacks the keys on disk."""

@@ -15,19 +15,15 @@ from __future__ import annotations
 
 import hashlib
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
+from redraft.server.clients.connection import Connection
+from redraft.server.cluster.reply_cache import ClusterView, GroupLeader
 from redraft.server.ports.known_leaders import endpoints
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from redraft.server.clients.connection import Connection
-    from redraft.server.cluster.reply_cache import ClusterView, GroupLeader
-    from redraft.server.protocol.resp_encoder import Encoded
-    from redraft.topology.cluster_map import Member
+from redraft.server.protocol.resp_encoder import Encoded
+from redraft.topology.cluster_map import Member
 
 
 def _derived_id(member: Member, what: str) -> str:

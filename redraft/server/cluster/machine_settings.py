@@ -8,14 +8,11 @@ keeps them too, so a process that is started again has them before its first cli
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
+from redraft.node.node_api import NodeApi
+from redraft.node.peers.peer_questions import Results
 from redraft.node.transport.client_messages import ChangedSettings
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.node.peers.peer_questions import Results
-    from redraft.server.cluster.siblings import Siblings
+from redraft.server.cluster.siblings import Siblings
 
 
 class MachineSettings:

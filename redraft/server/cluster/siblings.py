@@ -7,19 +7,17 @@ over the peer links, so the supervisor is on no request's path, and no process i
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from redraft.base.checks import Check, Verdict, verdict_of_machine
+from redraft.node.node_api import NodeApi
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX, Results
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import Readiness, Result, Subject
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.node.transport.reactor import Reactor
-    from redraft.topology.records import NodeRecord
+from redraft.node.transport.reactor import Reactor
+from redraft.topology.records import NodeRecord
 
 CHECK_MS_MAX: Final = 1500.0
 """How long the other processes get for a check."""

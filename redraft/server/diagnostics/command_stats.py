@@ -13,22 +13,20 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.accel.usage import KeyRanges, count_commands, notable_replies
 from redraft.base.resp import encode_request
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.reply import NULL_ARRAY
 from redraft.commands.table.all_commands import ROWS, find_row
+from redraft.node.node_api import NodeApi
+from redraft.server.diagnostics.command_log import ClientOf, CommandLogs
+from redraft.server.diagnostics.latency import LatencyEvents
 from redraft.server.diagnostics.shown_commands import SHOWN_BYTES_MAX, short_requests
 from redraft.server.diagnostics.traffic import TrafficMeter
 from redraft.server.protocol.folded_transactions import transactions_in
 from redraft.transactions.workspace import Workspace
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.server.diagnostics.command_log import ClientOf, CommandLogs
-    from redraft.server.diagnostics.latency import LatencyEvents
 
 ERROR_CODES_MAX: Final = 128
 """Scripts can make up any number."""

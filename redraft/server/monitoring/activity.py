@@ -5,15 +5,13 @@ from __future__ import annotations
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
+from redraft.node.node import Node
 from redraft.server.diagnostics.command_stats import Totals
+from redraft.server.frontend import FrontEnd
 from redraft.server.monitoring.vitals import HISTORY_SECONDS, CommandFigures, Load
-
-if TYPE_CHECKING:
-    from redraft.node.node import Node
-    from redraft.server.frontend import FrontEnd
-    from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.storage.wal.write_ahead_log import WriteAheadLog
 
 SAMPLE_MS: Final = 1000.0
 WINDOW_SAMPLES: Final = 5

@@ -17,21 +17,19 @@ Always true:
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.checks import Check, Verdict
 from redraft.base.plurals import listed
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.control.crash_loops import describe
+from redraft.node.node import Node
 from redraft.node.peers.peer_progress import index_of
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import DISK_FULL, STOPPING
 from redraft.topology.machines import processes_of
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.node import Node
 
 SURVEY_MS: Final = 750.0
 """How long a survey takes at most.  No group passes in the first half while an answer is awaited."""

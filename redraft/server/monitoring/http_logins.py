@@ -14,7 +14,6 @@ import re
 import socket
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -22,15 +21,13 @@ from redraft.base.address import Audience
 from redraft.base.limits import TICK_MS
 from redraft.base.local_login import LOCAL_USER
 from redraft.base.resp import CommandError
+from redraft.commands.acl.permissions import User
 from redraft.commands.errors import NOT_CURRENT
 from redraft.server.access.logins import LOGIN_FAILED, NO_LOGIN
 from redraft.server.monitoring.http_server import HttpClient, HttpError
 from redraft.server.monitoring.observer import Visitor
+from redraft.server.sessions.session import Services
 from redraft.topology.users import DEFAULT_USER
-
-if TYPE_CHECKING:
-    from redraft.commands.acl.permissions import User
-    from redraft.server.sessions.session import Services
 
 
 async def authorize(

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from http import HTTPStatus
 from importlib.resources import files
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 import h11
 import msgspec
@@ -21,22 +21,20 @@ import trio
 
 from redraft.base.address import join_host_port
 from redraft.base.checks import Check, Verdict
+from redraft.base.configuration.config import Config
 from redraft.base.errors import AddressError
 from redraft.base.limits import TICK_MS
 from redraft.node.peers.peer_questions import Results
 from redraft.node.transport.client_messages import Metrics, Result
 from redraft.node.transport.listening import bind_all
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.security import Security
 from redraft.server.monitoring.exposition import CONTENT_TYPE, merge, render, with_label
 from redraft.server.monitoring.http_logins import authorize
 from redraft.server.monitoring.http_server import HttpClient, HttpError, HttpServer, Response
 from redraft.server.monitoring.metrics import all_metrics, process_up
 from redraft.server.monitoring.observer import GATHER_MS, Observer
 from redraft.server.monitoring.screen import screen_of
-
-if TYPE_CHECKING:
-    from redraft.base.configuration.config import Config
-    from redraft.node.transport.reactor import Reactor
-    from redraft.node.transport.security import Security
 
 SLICE_SECONDS: Final = 0.001
 """After this much work on metrics, the node's clients have their turn."""

@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from prometheus_client.samples import Sample
 
 from redraft import __version__
 from redraft.base.histogram import Histogram
+from redraft.node.node import Node
 from redraft.node.operations import KINDS
+from redraft.replica.replica import Replica
+from redraft.server.diagnostics.command_stats import Totals
 from redraft.server.monitoring.exposition import Family, histograms, labelled, single
+from redraft.server.monitoring.observer import Observer
 from redraft.server.monitoring.overview import reachable_leader
 from redraft.server.monitoring.redis_metrics import number_of, redis_metrics
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.node.node import Node
-    from redraft.replica.replica import Replica
-    from redraft.server.diagnostics.command_stats import Totals
-    from redraft.server.monitoring.observer import Observer
 
 _BY_REPLICA: Final[tuple[tuple[str, str, Callable[[Replica], float]], ...]] = (
     ("is_leader", "Whether this node leads the group.", lambda each: each.leads),

@@ -8,14 +8,16 @@ import shutil
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from redraft.base.address import Audience
 from redraft.node.control.crash_loops import describe
+from redraft.node.node import Node
 from redraft.node.runtime.periodic import EVERY_TICK
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.frontend import FrontEnd
 from redraft.server.monitoring.activity import SAMPLE_MS, Activity, total_load
 from redraft.server.monitoring.checks import Checks
 from redraft.server.monitoring.overview import overview_of
@@ -31,16 +33,11 @@ from redraft.server.monitoring.vitals import (
 )
 from redraft.server.node_commands.info.memory import resident_bytes
 from redraft.server.node_commands.info.sections import sections
-from redraft.server.sessions.handler import reply_when
-
-if TYPE_CHECKING:
-    from redraft.node.node import Node
-    from redraft.server.frontend import FrontEnd
-    from redraft.server.ports.client_ports import Port
-    from redraft.server.protocol.resp_encoder import Value
-    from redraft.server.sessions.handler import Reply
-    from redraft.server.sessions.session import Services, Session
-    from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.server.ports.client_ports import Port
+from redraft.server.protocol.resp_encoder import Value
+from redraft.server.sessions.handler import Reply, reply_when
+from redraft.server.sessions.session import Services, Session
+from redraft.storage.wal.write_ahead_log import WriteAheadLog
 
 GATHER_MS: Final = 500.0
 """How long peers get to answer, and how long vitals and an overview serve everybody who asks."""

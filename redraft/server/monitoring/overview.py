@@ -7,13 +7,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import nsmallest
 from itertools import zip_longest
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from redraft.base.address import TlsPorts
 from redraft.base.plurals import counted
 from redraft.base.units import format_duration
+from redraft.node.node import Node
 from redraft.raft.messages import DISK_FULL, OVER_MEMORY
 from redraft.server.monitoring.activity import load_of, total_load
 from redraft.server.monitoring.vitals import (
@@ -29,13 +31,9 @@ from redraft.server.monitoring.vitals import (
     Vitals,
 )
 from redraft.topology.machines import by_machine
+from redraft.topology.records import GroupRecord, NodeRecord
 from redraft.topology.slots import format_ranges
 from redraft.topology.state import TOPOLOGY_GROUP
-
-if TYPE_CHECKING:
-    from redraft.base.address import TlsPorts
-    from redraft.node.node import Node
-    from redraft.topology.records import GroupRecord, NodeRecord
 
 CURRENT_SECONDS: Final = 3.0
 """Older vitals count only for the history."""

@@ -6,17 +6,15 @@ Fields of INFO that are always 0 here (`redraft.server.node_commands.info.zero_f
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from prometheus_client.samples import Sample
 
+from redraft.server.frontend import FrontEnd
 from redraft.server.monitoring.exposition import Family, labelled, single
+from redraft.server.monitoring.observer import Observer
 from redraft.server.monitoring.overview import reachable_leader
 from redraft.topology.slots import slot_count
-
-if TYPE_CHECKING:
-    from redraft.server.frontend import FrontEnd
-    from redraft.server.monitoring.observer import Observer
 
 _SAME_NAME: Final = """
     aof_enabled aof_last_bgrewrite_status aof_last_write_status aof_rewrite_in_progress blocked_clients

@@ -15,19 +15,15 @@ commands to any group.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
 from redraft.accel.scan import NO_KEY, SEVERAL, Scanner
 from redraft.base.address import Audience
 from redraft.base.limits import COMMAND_ARGUMENTS_MAX, PIPELINE_COMMANDS_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import CROSSSLOT, SLOT_UNSERVED, moved
-from redraft.server.ports.known_leaders import endpoints
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
-
-    from redraft.server.ports.known_leaders import KnownLeaders
+from redraft.server.ports.known_leaders import KnownLeaders, endpoints
 
 
 class RouteQuery(NamedTuple):

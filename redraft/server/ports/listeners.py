@@ -10,24 +10,22 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from redraft.base.errors import AddressError
 from redraft.base.limits import ACCEPTS_PER_TURN, CLIENTS_CRON_MS, FILES_WARNING_MS
 from redraft.base.resp import error
 from redraft.commands.errors import MAX_CLIENTS
+from redraft.node.node_api import NodeApi
 from redraft.node.transport.listening import bind_all, close_listener
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.security import Security
+from redraft.node.transport.tls_socket import AnySocket
+from redraft.server.diagnostics.client_counters import ClientCounters
 from redraft.server.ports import open_files
+from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import format_address
 from redraft.server.ports.tls_handshakes import TlsHandshakes
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.node.transport.reactor import Reactor
-    from redraft.node.transport.security import Security
-    from redraft.node.transport.tls_socket import AnySocket
-    from redraft.server.diagnostics.client_counters import ClientCounters
-    from redraft.server.ports.client_ports import Port
 
 log = logging.getLogger("redraft.server")
 

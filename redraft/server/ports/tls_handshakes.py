@@ -12,25 +12,22 @@ import logging
 import math
 import socket
 import ssl
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 from redraft.base.limits import (
     TLS_HANDSHAKE_TIMEOUT_MS,
     TLS_HANDSHAKES_PER_TURN,
     TLS_WARNING_MS,
 )
+from redraft.node.node_api import NodeApi
 from redraft.node.transport.certificates import explain
+from redraft.node.transport.reactor import Reactor
+from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import TlsSocket
+from redraft.server.diagnostics.client_counters import ClientCounters
+from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from redraft.node.node_api import NodeApi
-    from redraft.node.transport.reactor import Reactor
-    from redraft.node.transport.security import Security
-    from redraft.server.diagnostics.client_counters import ClientCounters
-    from redraft.server.ports.client_ports import Port
 
 log = logging.getLogger("redraft.server")
 

@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.changes import KeyChange, KeyEvent
 from redraft.base.databases import MARK, database_of, name_of
 from redraft.commands.generic.data_types import CLASS_OF
+from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Published
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.server.pubsub.channels import Channels
-    from redraft.server.pubsub.tracking import TrackingTable
+from redraft.server.pubsub.channels import Channels
+from redraft.server.pubsub.tracking import TrackingTable
 
 LINGER_MS: Final = 10_000.0
 """How long a node goes on listening after its last tracking client: the next one need not wait."""

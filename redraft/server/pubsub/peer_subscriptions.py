@@ -18,21 +18,17 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.accel.glob import Patterns, matching_texts
-from redraft.node.peers.peer_questions import Results
+from redraft.node.peers.peer_questions import PeerQuestions, Results
+from redraft.node.peers.publisher import Publisher
 from redraft.node.transport.client_messages import CatchUp, Subscribed
 from redraft.node.transport.node_messages import Published
+from redraft.node.transport.reactor import Reactor
+from redraft.server.clients.connection import Connection
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.pubsub.channels import ChannelKind
-
-if TYPE_CHECKING:
-    from redraft.node.peers.peer_questions import PeerQuestions
-    from redraft.node.peers.publisher import Publisher
-    from redraft.node.transport.reactor import Reactor
-    from redraft.server.clients.connection import Connection
-    from redraft.server.pubsub.channels import Channels, Counts
+from redraft.server.pubsub.channels import ChannelKind, Channels, Counts
 
 TOLD_BYTES_MAX: Final = 256 << 10
 """The size of a message, besides its last name."""

@@ -3,23 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
+from redraft.accel.multiplexer import Permit
 from redraft.accel.words import split_request
 from redraft.base.databases import prefix_of
 from redraft.base.resp import error
 from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import NOT_INTEGER, wrong_arity
 from redraft.commands.table.scripting import SCRIPT_CALLS
+from redraft.server.protocol.selected_database import Databases
 from redraft.transactions.outcomes import Outcome
 from redraft.transactions.plan import ClientCommand
-from redraft.transactions.scripting.programs import NO_WRITES
-
-if TYPE_CHECKING:
-    from redraft.accel.multiplexer import Permit
-    from redraft.server.protocol.selected_database import Databases
-    from redraft.transactions.scripting.programs import Program
-    from redraft.transactions.transaction import WatchedKey
+from redraft.transactions.scripting.programs import NO_WRITES, Program
+from redraft.transactions.transaction import WatchedKey
 
 FIRST_KEY: Final = 3
 """After the command, the script or its name, and the number of keys."""

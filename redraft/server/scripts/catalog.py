@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -19,18 +19,16 @@ from redraft.base.limits import LIBRARIES_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.reply import NIL, OK, ONE
 from redraft.commands.table.scripting import SCRIPT_CALLS
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, ask, send
 from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LIBRARIES_VERSION, LOADED
 from redraft.replica.topology_applier import topology_request
+from redraft.server.scripts.calls import Call
+from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.value_record import collection_size, memory_bytes, payload
 from redraft.topology.scripts import ChangeLibraries, FlushScripts, LibraryRecord, ScriptCommand, StoreScript
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.scripting.programs import Program, parse_script, sha1hex
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
-    from redraft.server.scripts.calls import Call
-    from redraft.server.scripts.interpreter_pool import Interpreters
 
 Edit = Callable[[dict[bytes, LibraryRecord]], None]
 """Changes libraries, or raises CommandError; is called again if another change came first."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache, partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.base.databases import MARK
 from redraft.base.limits import SCRIPT_BATCH_BYTES, SCRIPT_SLICE_MS
@@ -22,22 +22,15 @@ from redraft.commands.table.unsupported import with_reason
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import current_task, pause_if_due
 from redraft.server.protocol.selected_database import NAMES_DATABASES, stored_words
-from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call
+from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call, Caller, Job
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.transactions.optimistic import Host
 from redraft.transactions.outcomes import Executed, Failed, Outcome
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.read_set import ReadSet
-from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.scripting.interpreter import AbortError, Interpreter
 from redraft.transactions.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
-from redraft.transactions.workspace import Unchecked, unchecked
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from redraft.server.scripts.calls import Caller, Job
-    from redraft.transactions.plan import ClientCommand
-    from redraft.transactions.scripting.interpreter import Interpreter
-    from redraft.transactions.workspace import Workspace
+from redraft.transactions.workspace import Unchecked, Workspace, unchecked
 
 _PUBLISHING: Final = frozenset(row.name for row in COMMANDS if row.channels and row.may_replicate)
 _ALLOWED: Final = frozenset(

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from redraft.base.limits import INTERPRETERS_MAX, LIBRARY_LOAD_MS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.table.claims import versions
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import pause_if_due, sleep
 from redraft.topology.scripts import LibraryRecord
 from redraft.transactions.scripting.interpreter import AbortError, Interpreter
 from redraft.transactions.scripting.programs import Program, library_name, parse_script
-
-if TYPE_CHECKING:
-    from redraft.node.node_api import NodeApi
 
 
 class Interpreters:

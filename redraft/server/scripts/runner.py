@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import TRANSACTION_BYTES_MAX
@@ -20,13 +20,11 @@ from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.host import LongScripts, ScriptHost
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.overlay import WRITE_BYTES
+from redraft.transactions.batches import RunningBatch
+from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.optimistic import Batch
+from redraft.transactions.outcomes import Outcome
 from redraft.transactions.workspace import Workspace
-
-if TYPE_CHECKING:
-    from redraft.transactions.batches import RunningBatch
-    from redraft.transactions.coordinator import Coordinator
-    from redraft.transactions.outcomes import Outcome
 
 _MAY_WRITE: Final = attrgetter("may_write")
 _THEN: Final = attrgetter("then")

@@ -7,19 +7,15 @@ or is allowed by the user's `permits`.  The fast path has those of the session's
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from redraft.base.resp import CommandError, error
+from redraft.commands.acl.permissions import User
 from redraft.server.access.logins import LOGIN_FAILED
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.selected_database import client_words
 from redraft.server.pubsub.channels import ChannelKind
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.client_list import describe
-
-if TYPE_CHECKING:
-    from redraft.commands.acl.permissions import User
-    from redraft.server.sessions.session import Services, Session
+from redraft.server.sessions.session import Services, Session
 
 
 def log_in(connection: Session, name: bytes, password: bytes, command: bytes) -> None:

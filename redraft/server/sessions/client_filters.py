@@ -6,15 +6,13 @@ A client is chosen if it passes all filters.  Of a filter that is given twice th
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import PREVIEW_BYTES_MAX, SYNTAX
 from redraft.server.sessions.client_list import age_s, flags_of, idle_s
-
-if TYPE_CHECKING:
-    from redraft.server.sessions.session import Services, Session
+from redraft.server.sessions.session import Services, Session
 
 Test = Callable[["Session"], bool]
 _MakeTest = Callable[["Services", bytes, bytes], Test]

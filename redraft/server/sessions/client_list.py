@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.server.clients.connection import CLOSING
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.pubsub.channels import ChannelKind
+from redraft.server.sessions.session import Session
 from redraft.server.sessions.subscriptions import names
-
-if TYPE_CHECKING:
-    from redraft.server.sessions.session import Session
 
 
 def age_s(connection: Session) -> int:

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
@@ -26,12 +26,10 @@ from redraft.commands.table.unsupported import with_reason
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
+from redraft.server.ports.client_ports import Port
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
+from redraft.server.sessions.session import Services, Session
 from redraft.transactions.split_commands import merge_errors
-
-if TYPE_CHECKING:
-    from redraft.server.ports.client_ports import Port
-    from redraft.server.sessions.session import Services, Session
 
 _Result = TypeVar("_Result")
 

@@ -12,8 +12,8 @@ a message reaches its subscribers at any node.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from redraft.accel.scan import key_slot
 from redraft.base.resp import CommandError, error
@@ -23,12 +23,7 @@ from redraft.replica.state.execute import find_command
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.resp_encoder import Push, encode
 from redraft.server.pubsub.channels import ChannelKind, Channels
-from redraft.server.sessions.session import Subscriptions
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
-
-    from redraft.server.sessions.session import Services, Session
+from redraft.server.sessions.session import Services, Session, Subscriptions
 
 SUBSCRIPTION_COST = 128
 """Bytes that a subscription counts for, besides its name."""

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from redraft.commands.command import CommandKind
 from redraft.commands.table.all_commands import find_row
+from redraft.server.clients.connection import Connection
 from redraft.server.cluster.peer_clients import PeerClients
 from redraft.server.protocol.resp_encoder import Push, encode
 from redraft.server.pubsub.tracking import Invalidation, TrackingClient, TrackingTable
-
-if TYPE_CHECKING:
-    from redraft.server.clients.connection import Connection
 
 CHANNEL: Final = b"__redis__:invalidate"
 
