@@ -284,6 +284,11 @@ class Replica:
     # ---- expiry ----
 
     @property
+    def expiring_count(self) -> int:
+        """The number of keys that have an expiry time."""
+        return self.applier.keyspace.expiring_count
+
+    @property
     def expired_count(self) -> int:
         """The number of expired keys and fields that were removed."""
         return self.applier.keyspace.expired_keys + self.applier.keyspace.expired_fields

@@ -10,6 +10,7 @@ import pytest
 
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
+from redraft.node.requests import expiry
 from redraft.node.requests.write_path import WritePath
 from redraft.node.runtime.pacer import Pacer
 from redraft.replica import request_batch
@@ -27,6 +28,7 @@ LATE = [b"late:%d" % number for number in range(30)]
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """All its keys have just expired, and each of the leader's entries removes one."""
     monkeypatch.setattr(request_batch, "EXPIRE_KEYS_MAX", 1)
+    monkeypatch.setattr(expiry, "CREDIT_KEYS_MAX", 0)
     cluster = Cluster()
     cluster.elect()
     led_where_it_belongs(cluster)
@@ -149,3 +151,14 @@ def test_expiry_yields_to_clients_but_keeps_up_with_their_writes(cluster: Cluste
             cluster.call(1, [b"DEL", b"absent"], write=True)
             cluster.run(120)
         assert keys(cluster, 1) <= before - 10
+
+
+def test_expiry_keeps_up_with_writes_that_set_many_keys(cluster: Cluster) -> None:
+    pairs = [word for number in range(20) for word in (b"new:%d" % number, b"v")]
+    cluster.run(300)
+    with patch.object(Pacer, "limit", return_value=0), patch.object(expiry, "CREDIT_KEYS_MAX", 100):
+        cluster.run(300)
+        before = keys(cluster, 1)
+        assert cluster.call(1, [b"MSETEX", b"20", *pairs, b"PX", b"50"], write=True) == [b":1\r\n"]
+        cluster.run(3000)
+        assert before - 5 <= keys(cluster, 1) <= before

@@ -30,7 +30,9 @@ PATIENCE_MS: Final = 200.0
 ENTRY_BYTES: Final = 512 * KIB
 """The pacer counts a full entry like moving this many bytes."""
 KEYS_PER_WRITE: Final = 2
-"""For each write, this many keys are removed without the pacer, so that expiry keeps up with new keys."""
+"""For each write, this many keys are removed without the pacer."""
+CREDIT_KEYS_MAX: Final = EXPIRE_KEYS_MAX
+"""Writes save up for this many removals at most."""
 
 
 class Expiry:
@@ -77,12 +79,15 @@ class Expiry:
             wait(self.writes_proposed)
 
     def _pay(self, replica: Replica) -> bool:
-        """Charge the keys of the last entry to the pacer, and return whether it allows another entry."""
-        keys = replica.expired_count - KEYS_PER_WRITE * replica.applier.writes
+        """Charge the last entry to the pacer, and return whether it allows another one.
+
+        Only a fall in the number of expiring keys is charged, so that removal keeps up with new ones.
+        """
+        keys = -replica.expiring_count - KEYS_PER_WRITE * replica.applier.writes
         entries = min((keys - self._paid_keys) / replica.expired_keys_per_entry, 1)
         if entries > 0 and self._budget.available <= 0:
             return False
-        self._paid_keys = keys
+        self._paid_keys = min(max(self._paid_keys, keys), keys + CREDIT_KEYS_MAX)
         self._budget.spend(int(max(entries, 0) * ENTRY_BYTES))
         return True
 

@@ -173,9 +173,7 @@ class Pacer:
         period_ms = PERIOD_MS if self.spent_bytes or self.is_paused else QUIET_PERIOD_MS
         if self.spent_bytes and self._rate < math.inf and not self.is_paused and self._is_new_round():
             self.is_paused, self._began_ms = True, now_ms
-            self._judge_signals(
-                is_baseline=False
-            )  # The baselines must not include the time before the pause.
+            self._judge_signals(is_baseline=False)  # The baselines must cover only the pause.
         elif now_ms - self._began_ms >= period_ms:
             self.end_period(*self._count(replicas))
         rate = QUIET_BYTES_PER_S if self.is_paused else self._rate
