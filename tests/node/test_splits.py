@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest.mock import patch
 
 import pytest
 
@@ -13,6 +14,7 @@ from redraft.node.control.divisions import Divisions
 from redraft.node.control.split_driver import SplitDriver
 from redraft.node.hosting import weigher
 from redraft.node.hosting.checkpoints import Checkpoints
+from redraft.node.hosting.replica_storage import DiskStorage
 from redraft.raft.entry import EntryKind
 from redraft.replica import snapshot_conversion
 from redraft.replica.digest import DigestBuilder
@@ -383,3 +385,26 @@ def test_store_that_is_weighed_after_begin_is_divided_from_a_checkpoint_with_wei
     monkeypatch.setattr(Checkpoints, "begin_due", lambda _self: None)  # other groups come first
     assert not cluster.start(1).replicas[1].applier.keyspace.weights.known
     check(cluster, 1, 2)
+
+
+def test_split_freezes_no_slots_while_the_worker_is_busy(made: Make) -> None:
+    cluster = filled(made, "rocksdb", size=1)
+    with patch.object(cluster.workers[1], "step", return_value=False):
+        cluster.nodes[1].snapshots.checkpoints.run_next(lambda: None, lambda _error: None)
+        put(cluster, SplitGroup(1))
+        assert not cluster.catch(500, step_reached(cluster, 1, "begun"))
+    check(cluster, 1, 2)
+
+
+def test_idle_group_is_split_although_the_worker_always_has_work(made: Make) -> None:
+    cluster = filled(made, "rocksdb", size=1)
+    with patch.object(Checkpoints, "may_begin", return_value=False):
+        put(cluster, SplitGroup(1))
+        check(cluster, 1, 2)
+
+
+def test_store_of_the_new_group_is_not_opened_on_the_loop(made: Make) -> None:
+    cluster = filled(made, "rocksdb", size=1)
+    with patch.object(DiskStorage, "_open_generation", side_effect=AssertionError):
+        put(cluster, SplitGroup(1))
+        check(cluster, 1, 2)

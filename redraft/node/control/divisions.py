@@ -244,9 +244,14 @@ class Divisions:
             engine.durable_index >= point.index and checkpoint_has_weights(engine.checkpoint or b"")
         ):
             if not engine.checkpointing:
-                self._snapshots.checkpoints.begin(parent)
+                self._snapshots.checkpoints.begin(parent, partial(self._on_checkpoint, record.group_id))
             return False
         return True
+
+    def _on_checkpoint(self, child: int, is_written: bool) -> None:
+        """Divide at once, before other work takes the worker."""
+        if is_written and (division := self._expected.get(child)) is not None and not division.is_running:
+            self._advance(division)
 
     def _divide(self, division: _Division, parent: Replica, record: GroupRecord) -> None:
         child, migration = division.child, division.birth.migration
@@ -254,9 +259,12 @@ class Divisions:
         edit = partial(divide_copy, migration=migration, group=child, configuration=configuration.encode())
         try:
             self._hosted.forget_blank(child)
-            job = self._loader.copy_job(division.birth.parent, child, edit)
+            self._loader.delete_state(child)
+            job = self._loader.storage.copy_job(division.birth.parent, child, edit)
             if job is None:
-                applier = self._loader.empty_state(self._hosted.group(child))
+                applier, _header = self._loader.storage.open(
+                    self._hosted.group(child), self._log.group(child)
+                )
                 divide(parent.applier, migration, applier)
                 self._start(division, parent, applier)
                 return

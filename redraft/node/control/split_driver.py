@@ -46,9 +46,9 @@ if TYPE_CHECKING:
 ANSWER_MS: Final = 200.0
 """How long the answers of a minority are waited for."""
 READY_BYTES: Final = 4 << 20
-"""A replica with more in its memtable writes a checkpoint before it answers."""
+"""A replica with more in its memtable, or with a busy worker, writes a checkpoint before it answers."""
 CHECKPOINTS_MAX: Final = 3
-"""After so many it answers anyway: clients write about as fast as its disk."""
+"""After this many it answers anyway: clients write about as fast as its disk."""
 
 log = logging.getLogger("redraft.node")
 
@@ -212,11 +212,12 @@ class SplitDriver:
         if last != migration:
             durable_index, count = engine.durable_index, 0
         count += engine.durable_index != durable_index
-        self._prepared[group] = migration, engine.durable_index, count
-        if count >= CHECKPOINTS_MAX or (engine.dirty_bytes <= READY_BYTES and not engine.checkpointing):
+        if count >= CHECKPOINTS_MAX or (engine.dirty_bytes <= READY_BYTES and self._checkpoints.may_begin()):
             return True
         if not engine.checkpointing:
+            count += engine.durable_index == replica.applier.applied_index  # Its end won't move the index.
             self._checkpoints.begin(replica)
+        self._prepared[group] = migration, engine.durable_index, count
         return None
 
     def on_question(self, peer: int, group: int, message: SplitQuestion) -> None:

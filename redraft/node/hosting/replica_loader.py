@@ -18,7 +18,6 @@ starts blank, but it may vote for the same reason.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
@@ -40,11 +39,9 @@ if TYPE_CHECKING:
     from redraft.raft.liveness import Liveness
     from redraft.raft.log_view import LogView
     from redraft.replica.apply import Applier
-    from redraft.storage.engine.disk_engine import DiskEngine
     from redraft.storage.keyspace.slot_ownership import SplitPoint
     from redraft.storage.snapshot.format import Header
     from redraft.storage.snapshot.store import SnapshotStore
-    from redraft.storage.snapshot.worker import Job
     from redraft.topology.cluster_map import Group
 
 log = logging.getLogger("redraft.node")
@@ -239,15 +236,6 @@ class ReplicaLoader:
             and group not in self._startup.metadata.dropped
             and not self._log.group(group).last_index
         )
-
-    def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job | None:
-        """Delete what there is of a group's state, and do what `ReplicaStorage.copy_job` does."""
-        self.delete_state(child)
-        return self.storage.copy_job(parent, child, edit)
-
-    def empty_state(self, group: Group) -> Applier:
-        """Return the state of a group that has none on disk."""
-        return self.storage.open(group, self._log.group(group.group_id))[0]
 
     def open_divided(self, group: Group, applier: Applier | None, point: SplitPoint) -> Replica:
         """Return a new group's replica, with this first state or the one on disk; raises DirectoryError."""

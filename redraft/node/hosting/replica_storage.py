@@ -173,7 +173,7 @@ class DiskStorage(ReplicaStorage):
             for path in reversed(self._generations(number)):
                 if number not in self._current:
                     self._open_generation(number, path)
-                elif path != self._staged.get(number, (None,))[0]:
+                elif path not in {self._current[number][0], self._staged.get(number, (None,))[0]}:
                     try:
                         self._open_generation(number, path)
                     except (CorruptionError, OSError):  # A newer generation is open.
@@ -252,7 +252,7 @@ class DiskStorage(ReplicaStorage):
         self._close(self._staged.pop(group, None))
 
     def copy_job(self, parent: int, child: int, edit: Callable[[DiskEngine], None]) -> Job:
-        """Return a job that edits the copy under another name, and then makes it a generation."""
+        """Return a job that edits the copy under another name, and opens it as the current generation."""
         store, path, files = self._current[parent][1].store, self._next_path(child), self._files
         copy = path.with_name(DIVIDED)
 
@@ -265,6 +265,7 @@ class DiskStorage(ReplicaStorage):
                     edit(engine)
                 files.move_tree(copy, path)
                 self._sync_parents(path.parent)
+                self._current[child] = path, self._open_engine(path)
             finally:
                 with suppress(OSError):
                     files.remove_tree(copy)

@@ -204,12 +204,13 @@ class DiskEngine(LayeredStore, Engine):
 
     def delete_slots(self, slots: Iterable[int], *, even_if_empty: bool = False) -> None:
         deleted = {slot for slot in slots if self.sizes[slot] or even_if_empty}
+        self.shrinkage.slots_dropped(sum(map(self.slot_size, deleted)))
         for slot in sorted(deleted):
-            self.shrinkage.slots_dropped(self.sizes[slot])
             self.sizes[slot] = self._kinds[slot] = 0
             self._add_tombstone(self.state.prefix(slot)[:SLOT_BYTES])
             self.state.slot_versions[slot] = self.state.version(slot) + 1
-            for table in filter(None, (self.table, self._memtable, self._immutable)):
+        for table in filter(None, (self.table, self._memtable, self._immutable)):
+            for slot in deleted:
                 table.delete_slot(slot)
         # A deleted slot may use the ids of its collections again.
         for by_place in (self._copies, self._immutable_copies, self.member_cache.collections):
