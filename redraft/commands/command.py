@@ -138,6 +138,8 @@ class Command:
     blocks: Blocking | None = None
     only_adds: bool = False
     """Whether it neither sees nor takes an element for which a client may be blocked."""
+    returns_values: bool = False
+    """Whether a short write replies with stored values, so that a pipeline of them can have large replies."""
     has_patterns: bool = False
     """Whether it may read keys that its patterns name, as SORT's BY and GET do."""
 

@@ -18,6 +18,7 @@ from typing import Final
 
 from redraft.base.resp import error
 from redraft.commands.errors import NOT_EXECUTED, TRANSACTION_TOO_LARGE
+from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.replica.request import Request, refuse_all
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
@@ -27,10 +28,7 @@ from redraft.transactions.transaction import Transaction
 
 _WITHOUT_EFFECT: Final = (*NOT_EXECUTED, error(TRANSACTION_TOO_LARGE), error(TOO_MUCH_WORK))
 _FOLDED: Final = b"*5\r\n$4\r\nEXEC\r\n"
-_TAKING_VALUES: Final = frozenset((
-    b"getdel", b"getex", b"getset", b"hgetdel", b"hgetex", b"lmove", b"lpop", b"rpop", b"rpoplpush", b"spop",
-    b"xautoclaim", b"xclaim", b"zpopmax", b"zpopmin",
-))  # fmt: skip
+_TAKING_VALUES: Final = frozenset(row.name for row in COMMANDS if row.returns_values)
 
 
 class BundleTransaction(Transaction):

@@ -68,14 +68,13 @@ def divide_write(node: NodeApi, write: Transaction) -> bool:
     plan = write.plan = write.make_plan()
     if plan is None:
         return False
-    can_fail = not (plan.proto and plan.names <= {b"set", b"mset"}) or any(
-        count != 3 if name == b"set" else not count % 2 for name, count in plan.shapes
+    can_fail = not plan.proto or not all(
+        (name == b"set" and count == 3) or (name == b"mset" and count % 2) for name, count in plan.shapes
     )
     if not _ON_ALL_KEYS.isdisjoint(plan.names) and _WRITING_ALL_KEYS.isdisjoint(plan.names):
         return False
-    write.is_early = not (
-        can_fail or write.watched or node.change_feed.is_listening
-    )  # invalidations come first
+    # A listener's invalidations must precede the reply.
+    write.is_early = not (can_fail or write.watched or node.change_feed.is_listening)
     branches = plan.by_group
     if write.watched:
         watched: dict[int, list[tuple[bytes, int]]] = {group: [] for group in branches}

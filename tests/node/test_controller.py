@@ -382,3 +382,12 @@ def test_sizes_on_disk_are_reported_as_by_older_nodes_until_the_switch(
     assert cluster.run(10_000, until=lambda: facts_of(cluster).groups[1].bytes == keyspace.stored_bytes)
     for number in list(cluster.nodes):
         cluster.crash(number)
+
+
+def test_status_keeps_the_fields_of_earlier_releases() -> None:
+    cluster = Cluster(settings={"controller": True})
+    cluster.elect()
+    come_to_rest(cluster)
+    status = cluster.nodes[cluster.leader(TOPOLOGY_GROUP)].controller.status()
+    assert status["thresholds"]["gather_bytes"] == status["thresholds"]["split_requests"] == 0
+    assert status["groups"][0]["ranges"] == []

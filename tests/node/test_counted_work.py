@@ -5,22 +5,63 @@ If a limit is exceeded, `python -m benchmarks.counted --profile 20` shows where 
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
+from dataclasses import asdict
+
 import pytest
 
-from benchmarks.counted import Case, count
+from benchmarks.counted import Case
+from tests.cluster.harness import ROOT
 
 pytestmark = pytest.mark.slow
+
+# The calls, messages, syncs and entries of all nodes per operation, about a tenth above the present counts.
+LIMITS = {
+    Case("set", connections=1, leaders="together"): (290, 2.6, 2.2, 1.1),
+    Case("get", connections=1, leaders="together"): (146, 2.2, 0, 0),
+    Case("multi", connections=1, leaders="together"): (1130, 4.7, 2.3, 2.2),
+    Case("script", connections=1, leaders="together"): (1310, 4.7, 2.3, 2.2),
+    Case("set", leaders="together"): (13.7, 0.14, 0.046, 0.066),
+    Case("job", leaders="together"): (41, 0.28, 0.09, 0.13),
+    Case("mset", leaders="together"): (29, 0.16, 0.047, 0.066),
+    Case("mget", leaders="together"): (9.4, 0.046, 0, 0),
+    Case("set", "cluster"): (5.5, 0.049, 0.044, 0.022),
+    Case("set", "plain", nodes=12): (61, 0.61, 0.11, 0.06),
+}
+
+
+@pytest.fixture
+def count(tmp_path):
+    """Each count gets a new process, because caches that other tests have filled would change the batches."""
+
+    def run(case, ms=40):
+        path = tmp_path / "counts.json"
+        flags = [f"--{name}={value}" for name, value in (asdict(case) | {"ms": ms, "json": path}).items()]
+        subprocess.run([sys.executable, "-m", "benchmarks.counted", *flags], cwd=ROOT, check=True)
+        return json.loads(path.read_text())["results"][0]
+
+    return run
+
+
+@pytest.mark.parametrize("case", LIMITS, ids=lambda case: f"{case.load}-{case.clients}-{case.connections}")
+def test_work_per_operation_does_not_grow(count, case):
+    total = count(case)["total"]
+    assert total["calls"] > 0
+    for measure, limit in zip(("calls", "messages", "syncs", "entries"), LIMITS[case], strict=True):
+        assert total[measure] <= limit, measure
 
 
 @pytest.mark.parametrize("nodes", [24, pytest.param(96, marks=pytest.mark.campaign)])
 @pytest.mark.parametrize("load", ["set", "get"])
-def test_cluster_clients_scale_linearly(load, nodes):
-    small, large = (count(Case(load, "cluster", nodes=size), 20).busiest for size in (3, nodes))
+def test_cluster_clients_scale_linearly(count, load, nodes):
+    small, large = (count(Case(load, "cluster", nodes=size), 20)["busiest"] for size in (3, nodes))
     assert large["calls"] > 0
     for measure in small:
         assert large[measure] * nodes <= 1.25 * small[measure] * 3, measure
 
 
-def test_frequent_deletions_wake_no_more_followers_than_sets():
-    sets, locks = (count(Case(load, connections=1, groups=1)).total for load in ("set", "lock"))
+def test_frequent_deletions_wake_no_more_followers_than_sets(count):
+    sets, locks = (count(Case(load, connections=1, groups=1))["total"] for load in ("set", "lock"))
     assert locks["messages"] <= 1.1 * sets["messages"]

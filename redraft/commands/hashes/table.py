@@ -167,6 +167,7 @@ _EXPIRY_COMMANDS = (
         "hgetex", -5, "write fast", key_flags="RW access update", since="8.0.0", event=_NOTED,
         summary="Returns hash fields and optionally changes their expiry time",
         usage=f"key [{_TIME}|PERSIST] {_FIELDS}", handler=field_expiry_commands.hgetex, cost=costs.REPEATS,
+        returns_values=True,
     ),
     _expiry(
         "hsetex", -6, "write denyoom fast", key_flags="RW update", since="8.0.0", event=_NOTED,
@@ -177,7 +178,7 @@ _EXPIRY_COMMANDS = (
     _expiry(
         "hgetdel", -5, "write fast", key_flags="RW access delete", since="8.0.0", event=b"hdel",
         summary="Deletes fields of a hash and returns their values", usage=f"key {_FIELDS}",
-        handler=field_expiry_commands.hgetdel,
+        handler=field_expiry_commands.hgetdel, returns_values=True,
     ),
 )  # fmt: skip
 

@@ -74,11 +74,13 @@ _COMMANDS = (
         "lpop", -2, "write fast", ONE_KEY, "RW access delete",
         since="1.0.0", summary="Removes and returns the first elements of a list", usage="key [count]",
         complexity=_BY_REMOVED, handler=partial(list_commands.pop, left=True), verbatim=True,
+        returns_values=True,
     ),
     _list(
         "rpop", -2, "write fast", ONE_KEY, "RW access delete",
         since="1.0.0", summary="Removes and returns the last elements of a list", usage="key [count]",
         complexity=_BY_REMOVED, handler=partial(list_commands.pop, left=False), verbatim=True,
+        returns_values=True,
     ),
     _pop_many(
         "lmpop", -4, "write movablekeys", key_specs=(counted_keys(1, "RW access delete"),),
@@ -91,12 +93,13 @@ _COMMANDS = (
         "lmove", 5, "write denyoom", (1, 2, 1), "RW access delete/RW insert",
         since="6.2.0", summary="Moves an element from one list to another",
         usage="source destination <LEFT|RIGHT> <LEFT|RIGHT>", handler=list_commands.lmove, verbatim=True,
-        event=_move_events,
+        event=_move_events, returns_values=True,
     ),
     _list(
         "rpoplpush", 3, "write denyoom", (1, 2, 1), "RW access delete/RW insert",
         since="1.2.0", summary="Moves the last element of a list to the head of another",
         usage="source destination", handler=list_commands.rpoplpush, verbatim=True, event=_move_events,
+        returns_values=True,
     ),
     _list(
         "llen", 2, "readonly fast", ONE_KEY, "RO",

@@ -56,6 +56,7 @@ _COMMANDS = (
         complexity="O(N) where N is the number of members removed", tips="nondeterministic_output",
         handler=set_commands.spop,
         rewrite=lambda done: [b"SREM", done.name, *(done.reply if done.words[2:] else [done.reply])],
+        returns_values=True,
     ),
     _set(
         "srandmember", -2, "readonly", ONE_KEY, "RO access",

@@ -115,14 +115,14 @@ _COMMANDS = (
         since="5.0.0", summary="Removes and returns the lowest-scored members of a sorted set",
         usage="key [count]", complexity="O(log(N)) for each member",
         handler=partial(sorted_set_commands.zpop, reverse=False),
-        verbatim=True,
+        verbatim=True, returns_values=True,
     ),
     _sorted(
         "zpopmax", -2, "write fast", ONE_KEY, "RW access delete",
         since="5.0.0", summary="Removes and returns the highest-scored members of a sorted set",
         usage="key [count]", complexity="O(log(N)) for each member",
         handler=partial(sorted_set_commands.zpop, reverse=True),
-        verbatim=True,
+        verbatim=True, returns_values=True,
     ),
     _pop_many(
         "zmpop", -4, "write movablekeys", key_specs=(counted_keys(1, "RW access delete"),),

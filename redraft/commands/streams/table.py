@@ -175,6 +175,7 @@ _COMMANDS = (
         usage="key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] "
         "[RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]", complexity=_BY_IDS,
         tips="nondeterministic_output", handler=pending_entries.xclaim, cost=costs.REPEATS,
+        returns_values=True,
     ),
     _stream(
         "xautoclaim", -6, "write fast", ONE_KEY, "RW delete",
@@ -182,7 +183,7 @@ _COMMANDS = (
         summary="Transfers pending entries that have been idle for a minimum time to a consumer",
         usage="key group consumer min-idle-time start [COUNT count] [JUSTID]",
         complexity="O(1) if COUNT is small", tips="nondeterministic_output",
-        handler=pending_entries.xautoclaim, cost=costs.SEARCHES,
+        handler=pending_entries.xautoclaim, cost=costs.SEARCHES, returns_values=True,
     ),
     _stream(
         "xread", -4, "readonly blocking movablekeys", key_specs=(read_request.XREAD_KEYS,),

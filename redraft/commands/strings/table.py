@@ -104,11 +104,12 @@ _COMMANDS = (
         "getex", -2, "write fast", ONE_KEY, _UPDATE,
         since="6.2.0", summary="Returns the value of a string key and sets or removes its expiry time",
         usage=f"key [{_EXPIRY}|PERSIST]", handler=string_commands.getex, event=b"expire",
+        returns_values=True,
     ),
     _string(
         "getdel", 2, "write fast", ONE_KEY, "RW access delete",
         since="6.2.0", summary="Returns the value of a string key and deletes the key", usage="key",
-        handler=string_commands.getdel, event=b"del",
+        handler=string_commands.getdel, event=b"del", returns_values=True,
     ),
     _string(
         "delex", -2, "write fast", ONE_KEY, key_specs=(single_key(1, "RW delete variable_flags",
@@ -131,7 +132,7 @@ _COMMANDS = (
     _string(
         "getset", 3, "write denyoom fast", ONE_KEY, _UPDATE,
         since="1.0.0", summary="Sets a string key and returns its previous value", usage="key value",
-        handler=string_commands.getset, event=b"set", stores_at=2,
+        handler=string_commands.getset, event=b"set", stores_at=2, returns_values=True,
     ),
     _string(
         "setnx", 3, "write denyoom fast", ONE_KEY, "OW insert",

@@ -17,6 +17,12 @@ from redraft.base.limits import GIB, GROUPS_MAX, MIB
 from redraft.node.balancer.plan import DecisionKind
 
 MINUTE_MS: Final = 60_000.0
+RETIRED_THRESHOLDS: Final = (
+    "gather_bytes", "gather_compound_share", "gather_keys", "gather_memory", "groups_per_process",
+    "kept_slot_share", "members_after_ms", "share_tolerance", "split_requests", "spread_compound_share",
+    "step_bytes",
+)  # fmt: skip
+"""Earlier releases had these thresholds.  They are reported as 0, so that programs still find the fields."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

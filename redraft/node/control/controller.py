@@ -30,7 +30,7 @@ from redraft.node.balancer.plan import Decision, DecisionKind
 from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.remaining import Remaining, remaining
 from redraft.node.balancer.split import TOO_LARGE, split_size
-from redraft.node.balancer.thresholds import Thresholds
+from redraft.node.balancer.thresholds import RETIRED_THRESHOLDS, Thresholds
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.fills import Fills
 from redraft.node.control.load_reporter import LoadReporter
@@ -327,8 +327,10 @@ class Controller:
             "remaining": remaining(cluster)._asdict(),
             "split_size": round(split_size(cluster)),
             "nodes": msgspec.to_builtins(list(facts.nodes.values())),
-            "groups": msgspec.to_builtins(list(facts.groups.values())),
-            "thresholds": msgspec.to_builtins(thresholds) | {"switched_off": sorted(thresholds.switched_off)},
+            "groups": [msgspec.to_builtins(each) | {"ranges": []} for each in facts.groups.values()],
+            "thresholds": msgspec.to_builtins(thresholds)
+            | {"switched_off": sorted(thresholds.switched_off)}
+            | dict.fromkeys(RETIRED_THRESHOLDS, 0),
         }
 
 
