@@ -4,7 +4,7 @@ MGET, MSET, DEL and the like are divided by key.  DBSIZE, FLUSHALL and the like 
 group.  A command whose keys are all in one group goes there as it is.  Other commands combine their keys:
 no group can execute them, so they run on a workspace (`redraft.transactions.optimistic`).
 
-`redraft.accel.division` does the work for all commands whose keys are at fixed positions.
+`redraft.accel.request_division` does the work for all commands whose keys are at fixed positions.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from redraft.accel.division import BY_KEY, FIRST, INDIVISIBLE, SUM, Following, Recipe, divide, merge
+from redraft.accel.request_division import BY_KEY, FIRST, INDIVISIBLE, SUM, Following, Recipe, divide, merge
 from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.command import Command, CommandKind, Merge

@@ -1,7 +1,7 @@
 """Divides requests among the groups of their keys, and merges the groups' replies.
 
-The `_python` functions specify `native/words/division.c`.  A division has a *recipe*, whose steps each make
-one reply:
+The `_python` functions specify `native/words/request_division.c`.  A division has a *recipe*, whose steps
+each make one reply:
 
     a group                       the next reply of that group
     (FIRST | SUM, groups, order)  the first or the sum of the next replies of these groups

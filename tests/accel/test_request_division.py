@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from redraft.accel.division import divide, divide_python, merge, merge_python
+from redraft.accel.request_division import divide, divide_python, merge, merge_python
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.commands.reply import OK, array, bulk
