@@ -16,6 +16,13 @@ from tests.cluster.workload import Workload
 TOLD = r"no leader|not executed|safe to retry|outcome unknown"
 
 
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    """These tests have their own nodes, because each restart would replay the writes of other tests."""
+    with Cluster(tmp_path_factory.mktemp("kills")) as started:
+        yield started
+
+
 def test_kill_of_any_one_node_is_a_pause_for_the_others(cluster: Cluster) -> None:
     """kill -9 of one node after another: nothing lost or doubled, no errors on living nodes, short pauses."""
     print("seed", SEED)

@@ -63,7 +63,7 @@ def test_store_refuses_reads_that_would_wait(on_disk: Path) -> None:
     with closing(filled("rocksdb", on_disk)) as store:
         assert store.tells_waits == (NATIVE is not None and tells_waits(on_disk / "CURRENT"))
         refusals = 0
-        for key in list(ITEMS)[::100]:  # a fast disk may have answered before the kernel looks again
+        for key in list(ITEMS)[::10]:  # a fast disk may have answered before the kernel looks again
             drop_page_cache(on_disk)
             try:
                 assert store.get_many([key], wait=False) == [ITEMS[key]]

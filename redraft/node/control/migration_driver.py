@@ -42,7 +42,7 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import Budget
 from redraft.node.runtime.questions import Answer, Submit, ask, send
-from redraft.node.runtime.scheduler import Event, defer, sleep, wait
+from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait
 from redraft.replica.replica import Replica
 from redraft.replica.state.migration.imported_keys import (
     encode_operations,
@@ -143,7 +143,10 @@ class SlotMigration:
         self._attempt = self._import_number = self._clock_offset_ms = 0
         self._sent_bytes = self._sent_items = self._copied_keys = self._total_keys = 0
         self._began_ms = self._frozen_ms = self._next_import_ms = 0.0
-        self.task = context.scheduler.spawn(self._run, only_while=self.is_current)
+        self.task = self._start()
+
+    def _start(self) -> Task:
+        return self._context.scheduler.spawn(self._run, only_while=self.is_current)
 
     def is_current(self) -> bool:
         """Whether this node still leads the source, in the same term."""
