@@ -88,7 +88,8 @@ static bool add_command(division *d, slice request, const slice *words, int64_t 
     for (int64_t at = r.first; ok && at < count && at <= (r.last < 0 ? count + r.last : r.last); at += r.step)
         ok = add_key(d, words + at, is_divisible ? r.step : 0, groups, order);
     bool is_whole = Py_SIZE(groups) == 1;
-    for (Py_ssize_t i = 0; i < Py_SIZE(groups); i++) {
+    ok = ok && (is_whole || is_divisible);
+    for (Py_ssize_t i = 0; ok && i < Py_SIZE(groups); i++) {
         const part *p = (part *)d->parts.data + i;
         append_object(PyTuple_GetItem(p->share, SHARE_REQUESTS), new_bytes(is_whole ? request : request_of(d, words[0], p)));
     }
@@ -96,7 +97,7 @@ static bool add_command(division *d, slice request, const slice *words, int64_t 
                                       : allocated(Py_BuildValue("iOO", r.way, groups, order)));
     Py_DECREF(groups);
     Py_DECREF(order);
-    return ok && (is_whole || is_divisible);
+    return ok;
 }
 
 static bool add_transaction(division *d, slice requests) {
