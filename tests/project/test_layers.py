@@ -16,6 +16,7 @@ LAYERS = (
     "simulation",
     "tools",
     "server",
+    "search",
     "transactions",
     "node",
     "replica",
