@@ -65,6 +65,10 @@ class NodeApi:
         """Includes all in which a transaction has not ended."""
         node.context.awake.ask(_due_for_recovery_ms)
         self.scheduler = node.context.scheduler
+        self.read_executor = node.read_executor
+        self.gateways = node.gateways
+        self.memory = node.memory
+        self.pacer = node.context.pacer
         self.timers = node.work.timers
         self.wall_ms = node.heartbeat.wall_ms
 

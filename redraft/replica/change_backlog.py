@@ -7,17 +7,17 @@ from collections import deque
 from redraft.base.changes import KeyChange
 from redraft.base.limits import CHANGES_BYTES_MAX
 from redraft.replica.apply import Applier
-from redraft.replica.state.change_recorder import ChangeRecorder, change_bytes
+from redraft.replica.state.change_recorder import change_bytes, recorder_of
 
 
 class ChangeBacklog:
     """Records what a replica applies, and has all its changes after the index `since`."""
 
-    __slots__ = ("_bytes", "_kept", "_keyspace", "recorder", "sent", "since", "term")
+    __slots__ = ("_bytes", "_kept", "recorder", "sent", "since", "term")
 
     def __init__(self, applier: Applier) -> None:
-        self._keyspace = keyspace = applier.keyspace
-        self.recorder = keyspace.changes = ChangeRecorder(keyspace)
+        self.recorder = recorder_of(applier.keyspace)
+        self.recorder.has_listeners = True
         self.since = applier.applied_index
         self._kept: deque[tuple[float, int, KeyChange]] = deque()
         """Each change, after its time and its size."""
@@ -31,7 +31,9 @@ class ChangeBacklog:
 
     def close(self) -> None:
         """Stop recording."""
-        self._keyspace.changes = None
+        recorder = self.recorder
+        recorder.has_listeners, recorder.recorded, recorder.missed, recorder.writes = False, [], None, None
+        recorder.stop_if_unused()
 
     def collect(self, now_ms: float, kept_ms: float) -> tuple[int, list[KeyChange]]:
         """Keep the new changes, and drop old ones.  Return the index before the new ones, and these."""

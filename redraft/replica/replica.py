@@ -77,6 +77,7 @@ class Replica:
         "delays_writes",
         "group",
         "known_leadership",
+        "lagging_indexes",
         "opened_log",
         "proposed",
         "quiet_periods",
@@ -115,6 +116,8 @@ class Replica:
         """Whether a split has made it, and its first state is not on disk yet (`node.control.divisions`)."""
         self.delays_writes = False
         """Whether request batches wait for eviction to make room (`redraft.node.keys.eviction`)."""
+        self.lagging_indexes = 0
+        """Apply skips its turns while any search index has to catch up (`redraft.search.live_index`)."""
         self.await_unlock: set[int] = set()
         """At the leader, the peers whose commands may have met a lock: they hear at once that it is gone."""
         self.wait_queue: WaitQueue | None = None
@@ -274,8 +277,8 @@ class Replica:
 
     @property
     def records_changes(self) -> bool:
-        """Whether the state notes which keys the entries change."""
-        return self.applier.keyspace.changes is not None
+        """Whether the state notes which keys the entries change, for the change feed."""
+        return (changes := self.applier.keyspace.changes) is not None and changes.has_listeners
 
     def lazy_free(self) -> bool:
         """Free some of the memory that the state no longer uses; return whether there is more."""

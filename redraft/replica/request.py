@@ -24,6 +24,8 @@ from redraft.commands.reply import PLACEHOLDER, POSTPONED, REFUSED
 from redraft.commands.table.all_commands import COMMANDS
 
 TRYAGAIN = error(SLOT_MIGRATING)
+SEARCH_HEAD = b"*3\r\n$7\r\nREDRAFT\r\n$6\r\nSEARCH\r\n"
+"""A search query for one group is this and a bulk string (`redraft.search.messages`)."""
 
 
 class Request:
@@ -44,6 +46,9 @@ class Request:
 
     uses_reserve = False
     """Whether the log takes it on a full disk; it shares no batch with other requests."""
+
+    is_search = False
+    """Whether it is a search query, which is forwarded alone and answered by a task."""
 
     author = 0
     """The number of its connection, if that has to tell its own changes from others (CLIENT TRACKING)."""

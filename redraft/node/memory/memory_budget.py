@@ -2,8 +2,8 @@
 
 Memtables, the log's entries, the messages to followers, unanswered writes and the block cache each have a
 limit, a share of the budget.  The engines' caches get what is not in use, so they give way to the others, to
-clients' buffers and to the fixed memory of each replica.  The keys of the engine `hash` are no cache:
-`maxmemory` limits them.
+clients' buffers, to search indexes and to the fixed memory of each replica.  The keys of the engine `hash`
+are no cache: `maxmemory` limits them.
 """
 
 from __future__ import annotations
@@ -35,6 +35,9 @@ REQUESTS_PERCENT: Final = 15
 """For clients' writes that are not answered."""
 REQUESTS_BYTES_MIN: Final = 16 * MIB
 CACHES_PERCENT_MIN: Final = 10
+INDEXES_PERCENT: Final = 50
+INDEXES_PERCENT_IN_MEMORY: Final = 80
+"""The engine `hash` has no memtables or caches, which leaves more for search indexes."""
 FIXED_PERCENT_MAX: Final = 60
 """The shares are of what the replicas' fixed memory and the heap's waste leave; these count up to so much."""
 REPLICA_BYTES: Final = 512 * KIB
@@ -89,6 +92,8 @@ class MemoryBudget:
         self._read_system: Callable[[], SystemMemory] = lambda: self.system
         self._feedback: HeapFeedback | None = None
         self._withheld_bytes = 0
+        self.indexes_bytes = 0
+        """The search indexes keep their total size here."""
         self.bytes = 0
         """The budget."""
         self._replicas_bytes = 0
@@ -115,15 +120,26 @@ class MemoryBudget:
         """Whether it needs no frequent ticks."""
         return not self._caches.is_shrinking
 
+    @property
+    def indexes_bytes_max(self) -> int:
+        """The limit of the search indexes.  A machine's processes divide it by slots, like their keys."""
+        config = self._context.config
+        percent = INDEXES_PERCENT_IN_MEMORY if config.engine == "hash" else INDEXES_PERCENT
+        return self._context.share.by_slots(self.bytes * max(1, config.processes)) * percent // 100
+
     def review(self) -> None:
         """Set the shares by the settings and the replicas as they are now."""
         config = self._context.config
         self.bytes = self.system.budget(config.memory_budget, max(1, config.processes))
-        buffers = self.bytes * LOG_CACHE_PERCENT // 100 if config.engine == "hash" else self.bytes
+        buffers = (
+            self.bytes * LOG_CACHE_PERCENT // 100 + self.indexes_bytes
+            if config.engine == "hash"
+            else self.bytes
+        )
         share = self._context.share
         share.room_bytes = share.by_slots(min(self.system)) - PROCESS_BYTES - buffers
         self._replicas_bytes = self._fixed_bytes()
-        fixed_bytes = self._replicas_bytes + self._withheld_bytes
+        fixed_bytes = self._replicas_bytes + self._withheld_bytes + self.indexes_bytes
         self._shared_bytes = self.bytes - min(fixed_bytes, self.bytes * FIXED_PERCENT_MAX // 100)
         self._log_cache.limit(min(config.log_cache_bytes, self._share(LOG_CACHE_PERCENT)))
         self._requests.bytes_max = max(self._share(REQUESTS_PERCENT), REQUESTS_BYTES_MIN)
@@ -162,6 +178,7 @@ class MemoryBudget:
             "requests": self._requests.bytes + self._prefetcher.bytes,
             "clients": self._context.clients.held_bytes,
             "replicas": self._replicas_bytes,
+            "indexes": self.indexes_bytes,
             "waste": self._withheld_bytes,
         }
 

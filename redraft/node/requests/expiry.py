@@ -123,13 +123,13 @@ class Expiry:
             named = []
         expired = (key for key in named if replica.is_expired(key, clock_ms))
         keys = list(islice(expired, replica.expired_keys_per_entry))
-        while self._wait_for_entry(replica, read, clock_ms, keys):
+        while self.wait_for_entry(replica, read, clock_ms, keys):
             keys = list(islice(expired, replica.expired_keys_per_entry))
             if not keys:
                 return True
         return False
 
-    def _wait_for_entry(self, replica: Replica, read: Request, clock_ms: int, keys: list[bytes]) -> bool:
+    def wait_for_entry(self, replica: Replica, read: Request, clock_ms: int, keys: list[bytes]) -> bool:
         """Wait for the entry that removes some keys, or for any entry if there are none."""
         now_ms, removed = self._node.context.request_clock.now_ms, replica.expired_count
         watch, needs_leader = None, True

@@ -168,7 +168,7 @@ class GroupGateway(GroupQueues):
         applier = replica.applier
         if replica.is_stalled or (self.prefetch is not None and self.prefetch.delays_apply):
             return False
-        if applier.applied_index < replica.raft.commit_index:
+        if applier.applied_index < replica.raft.commit_index and not replica.lagging_indexes:
             self._apply_slice(replica)
             wall_ms, now_ms = services.heartbeat.wall_ms(), services.context.now_ms()
             replica.observe_time(wall_ms, now_ms)

@@ -13,7 +13,7 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime.questions import Submit
 from redraft.node.transport.node_messages import ForwardRead, ForwardStatus, ReadReply
-from redraft.replica.request import Request
+from redraft.replica.request import SEARCH_HEAD, Request
 
 REPLY_TOO_LARGE: Final = error(REPLIES_TOO_LARGE)
 
@@ -29,6 +29,7 @@ class ForwardedRead(Request):
     ) -> None:
         ((count, proto),) = message.marks
         super().__init__(group.group_id, message.data, count, proto, write=False)
+        self.is_search = message.data[: len(SEARCH_HEAD)] == SEARCH_HEAD
         self._queue = group.read_queue
         self._submit = submit
         self._links = links

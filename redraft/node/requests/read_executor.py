@@ -5,7 +5,7 @@ is at least as new as the read index, but keeps the clock of the read index: at 
 have expired, and so on for ever.  The connection has no other request for the group, so nothing overtakes it.
 
 A read that meets an *obstacle* leaves its batch and becomes a task (`_overcome`).  The obstacle is data on
-disk, an expired key, or a reply that has to be made in slices.
+disk, an expired key, or a reply that has to be made in slices.  A search query is a task from its start.
 
 Replies are made only as fast as they can be sent.  A connection gets about REPLIES_BYTES_MAX of them, and
 submits its other commands again when its client has read those.  Reads that only wait for their turn may be
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import accumulate
 from typing import Final
@@ -60,6 +60,9 @@ from redraft.storage.keyspace.keyspace import ExpiredKeyError
 
 TASKS_MAX: Final = 1024
 """Further reads that meet an obstacle stand in line until a task ends."""
+SEARCH_TASKS_MAX: Final = TASKS_MAX // 2
+"""Search queries are turned away while there are this many tasks, and their nodes send them again."""
+TOO_MANY_SEARCHES: Final = error("TRYAGAIN Too many queries are running")
 TRIAL_TURNS_MAX: Final = 32
 """While reads wait for their trial, those that are known to be large get one turn in this many."""
 
@@ -103,9 +106,17 @@ class ReadExecutor:
         self._made_bytes = 0
         """The size of the replies since the last step of `take_turn` began."""
         self.is_due = False
+        self.search: Callable[[Read], bytes] = lambda _read: TOO_MANY_SEARCHES
+        """Returns the reply to a search query, in a task.  The front end sets it."""
 
     def execute(self, read: Read) -> None:
         """Answer a batch of reads now, as far as that is possible, and the rest later."""
+        for request in read.requests:
+            if request.is_search:
+                self._start_searches(read)
+                break
+        if not read.requests:
+            return
         if self._large or self._context.clients.over_memory:
             self._line_up(self._untried, read, read.requests)
         elif (obstacle := self._try(read, is_trial=False)) is not None:
@@ -124,6 +135,23 @@ class ReadExecutor:
                 requests += read.requests
         group.read_queue.slow = 0
         return requests
+
+    def _start_searches(self, read: Read) -> None:
+        requests, read.requests = read.requests, []
+        for request in requests:
+            if not request.is_search:
+                read.requests.append(request)
+            elif len(self._tasks) >= SEARCH_TASKS_MAX or (
+                isinstance(request, ForwardedRead) and request.is_backed_up
+            ):
+                request.fail(TOO_MANY_SEARCHES)
+            else:
+                self._context.scheduler.spawn(self._search, replace(read, requests=[request]))
+
+    def _search(self, read: Read) -> None:
+        self._remember(read)
+        read.replica.applier.reads += 1
+        read.requests[0].complete([self.search(read)])
 
     # ---- one try ----
 
@@ -217,10 +245,7 @@ class ReadExecutor:
 
     def _overcome(self, read: Read, obstacle: Obstacle | None) -> None:
         """Wait out each obstacle, until the read of one connection is answered or stands in line."""
-        task = current_task()
-        self._tasks[task] = read
-        read.group.read_queue.slow += 1
-        defer(partial(self._forget, task))
+        self._remember(read)
         prefetch = None if read.group.prefetch is None else read.group.prefetch.new()
         if prefetch is not None:
             defer(prefetch.release)
@@ -246,11 +271,18 @@ class ReadExecutor:
                     request.fail(CLUSTERDOWN)
                     return
             while self._made_bytes >= REPLIES_BYTES_PER_TURN:
-                self._wait_for_turn()
+                self.wait_for_turn()
             is_trial = not self._has_memory_for(read) or (bool(self._large) and not read.is_large)
             obstacle = self._try(
                 read, is_trial=is_trial, may_wait=prefetch is not None and prefetch.has_given_up
             )
+
+    def _remember(self, read: Read) -> None:
+        """Let `take_back` find the read of the current task."""
+        task = current_task()
+        self._tasks[task] = read
+        read.group.read_queue.slow += 1
+        defer(partial(self._forget, task))
 
     def _forget(self, task: Task) -> None:
         self._tasks.pop(task).group.read_queue.slow -= 1
@@ -273,7 +305,7 @@ class ReadExecutor:
         self._is_slicing = True
         try:
             while True:
-                self._wait_for_turn()
+                self.wait_for_turn()
                 end_ms = now_ms() + SLICES_MS
                 for _ in range(SLICES_PER_TURN):
                     next(slices)
@@ -327,7 +359,8 @@ class ReadExecutor:
         read.group.read_queue.slow += len(requests)
         self.is_due = True
 
-    def _wait_for_turn(self) -> None:
+    def wait_for_turn(self) -> None:
+        """Wait, in a task, for the next call of `take_turn`."""
         self.is_due = True
         wait(self._turn)
 

@@ -218,7 +218,7 @@ class ReadPath:
             self._forward(route[0])  # there is no replica, or it can't keep up with the log
 
     def _forward(self, leader: int) -> None:
-        """Send the reads that wait to a sibling or the leader, in a message for each protocol.
+        """Send the reads that wait to a sibling or the leader, in a message for each protocol or search.
 
         Reads that were forwarded to this node go on to the leader, so siblings can't pass them in a circle.
         """
@@ -228,7 +228,7 @@ class ReadPath:
             pending, queue.pending = queue.pending, []
             requests, pieces, count, proto = [], [], 0, pending[0].proto
             for request in pending:
-                if request.proto == proto:
+                if request.proto == proto and not (requests and (request.is_search or requests[0].is_search)):
                     requests.append(request)
                     pieces.append(request.data)
                     count += request.count

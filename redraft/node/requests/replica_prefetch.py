@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from redraft.base.limits import MIB, REPLIES_BYTES_MAX
 from redraft.commands.collections.long_read import Slices
@@ -37,6 +37,8 @@ SLICE_ENTRIES: Final = 16
 """A replica that catches up applies this many entries in a turn, because each may read from the store."""
 AHEAD_BYTES_MAX: Final = 1 * MIB
 """One turn looks at this much of the log."""
+
+_Result = TypeVar("_Result")
 
 
 def prefetch_for(replica: Replica, prefetcher: Prefetcher, wake: Action) -> ReplicaPrefetch | None:
@@ -96,6 +98,21 @@ class ReplicaPrefetch:
         finally:
             self._reader.refuses_waits = False
             self._engine.trim_cache()  # Handlers load keys too.
+
+    def read_in_task(self, read: Callable[[], _Result]) -> _Result:
+        """Repeat a function that only reads, until threads have fetched all that it lacks."""
+        prefetch = self.new()
+        try:
+            while not prefetch.has_given_up:
+                try:
+                    return self._reader.read_now(read)
+                except NotCachedError as missed:
+                    prefetch.fetch(missed)
+            return read()
+        finally:
+            prefetch.release()
+            if self._replica.disk is self._engine:  # A replaced engine is closed.
+                self._engine.trim_cache()
 
     def _keys_for(self, reply_bytes: int) -> int:
         """Return how many keys are worth loading: commands beyond the limit of replies are not executed."""

@@ -1,7 +1,7 @@
 """Records the keys that commands change, and their events, while anybody listens (`Keyspace.changes`).
 
 It is no replicated state, and no result depends on it.  Commands in C append to `keys` and `writes`
-themselves.
+themselves.  Listeners of the change feed get whole changes, and watchers get only the keys.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from redraft.commands.strings.uploads import is_upload
 from redraft.replica.state.keyspace_events import Written, events_of
 from redraft.storage.engine.value_record import STRING, deadline_of, with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.observers import KeyWatcher
 
 _NAME_BYTES: Final = 64
 """The memory for a key in a list, besides its own bytes."""
@@ -32,15 +33,20 @@ class ChangeRecorder:
         "_is_flushed",
         "_keyspace",
         "_removed",
+        "has_listeners",
         "keys",
         "missed",
         "noted",
         "recorded",
+        "watchers",
         "writes",
     )
 
-    def __init__(self, keyspace: Keyspace) -> None:
+    def __init__(self, keyspace: Keyspace, *, has_listeners: bool = True) -> None:
         self._keyspace = keyspace
+        self.has_listeners = has_listeners
+        """Whether anybody takes `recorded`."""
+        self.watchers: list[KeyWatcher] = []
         self._events: list[KeyEvent] = []
         self._is_flushed = False
         self._removed: list[bytes] = []
@@ -54,9 +60,14 @@ class ChangeRecorder:
         """Keys that reads outside of entries have not found; None: they are not wanted."""
         self.recorded: list[KeyChange] = []
 
+    def stop_if_unused(self) -> None:
+        """Leave the keyspace, unless there is a listener or a watcher."""
+        if not (self.has_listeners or self.watchers):
+            self._keyspace.changes = None
+
     def expect_writes(self, classes: str) -> None:
         """Commands follow for which these classes of events are wanted."""
-        if classes.strip("xed"):
+        if self.has_listeners and classes.strip("xed"):
             self.writes = self.writes or []
         else:
             self.writes = None
@@ -86,7 +97,7 @@ class ChangeRecorder:
             else:
                 self.on_removed(b"expired", key)
                 written[key] = None, new
-        if not self._is_flushed:
+        if self.watchers or not self._is_flushed:
             self.keys += written
         if classes := keyspace.settings.event_classes:
             events = chain(events_of(name, words, written), self.noted)
@@ -119,6 +130,8 @@ class ChangeRecorder:
     def end_change(self, index: int, author: Author | None = None) -> None:
         """The entry with this index has ended, or the request of an author."""
         self._take_writes()
+        for watcher in self.watchers:
+            watcher.on_keys(self.keys + self._removed)
         if self._removed:
             self._record(KeyChange(index, self._removed))
         if self.keys or self._events or self._is_flushed:
@@ -126,9 +139,17 @@ class ChangeRecorder:
             self.keys, self._events, self._removed, self._is_flushed = [], [], [], False
 
     def _record(self, change: KeyChange) -> None:
-        self.recorded.append(
-            change if change_bytes(change) <= CHANGES_BYTES_MAX else KeyChange(change.index, None)
-        )
+        if self.has_listeners:
+            self.recorded.append(
+                change if change_bytes(change) <= CHANGES_BYTES_MAX else KeyChange(change.index, None)
+            )
+
+
+def recorder_of(keyspace: Keyspace) -> ChangeRecorder:
+    """Return the recorder of a keyspace, which starts now if there is none."""
+    if not isinstance(keyspace.changes, ChangeRecorder):
+        keyspace.changes = ChangeRecorder(keyspace, has_listeners=False)
+    return keyspace.changes
 
 
 @lru_cache(maxsize=256)

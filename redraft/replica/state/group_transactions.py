@@ -299,6 +299,8 @@ def _commit(ctx: Context, transaction_id: TransactionId, left_out: set[int], exe
     committed = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out, reply=reply)
     transactions.set(transaction_id, committed)
     transactions.commits += 1
+    for watcher in ctx.keyspace.changes.watchers if ctx.keyspace.changes is not None else ():
+        watcher.on_transaction(vote)
     return reply
 
 

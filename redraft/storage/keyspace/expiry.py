@@ -49,7 +49,11 @@ def expire_due(keyspace: Keyspace, cutoff_ms: int, limit: int) -> int:
     work = 0
     keyspace.now_ms = cutoff_ms
     keyspace.open_modified()
-    is_observed = keyspace.tracker is not None or keyspace.changes is not None or keyspace.readers
+    is_observed = (
+        keyspace.tracker is not None
+        or (keyspace.changes and keyspace.changes.has_listeners)
+        or keyspace.readers
+    )
     table = keyspace.engine.native_table
     if table is not None and not keyspace.engine.on_disk and not is_observed:
         work = table.expire_due(keyspace, cutoff_ms, limit, MEMBER_BYTES)

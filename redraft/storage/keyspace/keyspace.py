@@ -243,9 +243,14 @@ class Keyspace:
 
     def set_ownership(self, ownership: SlotOwnership) -> None:
         """Set which slots the group owns and the migrations it takes part in."""
+        before = self.foreign
+        if self.ownership is None and self.changes is not None:
+            before = SlotSet(self.slots).complement()
         self.ownership, self._split_off_bytes = ownership, None
         self.slots = ownership.owned
         self.foreign = ownership.unserved
+        if self.changes is not None and self.changes.watchers and before != self.foreign:
+            self._notify_slots(set(before).symmetric_difference(self.foreign))
         self.importing = ownership.importing
         self.guarded = ownership.unserved
         self.guarded.update((*self.transactions.locked, *self._reserved_slots, *NO_SINGLE_SLOT))
@@ -330,6 +335,7 @@ class Keyspace:
         if self.tracker is not None:
             for slot in nonempty:
                 self.tracker.on_slot_emptied(slot)
+        self._notify_slots(nonempty)
         self.expiry_queue.drop_slots(slots)
         self.engine.delete_slots(nonempty)
         self.emptied += bool(nonempty)
@@ -477,6 +483,10 @@ class Keyspace:
         """Let listeners take all keys for changed."""
         if self.changes is not None:
             self.changes.on_flush()
+
+    def _notify_slots(self, slots: Collection[int]) -> None:
+        for watcher in self.changes.watchers if self.changes is not None else ():
+            watcher.on_slots(slots)
 
     def commit_command(self, name: bytes = b"", words: Sequence[bytes] = ()) -> None:
         """End a command: keep what it has written."""

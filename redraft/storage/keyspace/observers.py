@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Protocol
 
 from redraft.base.changes import Author, KeyEvent
+from redraft.storage.keyspace.group_votes import Vote
 
 Journal = list[tuple[Any, Any, Any]]
 """In the order of the writes: (slot, key, old record), (members, name, old value), or for members that were
@@ -50,11 +51,26 @@ class MemberObserver(Protocol):
         """Keys and members were written."""
 
 
+class KeyWatcher(Protocol):
+    """Learns which keys a cache has to read again: `redraft.replica.key_watch`."""
+
+    def on_keys(self, keys: list[bytes]) -> None:
+        """Keys were written or removed."""
+
+    def on_slots(self, slots: Collection[int]) -> None:
+        """Slots were emptied, or the group has started or stopped serving them."""
+
+    def on_transaction(self, vote: Vote) -> None:
+        """The group has executed its part of a transaction over several groups."""
+
+
 class ChangeObserver(Protocol):
     """Records changed keys and their events: `redraft.replica.state.change_recorder`."""
 
     noted: list[KeyEvent]
     missed: list[bytes] | None
+    watchers: list[KeyWatcher]
+    has_listeners: bool
 
     def expect_writes(self, classes: str) -> None:
         """Commands follow for which these classes of events are wanted."""
