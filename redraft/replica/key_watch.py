@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from redraft.accel.by_slot import SlotSet
 from redraft.accel.words import slots_of_keys
 from redraft.commands.generic.database_commands import keys_in
 from redraft.replica.apply import Applier
@@ -30,7 +31,7 @@ class KeyWatch:
         self._prefixes = prefixes
         self._on_stale = on_stale
         self.keys: dict[bytes, None] = {}
-        self.slots: set[int] = set()
+        self.slots = SlotSet()
         self._mark = applier.applied_index
         self._recorder = recorder_of(self.keyspace)
         self._recorder.watchers.append(self)
@@ -58,7 +59,7 @@ class KeyWatch:
         """Note that slots were emptied, or that the group has started or stopped serving them."""
         if slots:
             self.slots.update(slots)
-            self._mark = self.keyspace.index  # They may have had transactions in another group.
+            self._mark = max(self._mark, self.keyspace.index)  # They may have had transactions elsewhere.
             self._on_stale()
 
     def on_transaction(self, vote: Vote) -> None:

@@ -1,0 +1,55 @@
+"""The expiry times of an index's documents.
+
+The group's expiry queue can't tell whether a document has expired: it skips slots with locked keys, and any
+number of other keys may come first.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from typing import Final
+from zlib import crc32
+
+from redraft.storage.engine.value_record import NEVER
+
+SHARDS: Final = 1024
+"""The times are spread over this many dicts, so that none takes long to search or to grow."""
+DEADLINE_BYTES: Final = 140
+
+
+class Deadlines:
+    """Keeps the time at which each document, or the next of its fields, expires."""
+
+    def __init__(self) -> None:
+        self.shards: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
+        self._bounds: dict[int, int] = {}
+        """No document of a shard expires before its bound."""
+        self._earliest_ms = NEVER
+        self.memory_bytes = 0
+
+    def put(self, key: bytes, deadline_ms: int) -> None:
+        """Replace the time of a key.  NEVER removes it."""
+        shard = crc32(key) % SHARDS
+        if shard in self.shards and self.shards[shard].pop(key, None) is not None:
+            self.memory_bytes -= DEADLINE_BYTES
+        if deadline_ms != NEVER:
+            self.shards[shard][key] = deadline_ms
+            self.memory_bytes += DEADLINE_BYTES
+            self._bounds[shard] = min(deadline_ms, self._bounds.get(shard, NEVER))
+            self._earliest_ms = min(deadline_ms, self._earliest_ms)
+
+    def may_be_due(self, clock_ms: int) -> bool:
+        """Whether a document or field may have expired by a time.  `due` ends a false alarm."""
+        return self._earliest_ms <= clock_ms
+
+    def due(self, clock_ms: int, limit: int, pause: Callable[[], None]) -> list[bytes]:
+        """Return up to `limit` keys that have expired by a time, or have such a field."""
+        keys: list[bytes] = []
+        for shard in [shard for shard, bound in self._bounds.items() if bound <= clock_ms]:
+            if len(keys) < limit:
+                keys += [key for key, at_ms in self.shards[shard].items() if at_ms <= clock_ms]
+                self._bounds[shard] = min(self.shards[shard].values(), default=NEVER)
+                pause()
+        self._earliest_ms = min(self._bounds.values())
+        return keys[:limit]

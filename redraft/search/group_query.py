@@ -1,0 +1,213 @@
+"""Answers a query for one group, as of one instant after its read index (docs/internals/search.md)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from msgspec import Raw, msgpack
+
+from redraft.accel.words import slots_of_keys, split_request
+from redraft.base.errors import CorruptionError
+from redraft.base.resp import CommandError, error
+from redraft.commands.errors import INTERNAL_ERROR, SLOT_LOCKED, SLOT_MIGRATING
+from redraft.node.requests.read_executor import Read
+from redraft.node.runtime.scheduler import defer, wait
+from redraft.replica.key_watch import KeyWatch
+from redraft.search.documents import load_values
+from redraft.search.limits import ANSWER_BYTES_MAX, SELECTIONS_MAX
+from redraft.search.live_index import BATCH_KEYS, REPLACED
+from redraft.search.messages import GroupReply, GroupRequest
+from redraft.search.replica_indexes import ReplicaIndexes
+from redraft.search.schema import Definition
+from redraft.search.selection import Found, Hit, Selection
+
+WAIT_MS: Final = 250.0
+"""A query waits this long for its instant, which is less than a node waits for a forwarded read."""
+HOT_KEYS_MAX: Final = 16
+"""Up to this many changed documents are reloaded without a pause, in which they might change again."""
+VALUE_BYTES: Final = 100
+"""A loaded value takes about this much memory besides its own bytes."""
+TOO_SLOW: Final = b"TRYAGAIN The query did not finish within its timeout"
+_CONFLICT: Final = b"conflict"
+_STALE: Final = b"TRYAGAIN The index is being brought up to date (%d%% done)"
+_EXPIRING: Final = b"TRYAGAIN Expired documents are still being removed"
+_CROWDED: Final = b"TRYAGAIN Too many large queries are running"
+_TOO_LARGE: Final = b"ERR The results exceed %d bytes: use LIMIT, or load fewer fields"
+
+_decode_request = msgpack.Decoder(GroupRequest).decode
+_decode_selection = msgpack.Decoder(Selection).decode
+log = logging.getLogger("redraft.search")
+
+
+def answer(indexes: ReplicaIndexes, read: Read) -> bytes:
+    """Return the reply to a query whose read index is applied.  This runs in the task of the read."""
+    try:
+        request = _decode_request(split_request(read.requests[0].data)[2])
+        query = GroupQuery(indexes, read, request)
+        return msgpack.encode(query.select() if request.selection else query.figures())
+    except CommandError as refused:
+        return refused.reply
+    except (CorruptionError, OSError):
+        raise
+    except Exception:
+        log.exception("internal error in a query:")
+        return error(INTERNAL_ERROR)
+
+
+class GroupQuery:
+    """Holds the state of one query in one group."""
+
+    def __init__(self, indexes: ReplicaIndexes, read: Read, request: GroupRequest) -> None:
+        self._indexes, self._read, self._request = indexes, read, request
+        self._now_ms, self._applier = indexes.node.now_ms, read.replica.applier
+        self._until_ms = self._now_ms() + request.timeout_ms
+        define = partial(msgpack.decode, request.definition, type=Definition)
+        self._live = indexes.open(read.replica, request.index_id, define)
+        self._loaded: dict[bytes, dict[bytes, bytes]] = {}
+        self._loaded_bytes = 0
+
+    def figures(self) -> GroupReply:
+        """Return exact figures, or the progress of an index that does not become fresh soon."""
+        live = self._live
+        if self._wait_for_instant() == SLOT_MIGRATING:
+            raise CommandError(SLOT_MIGRATING)
+        figures = live.index.figures()
+        figures.pending = 0 if live.is_fresh() else max(1, live.unscanned_keys + len(live.watch.keys))
+        return GroupReply(self._applier.applied_index, figures=figures)
+
+    def select(self) -> GroupReply:
+        """Make passes until all hits are loaded as they were at the instant of the selection."""
+        changes = None
+        while True:
+            if (obstacle := self._wait_for_instant()) == _CONFLICT:
+                return GroupReply(self._applier.applied_index)
+            if obstacle:
+                raise CommandError(obstacle)
+            if not len(self._live.index):
+                return GroupReply(self._applier.applied_index, Found(0, []))
+            if changes is None:
+                self._selection = _decode_selection(self._request.selection)
+                changes = KeyWatch(self._applier, self._live.definition.prefixes)
+                defer(partial(self._end, changes))
+            elif not self._reload(changes):
+                continue
+            found = self._run_selection()
+            if (hits := self._load_hits(found.hits, changes)) is not None:
+                return GroupReply(self._applier.applied_index, found, hits)
+
+    def _end(self, changes: KeyWatch) -> None:
+        changes.close()
+        self._indexes.loaded_bytes -= self._loaded_bytes
+
+    def _pause(self) -> None:
+        if self._indexes.slices.is_over():
+            self._indexes.slices.wait_in_line()
+            self._check_index()
+            if self._now_ms() > self._until_ms:
+                raise CommandError(TOO_SLOW)
+
+    def _check_index(self) -> None:
+        self._live.used_ms = self._now_ms()
+        if self._live.failure:
+            raise CommandError(self._live.failure)
+
+    def _wait_for_instant(self) -> bytes | None:
+        """Return None at an instant that the query may show, or else what has stood in its way."""
+        self._pause()
+        live, until_ms = self._live, min(self._until_ms, self._now_ms() + WAIT_MS)
+        live.wanted.notify()
+        while (obstacle := self._obstacle()) not in {
+            None,
+            _CONFLICT,
+            SLOT_MIGRATING,
+        } and self._now_ms() < until_ms:
+            if obstacle == _EXPIRING:
+                self._remove_expired()
+            else:
+                wait(self._read.expiry.applied if obstacle == SLOT_LOCKED else live.available, 0)
+            live.wanted.notify()
+        return obstacle
+
+    def _obstacle(self) -> bytes | None:
+        self._check_index()
+        live, request = self._live, self._request
+        if not live.is_fresh():
+            return _STALE % min(99, 100 * live.progress)
+        if not live.covers(request.slots):
+            return SLOT_MIGRATING
+        if request.selection and live.watch.is_marked_after(request.known_index):
+            return _CONFLICT
+        if live.watch.is_locked():
+            return SLOT_LOCKED
+        if live.deadlines.may_be_due(self._applier.begin_reads(self._read.clock_ms)):
+            return _EXPIRING
+        return _CROWDED if live.readers >= SELECTIONS_MAX else None
+
+    def _remove_expired(self) -> None:
+        read, clock_ms = self._read, self._applier.begin_reads(self._read.clock_ms)
+        keys = self._live.deadlines.due(clock_ms, read.replica.expired_keys_per_entry, self._pause)
+        if read.replica.transactions.locks(slots_of_keys(keys), keys):
+            wait(read.expiry.applied, 0)
+        elif keys:
+            read.expiry.wait_for_entry(read.replica, read.requests[0], clock_ms, keys)
+
+    def _run_selection(self) -> Found:
+        live = self._live
+        live.readers += 1
+        try:
+            found = live.index.select(self._selection, self._pause)
+        finally:
+            live.readers -= 1
+        live.wanted.notify()
+        live.available.notify()
+        return found
+
+    def _load_hits(self, hits: list[Hit], changes: KeyWatch) -> list[Raw] | None:
+        """Take out the hits and encode them with their values.  Return None if one was loaded too late."""
+        encoded, is_late = [], False
+        while batch := hits[-BATCH_KEYS:]:
+            del hits[-BATCH_KEYS:]
+            if self._selection.loads or self._selection.loads_all:
+                missing = [hit.key for hit in batch if hit.key not in self._loaded]
+                self._load(missing, self._pause)
+                is_late = is_late or self._has_changed(missing, changes)
+                for hit in batch:
+                    hit.values = self._loaded[hit.key]
+            encoded.append(Raw(msgpack.encode(batch)))
+            self._pause()
+        return None if is_late else encoded[::-1]
+
+    def _has_changed(self, keys: list[bytes], changes: KeyWatch) -> bool:
+        return bool(changes.slots) or not changes.keys.keys().isdisjoint(keys)
+
+    def _reload(self, changes: KeyWatch) -> bool:
+        """Bring the documents of earlier passes up to date, and return whether the instant has lasted."""
+        if changes.slots:
+            raise CommandError(REPLACED)
+        keys, changes.keys = list(filter(self._loaded.__contains__, changes.keys)), {}
+        self._load(keys, self._pause if len(keys) > HOT_KEYS_MAX else lambda: None)
+        return not changes.keys and self._obstacle() is None
+
+    def _load(self, keys: list[bytes], pause: Callable[[], None]) -> None:
+        self._live.read(self._live.watch.keyspace.engine.expect_keys, keys[:BATCH_KEYS])
+        for key in keys:
+            values = self._live.read(self._read_values, key)
+            grown = _size_of(values) - (_size_of(self._loaded[key]) if key in self._loaded else 0)
+            self._loaded[key] = values
+            self._loaded_bytes += grown
+            self._indexes.loaded_bytes += grown
+            if self._loaded_bytes > ANSWER_BYTES_MAX:
+                raise CommandError(_TOO_LARGE % ANSWER_BYTES_MAX)
+            if self._indexes.loaded_bytes > 2 * ANSWER_BYTES_MAX:
+                raise CommandError(_CROWDED)
+            pause()
+
+    def _read_values(self, key: bytes) -> dict[bytes, bytes]:
+        return load_values(self._live.context(), self._live.definition, key, self._selection)
+
+
+def _size_of(values: dict[bytes, bytes]) -> int:
+    return sum(map(len, values)) + sum(map(len, values.values())) + VALUE_BYTES * len(values)

@@ -1,0 +1,126 @@
+"""Asks all groups for their part of a query, and tries again until every one has answered in the same round.
+
+A group answers only if its last transaction on the index was known before the round.  So a transaction that
+one group shows was prepared in all its groups by then, and these have waited for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
+
+from msgspec import Raw, msgpack
+from msgspec.structs import replace
+
+from redraft.base.resp import CommandError, error
+from redraft.commands.errors import KEYS_KEPT_CHANGING, SLOT_MIGRATING, SLOT_UNSERVED
+from redraft.commands.reply import REFUSED, bulk
+from redraft.node.runtime.questions import Question, Round
+from redraft.node.runtime.scheduler import sleep, wait
+from redraft.replica.request import SEARCH_HEAD
+from redraft.search.group_query import TOO_SLOW, WAIT_MS
+from redraft.search.limits import QUERY_TIMEOUT_MS
+from redraft.search.messages import GroupReply, GroupRequest
+from redraft.search.replica_indexes import ReplicaIndexes
+from redraft.search.schema import Definition
+from redraft.search.selection import Figures, Found, Hit, Selection, add_statistics, merge
+from redraft.topology.slots import SLOTS, slot_count
+from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.lulls import Lulls
+
+OPTIMISTIC_TRIES: Final = 3
+LULL_MS: Final = 5
+"""Transactions are held back this long for a query's instant, and twice as long after each conflict."""
+
+_decode_reply = msgpack.Decoder(GroupReply).decode
+_decode_hits = msgpack.Decoder(list[Hit]).decode
+
+
+class _SearchQuestion(Question):
+    is_search = True
+
+
+class Groups:
+    """Runs the queries of a node's clients.  Its methods wait, so they are called in a task."""
+
+    def __init__(self, coordinator: Coordinator, stored: Callable[[], Iterable[Definition]]) -> None:
+        """`stored` returns the definitions in this node's replica of the topology group."""
+        self._node = coordinator.node
+        self.indexes = ReplicaIndexes(self._node, stored)
+        self.pause = self.indexes.slices.pause
+        self._lulls = Lulls(coordinator)
+        self._known: dict[int, int] = {}
+        """Each group has reported that it has applied this entry."""
+
+    def select(self, definition: Definition, selection: Selection, timeout_ms: float = 0) -> Found:
+        """Return the merged answer of all groups, or raise CommandError.  A timeout of 0 is the default."""
+        until_ms = self._node.now_ms() + (timeout_ms or QUERY_TIMEOUT_MS)
+        replies = self._ask(definition, msgpack.encode(selection), until_ms)
+        statistics = [each.found.statistics for each in replies if each.found and each.found.statistics]
+        if len(statistics) > 1 and selection.statistics is None:
+            selection = replace(selection, statistics=add_statistics(statistics))
+            replies = self._ask(definition, msgpack.encode(selection), until_ms)
+        return merge(selection, list(map(self._unpack, replies)))
+
+    def figures(self, definition: Definition) -> Figures:
+        """Return the sums of all groups' figures."""
+        replies = self._ask(definition, b"", self._node.now_ms() + QUERY_TIMEOUT_MS)
+        return sum((reply.figures for reply in replies if reply.figures), Figures())
+
+    def _unpack(self, reply: GroupReply) -> Found:
+        assert reply.found is not None
+        for hits in reply.hits:
+            reply.found.hits += _decode_hits(hits)
+            self.pause()
+        return reply.found
+
+    def _ask(self, definition: Definition, selection: bytes, until_ms: float) -> list[GroupReply]:
+        conflicts, reason = 0, error(TOO_SLOW)
+        while self._node.now_ms() < until_ms:
+            if conflicts < OPTIMISTIC_TRIES:
+                answers = self._send(definition, selection, until_ms, {})
+            else:
+                send = partial(self._send, definition, selection, until_ms)
+                answers = self._lulls.send(send, LULL_MS << conflicts - OPTIMISTIC_TRIES, until_ms)
+            if answers is None or not wait(answers, until_ms + WAIT_MS - self._node.now_ms()):
+                break
+            if failure := self._passing_failure(answers.value):
+                conflicts, reason = 0, failure
+                sleep()
+                continue
+            replies = {group: _decode_reply(reply) for group, reply in answers.value.items()}
+            self._known |= {group: reply.applied_index for group, reply in replies.items()}
+            if all(reply.found or reply.figures for reply in replies.values()):
+                return list(replies.values())
+            conflicts, reason = conflicts + 1, error(KEYS_KEPT_CHANGING)
+        raise CommandError.of(reason)
+
+    def _send(
+        self, definition: Definition, selection: bytes, until_ms: float, known: dict[int, int]
+    ) -> Round:
+        node, encoded = self._node, Raw(msgpack.encode(definition))
+        slots = {group.group_id: list(group.slots) for group in node.groups if group.slots}
+        if sum(map(slot_count, slots.values())) < SLOTS:
+            raise CommandError(SLOT_UNSERVED)
+        answers = Round(slots)
+        for group, own in slots.items():
+            index = max(node.applied_index(group), self._known.get(group, 0), known.get(group, 0))
+            request = GroupRequest(definition.id, encoded, selection, own, index, until_ms - node.now_ms())
+            data = SEARCH_HEAD + bulk(msgpack.encode(request))
+            node.submit(_SearchQuestion(group, data, partial(answers.take, group), write=False))
+        return answers
+
+    def _passing_failure(self, replies: dict[int, bytes]) -> bytes | None:
+        """Return an error that another try may avoid, if there is one.  Any other error is raised."""
+        failure = None
+        for group, reply in replies.items():
+            if reply == REFUSED:
+                failure = error(SLOT_MIGRATING)
+            elif reply.startswith(b"-TRYAGAIN") or (
+                reply.startswith(b"-CLUSTERDOWN") and self._node.has_leader(group)
+            ):
+                failure = reply if reply.startswith(b"-TRYAGAIN") else error(TOO_SLOW)
+            elif reply.startswith(b"-"):
+                raise CommandError.of(reply)
+        return failure

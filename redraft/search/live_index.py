@@ -1,0 +1,236 @@
+"""One index of one replica, and the task that keeps it fresh.
+
+The task runs whenever anything is stale.  Selections begin only while it does not run, and it waits for them
+to end before it changes the index.  Documents are read as of time 0, so they stay in the index until an entry
+removes them.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Final, TypeVar
+
+from redraft.accel.scan import key_slot
+from redraft.base.errors import CorruptionError
+from redraft.commands.context import Context
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.scheduler import Cancelled, Event, wait
+from redraft.replica.key_watch import KeyWatch
+from redraft.replica.replica import Replica
+from redraft.search.deadlines import Deadlines
+from redraft.search.documents import Document, read_document
+from redraft.search.index.index import Index
+from redraft.search.pause import TimeSlices
+from redraft.search.schema import Definition
+from redraft.storage.engine.interface import POSITION_END
+from redraft.storage.engine.value_record import NEVER, next_expiry_of
+from redraft.topology.slots import ranges_of
+
+BATCH_KEYS: Final = 64
+"""This many keys are listed or fetched from disk together."""
+PACED_KEY_BYTES: Final = 256
+"""The pacer counts a scanned document like moving this many bytes."""
+BACKLOG_KEYS_MAX: Final = 10_000
+"""With more stale keys, entries are applied only as fast as the index can follow."""
+APPLY_DELAY_MS_MAX: Final = 250.0
+BROKEN: Final = "ERR This node has dropped the index after an internal error; see its log"
+REPLACED: Final = "TRYAGAIN The index is being rebuilt"
+
+_Result = TypeVar("_Result")
+log = logging.getLogger("redraft.search")
+
+
+class LiveIndex:
+    """Follows one state of a replica until it is closed.  `resized` is called after the index has changed."""
+
+    def __init__(
+        self,
+        node: NodeApi,
+        slices: TimeSlices,
+        replica: Replica,
+        definition: Definition,
+        resized: Callable[[], None],
+    ) -> None:
+        self._node, self._slices, self._resized = node, slices, resized
+        self.replica, self.definition = replica, definition
+        self.index, self.deadlines = Index(definition), Deadlines()
+        self.watch = KeyWatch(replica.applier, definition.prefixes, self._on_stale)
+        self._applier, self._keyspace = replica.applier, self.watch.keyspace
+        self._context = Context(self._keyspace)
+        self._prefetch = node.gateways[replica.group.group_id].prefetch
+        self._budget = node.pacer.budget(pins_log=False, is_capped=False)
+        self._served: list[tuple[int, int]] = []
+        self._is_refreshing = False
+        self._owed_keys, self._owed_until_ms = 0, 0.0
+        self.wanted: Event[None] = Event()
+        """A query notifies this to let the task go on before the next tick."""
+        self.available: Event[None] = Event()
+        """This is notified when the index has become fresh or a selection has ended."""
+        self.readers = self.memory_bytes = 0
+        self.unscanned_keys = replica.key_count
+        self.used_ms = self.closed_ms = -inf
+        self.size_ratio = inf
+        """An index that did not fit needs about this many bytes for each byte of the replica."""
+        self.failure = ""
+        """Queries get this error once the index is closed."""
+        self.watch.on_slots(self._keyspace.served)
+
+    def is_fresh(self) -> bool:
+        """Whether the index reflects every applied entry."""
+        return not self._is_refreshing
+
+    def covers(self, slots: list[tuple[int, int]]) -> bool:
+        """Whether a fresh index has the documents of exactly these slots."""
+        return slots == self._served
+
+    def is_current(self) -> bool:
+        """Whether the node still uses the state that this index follows."""
+        replica = self.replica
+        return replica.applier is self._applier and self._node.replicas.get(replica.group.group_id) is replica
+
+    @property
+    def progress(self) -> float:
+        """The part of the replica's keys that need not be read again, from 0 to 1."""
+        return max(0.0, 1 - (self.unscanned_keys + len(self.watch.keys)) / max(1, self.replica.key_count))
+
+    def read(self, function: Callable[..., _Result], *arguments: object) -> _Result:
+        """Call a function that reads keys.  On disk, entries may be applied before the call that succeeds."""
+        if self._prefetch is None:
+            return function(*arguments)
+        return self._prefetch.read_in_task(partial(function, *arguments))
+
+    def context(self) -> Context:
+        """Return a context for reading one document now, in which nothing has expired."""
+        self._context.begin(now_ms=0, write=False)
+        self._keyspace.now_ms, self._keyspace.writing = 0, False
+        return self._context
+
+    def close(self, failure: str = REPLACED) -> None:
+        """Stop following the replica, and free the memory in the background."""
+        if not self.failure:
+            self.failure, self.closed_ms = failure, self._node.now_ms()
+            self.watch.close()
+            self._node.memory.indexes_bytes -= self.memory_bytes
+            self._start_over()
+
+    def _start_over(self) -> None:
+        self._node.scheduler.spawn(self._free, self.index, self.deadlines)
+        self.index, self.deadlines = Index(self.definition), Deadlines()
+
+    def _free(self, index: Index, deadlines: Deadlines) -> None:
+        with suppress(Exception):  # The index may have been dropped because it is broken.
+            index.clear(self._slices.pause)
+        while deadlines.shards:
+            deadlines.shards.popitem()
+            self._slices.pause()
+
+    def _on_stale(self) -> None:
+        if not self._is_refreshing:
+            self._is_refreshing = True
+            self._node.scheduler.spawn(
+                self._refresh, only_while=lambda: not self.failure and self.is_current()
+            )
+
+    def _refresh(self) -> None:
+        wait(self.wanted, 0)  # The entry has to end first, and a key may be written again until the tick.
+        self._wait_for_readers()
+        try:
+            while self.watch.slots or self.watch.keys:
+                if self.watch.slots:
+                    self._refresh_slots()
+                self._refresh_keys(0)
+        except (CorruptionError, OSError):
+            raise
+        except Exception:
+            log.exception("internal error while updating the index %r:", self.definition.name)
+            self.close(BROKEN)
+        self._is_refreshing = False
+        self.available.notify()
+
+    def _wait_for_readers(self) -> None:
+        while self.readers:
+            wait(self.wanted, 0)
+
+    def _refresh_slots(self) -> None:
+        """Treat every key as stale that the index or the replica has in a stale slot."""
+        self._slices.pause()
+        keyspace, slots = self._keyspace, set(self.watch.slots)
+        self.watch.slots.difference_update(slots)
+        self._served = ranges_of(keyspace.served)
+        if 2 * keyspace.key_count < len(self.index):  # After a flush, it takes longer to remove the rows.
+            self._start_over()
+            self._count_memory()
+            slots = set(keyspace.served)
+        filled = sorted(filter(keyspace.serves, filter(keyspace.engine.slot_size, slots)))
+        self.unscanned_keys = keyspace.count(filled)
+        self._slices.pause()
+        for key in self.index.keys_in(slots, self._slices.pause):
+            self.watch.keys[key] = None
+            self._refresh_keys(BATCH_KEYS)
+        for slot in filled:
+            self._scan(slot)
+        self.unscanned_keys = 0
+
+    def _scan(self, slot: int) -> None:
+        position = 0
+        while position != POSITION_END:
+            while not self.available.waiters and self._budget.available <= 0:
+                wait(self.wanted, 0)
+            keys, position = self.read(self._keyspace.engine.scan, slot, position, BATCH_KEYS)
+            stale = self.watch.matching(keys)
+            self.watch.keys |= stale
+            self.unscanned_keys = max(1, self.unscanned_keys - len(keys))
+            self._budget.spend(len(stale) * PACED_KEY_BYTES + sum(map(len, keys)))
+            self._refresh_keys(BATCH_KEYS)
+            self._slices.pause()
+
+    def _refresh_keys(self, left: int) -> None:
+        """Read stale keys again until at most `left` remain.  A key that changes meanwhile is stale again."""
+        stale = self.watch.keys
+        while len(stale) > left:
+            keys = [stale.popitem()[0] for _ in range(min(len(stale), BATCH_KEYS))]
+            self.read(self._keyspace.engine.expect_keys, keys)
+            for key in keys:
+                self._pause()
+                document, deadline_ms = self.read(self._read_document, key)
+                if document is None:
+                    self.index.remove(key)
+                else:
+                    self.index.put(key, document, self._pause)
+                self.deadlines.put(key, deadline_ms)
+                self._owed_keys -= 1
+            self._count_memory()
+
+    def _read_document(self, key: bytes) -> tuple[Document | None, int]:
+        slot = key_slot(key)
+        record = self._keyspace.engine.get(slot, key) if self._keyspace.serves(slot) else None
+        if record is None or (document := read_document(self.context(), self.definition, key)) is None:
+            return None, NEVER
+        return document, next_expiry_of(record)
+
+    def _count_memory(self) -> None:
+        before, self.memory_bytes = self.memory_bytes, self.index.memory_bytes + self.deadlines.memory_bytes
+        self._node.memory.indexes_bytes += self.memory_bytes - before
+        self._resized()
+        if self.failure:
+            raise Cancelled
+
+    def _pause(self) -> None:
+        """Wait for a later slice if it is time, and keep entries waiting if they outrun the index."""
+        if not self._slices.is_over():
+            return
+        backlog = len(self.watch.keys)
+        is_urgent = bool(self.available.waiters) or backlog > BACKLOG_KEYS_MAX
+        delays_apply = is_urgent and self._owed_keys > 0 and self._node.now_ms() < self._owed_until_ms
+        self.replica.lagging_indexes += delays_apply
+        try:
+            self._slices.wait_in_line()
+        finally:
+            self.replica.lagging_indexes -= delays_apply
+        if not delays_apply:
+            self._owed_keys = 2 * (len(self.watch.keys) - backlog)
+            self._owed_until_ms = self._node.now_ms() + APPLY_DELAY_MS_MAX

@@ -1,0 +1,49 @@
+"""Divides all search work of a node into slices, between which the node serves its other clients."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.scheduler import Event, wait
+
+SLICE_MS: Final = 3.0
+PAUSES_PER_SLICE: Final = 2000
+"""A slice also ends after this many pauses, because a simulated clock stands still during a turn."""
+
+
+class TimeSlices:
+    """The tasks share one slice in each turn, and a task that uses it up goes to the end of the line."""
+
+    def __init__(self, node: NodeApi) -> None:
+        self._node = node
+        self._line: deque[Event[None]] = deque()
+        self._end_ms: float | None = None
+        self._pauses = 0
+
+    def pause(self) -> None:
+        """Let the current task wait for a later slice if this one is over."""
+        if self.is_over():
+            self.wait_in_line()
+
+    def is_over(self) -> bool:
+        """Count a pause, and return whether the task has to wait now."""
+        if self._end_ms is None:
+            self._node.scheduler.spawn(self._hand_out)
+            return False
+        self._pauses += 1
+        return self._pauses > PAUSES_PER_SLICE or self._node.now_ms() > self._end_ms
+
+    def wait_in_line(self) -> None:
+        """Wait for a later slice, after `is_over` has returned True."""
+        self._line.append(Event())
+        wait(self._line[-1])
+
+    def _hand_out(self) -> None:
+        while self._end_ms is None or self._line:
+            self._end_ms, self._pauses = self._node.now_ms() + SLICE_MS, 0
+            while self._line and not self.is_over():
+                self._line.popleft().set(None)
+            self._node.read_executor.wait_for_turn()
+        self._end_ms = None

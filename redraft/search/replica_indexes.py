@@ -1,0 +1,75 @@
+"""Decides which indexes a node keeps: one for each definition and voting replica, as far as memory allows."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
+
+from redraft.node.node_api import NodeApi
+from redraft.replica.replica import Replica
+from redraft.search.live_index import LiveIndex
+from redraft.search.pause import TimeSlices
+from redraft.search.schema import Definition
+from redraft.topology.state import TOPOLOGY_GROUP
+
+UNUSED_MS: Final = 1000.0
+"""An index that only queries have asked for is kept this long after the last of them."""
+RETRY_MS: Final = 300_000.0
+"""A dropped index is tried again after this time, even if it does not seem to fit."""
+ROOM_FACTOR: Final = 1.25
+"""It is tried earlier if there is room for this multiple of its estimated size."""
+NO_ROOM: Final = "OOM The index does not fit into the memory_budget of node %d"
+
+log = logging.getLogger("redraft.search")
+
+
+class ReplicaIndexes:
+    """Holds the indexes of a node.  `stored` returns the definitions in its replica of the topology group."""
+
+    def __init__(self, node: NodeApi, stored: Callable[[], Iterable[Definition]]) -> None:
+        self.node, self._stored = node, stored
+        self.slices = TimeSlices(node)
+        self.live: dict[tuple[int, int], LiveIndex] = {}
+        """The key is the group and the id of the definition."""
+        self.loaded_bytes = 0
+        """The running queries have loaded this much."""
+
+    def open(self, replica: Replica, index_id: int, define: Callable[[], Definition]) -> LiveIndex:
+        """Return an index of a replica's present state, and begin to build it if it is new."""
+        place = replica.group.group_id, index_id
+        if place in self.live and not self.live[place].is_current():
+            self.live.pop(place).close()
+        if place not in self.live:
+            self.live[place] = LiveIndex(self.node, self.slices, replica, define(), self._keep_to_budget)
+        return self.live[place]
+
+    def review(self) -> None:
+        """Follow the definitions, the replicas and the budget.  Call it regularly."""
+        definitions = {definition.id: definition for definition in self._stored()}
+        self._keep_to_budget()
+        for place, live in list(self.live.items()):
+            is_wanted = live.definition.id in definitions and live.replica.is_voter
+            is_used = self.node.now_ms() < live.used_ms + UNUSED_MS
+            if not (live.is_current() and (is_wanted or is_used)) or (live.failure and self._may_retry(live)):
+                self.live.pop(place).close()
+        for index_id in definitions:
+            for group, replica in self.node.replicas.items():
+                if (group, index_id) not in self.live and group != TOPOLOGY_GROUP and replica.is_voter:
+                    self.open(replica, index_id, partial(definitions.__getitem__, index_id))
+
+    def _keep_to_budget(self) -> None:
+        """Drop the largest indexes, but let none that is being built displace one that works."""
+        memory = self.node.memory
+        while memory.indexes_bytes > memory.indexes_bytes_max:
+            kept = [live for live in self.live.values() if live.memory_bytes and not live.failure]
+            live = max(kept, key=lambda each: (each.unscanned_keys > 0, each.memory_bytes))
+            log.warning("dropping the index %r at this node: raise memory_budget", live.definition.name)
+            live.size_ratio = live.memory_bytes / max(1, live.progress * live.replica.stored_bytes)
+            live.close(NO_ROOM % self.node.node_id)
+
+    def _may_retry(self, live: LiveIndex) -> bool:
+        room = self.node.memory.indexes_bytes_max - self.node.memory.indexes_bytes
+        fits = ROOM_FACTOR * live.size_ratio * live.replica.stored_bytes < room
+        return fits or self.node.now_ms() > live.closed_ms + RETRY_MS

@@ -1,0 +1,314 @@
+"""A query shows one instant after all acknowledged writes, whatever happens to the keys and the cluster."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import count
+
+import pytest
+from redraft.search.index.index import Index
+
+from redraft.base.resp import encode_request
+from redraft.node.memory.memory_budget import MemoryBudget
+from redraft.node.runtime.questions import ask, send
+from redraft.node.runtime.scheduler import Event, sleep, wait_until
+from redraft.replica import key_watch
+from redraft.search import group_query, groups, live_index, pause, replica_indexes
+from redraft.transactions.commit import Commit
+from redraft.transactions.plan import ClientCommand
+from tests.node.test_engines import Mixed
+from tests.node.test_prefetch import Site, SlowStore
+from tests.server.served_cluster import ServedCluster
+
+A, B, C = "d:{a}", "d:{b}", "d:{c}"
+CREATE = ("FT.CREATE", "i", "PREFIX", 1, "d:", "SCHEMA", "n", "NUMERIC", "t", "TEXT")
+SEARCH = ("FT.SEARCH", "i", "@n:[0 99999]", "RETURN", 1, "n", "LIMIT", 0, 1000)
+
+
+def numbers(reply):
+    assert isinstance(reply, list), reply
+    found = {key: int(fields[1]) for key, fields in zip(reply[1::2], reply[2::2], strict=True)}
+    assert reply[0] == len(found)
+    return found
+
+
+def search(client):
+    return numbers(client.call(*SEARCH))
+
+
+def fill(client, size):
+    client.send(b"".join(encode_request([b"HSET", b"d:%d" % n, b"n", b"%d" % n]) for n in range(size)))
+    assert [client.next() for _ in range(size)] == [1] * size
+    return {f"d:{n}": n for n in range(size)}
+
+
+def transact(site, node, number, keys, then=lambda _outcome: None):
+    requests = [encode_request([b"HSET", key.encode(), b"n", b"%d" % number]) for key in keys]
+    site.cluster.nodes[node].api.transactions.execute([ClientCommand(each, 2) for each in requests], then)
+
+
+def before(monkeypatch, owner, name, action):
+    """Let a function call `action` with its arguments first."""
+    original = getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *arguments: (action(*arguments), original(*arguments))[1])
+
+
+@pytest.fixture
+def site():
+    with ServedCluster() as site:
+        assert site.client().call(*CREATE) == "OK"
+        site.run(300)
+        yield site
+
+
+@pytest.fixture
+def indexed(monkeypatch):
+    """The keys that any node has put into an index."""
+    keys = []
+    before(monkeypatch, Index, "put", lambda _index, key, *_: keys.append(key))
+    return keys
+
+
+def test_every_kind_of_change_is_seen_on_every_engine(tmp_path):
+    steps = [
+        (("HSET", A, "n", 1), {A: 1}),
+        (("HINCRBY", A, "n", -2), {}),
+        (("EVAL", "return redis.call('HSET', KEYS[1], 'n', 2)", 1, A), {A: 2}),
+        (("RENAME", A, B), {B: 2}),
+        (("COPY", B, C), {B: 2, C: 2}),
+        (("RENAME", C, "other{c}"), {B: 2}),
+        (("CONFIG", "SET", "notify-keyspace-events", "KA"), {B: 2}),
+        (("MOVE", B, 1), {}),
+        (("SWAPDB", 0, 1), {B: 2}),
+        (("CONFIG", "SET", "notify-keyspace-events", ""), {B: 2}),
+        (("HSET", C, "n", 3), {B: 2, C: 3}),
+        (("DEBUG", "RELOAD"), {B: 2, C: 3}),
+        (("FLUSHDB",), {}),
+        (("HSET", A, "n", 4, "long", "x" * 1000), {A: 4}),
+        (("HSET", A, "n", -4), {}),
+        (("HSET", B, "n", 5), {B: 5}),
+        (("SET", B, "text"), {}),
+        (("HSET", C, "n", 6), {C: 6}),
+        (("FLUSHALL",), {}),
+        (("HSET", C, "n", 7), {C: 7}),
+    ]
+    with ServedCluster(kind=partial(Mixed, path=tmp_path), enable_debug_command="yes") as site:
+        clients = [site.client(node) for node in (1, 2, 3)]
+        clients[0].call(*CREATE)
+        for words, expected in steps:
+            assert not isinstance(clients[1].call(*words), Exception)
+            assert [search(client) for client in clients] == [expected] * 3, words
+        site.restart(3)
+        assert search(site.client(3)) == {C: 7}
+        clients[0].call("CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", 1)
+        site.run(300)
+        assert search(clients[0]) == {}
+        for node in (1, 2, 3):
+            site.cluster.crash(node)
+
+
+@pytest.mark.parametrize("active_expire", [False, True])
+def test_expired_keys_and_fields_are_left_out(active_expire):
+    """The query does not wait for the removal of other keys."""
+    with ServedCluster(active_expire=active_expire) as site:
+        client = site.client()
+        client.call(*CREATE)
+        for key in (A, B, C):
+            client.call("HSET", key, "n", 1, "long", "x" * 1000)
+        client.call("SET", "a", "", "PX", 400)
+        client.call("PEXPIRE", A, 500)
+        client.call("HPEXPIRE", B, 500, "FIELDS", 1, "n")
+        assert len(search(client)) == 3
+        site.run(600)
+        assert search(client) == {C: 1}
+        assert client.call("DBSIZE") == 3 - active_expire
+
+
+def test_failover_and_flush_of_another_database_rebuild_nothing(site, indexed):
+    client = site.client()
+    expected = fill(client, 30)
+    site.run(300)
+    assert len(indexed) == 3 * 30
+    for words in (("SELECT", 1), ("HSET", "d:1", "n", 9), ("HSET", A, "n", 9), ("FLUSHDB",)):
+        client.call(*words)
+    site.cluster.crash(leader := site.cluster.leader(1))
+    assert search(site.client(leader % 3 + 1)) == expected
+    assert len(indexed) == 3 * 30
+
+
+@pytest.mark.parametrize("change", [("SPLIT-GROUP", 1), ("MOVE-SLOTS", "0-2000", 3), ("MOVE-GROUP", 1, 2, 3)])
+def test_documents_count_once_while_slots_and_replicas_move(site, indexed, change):
+    client = site.client()
+    expected = fill(client, 40)
+    assert not isinstance(client.call("REDRAFT", *change), Exception)
+    for _ in range(30):
+        assert search(client) == expected
+        site.run(60)
+    api = site.cluster.nodes[1].api
+    assert not api.migrations
+    assert (1 in api.replicas) == (change[0] != "MOVE-GROUP")
+    assert len(indexed) < 3 * 55
+
+
+def test_too_many_stale_keys_are_found_by_their_slots(site, monkeypatch):
+    monkeypatch.setattr(key_watch, "STALE_KEYS_MAX", 0)
+    client = site.client()
+    expected = fill(client, 10)
+    assert search(client) == expected
+    client.call("DEL", expected.popitem()[0])
+    assert search(client) == expected
+
+
+def test_query_waits_only_for_locks_on_its_prefixes(site, monkeypatch):
+    released, client = [], site.client()
+    before(monkeypatch, Commit, "commit", lambda _commit: wait_until(lambda: released))
+    transact(site, 2, 1, ["a", "b"])
+    site.run(40)
+    assert search(client) == {}
+    transact(site, 3, 1, [A, B])
+    site.run(40)
+    assert "TRYAGAIN A transaction has locked" in str(client.call(*SEARCH, "TIMEOUT", 100))
+    released.append(True)
+    assert search(client) == {A: 1, B: 1}
+
+
+@pytest.mark.parametrize("keys", [[A, B], ["a", "b"]])
+def test_queries_succeed_beside_steady_transactions(site, monkeypatch, keys):
+    """One group answers late, so every round meets a transaction.  Those on other keys cost no round."""
+    rounds, written, client = [], [], site.client()
+
+    def write():
+        for number in count():
+            transact(site, 2, number, keys, (done := Event()).set)
+            done.result()
+            written.append(number)
+            sleep()
+
+    before(
+        monkeypatch,
+        group_query.GroupQuery,
+        "select",
+        lambda query: query._read.group.group_id == 1 and sleep(40),
+    )
+    before(monkeypatch, groups.Groups, "_send", lambda *_: rounds.append(1))
+    site.cluster.nodes[2].api.scheduler.spawn(write)
+    for _ in range(2):
+        site.run(100)
+        last, found = written[-1], search(client)
+        assert found[A] == found[B] >= last if A in keys else not found
+    assert len(rounds) > 2 * groups.OPTIMISTIC_TRIES if A in keys else len(rounds) == 2
+
+
+def test_document_that_changes_during_every_selection_takes_two_passes(site, monkeypatch):
+    client, passes = site.client(), []
+    client.call("HSET", B, "n", 0)
+
+    def change(*_):
+        passes.append(1)
+        ask(
+            site.cluster.nodes[1].api.submit,
+            1,
+            encode_request([b"HINCRBY", B.encode(), b"n", b"1"]),
+            write=True,
+        )
+        sleep(60)
+
+    before(monkeypatch, Index, "select", change)
+    assert numbers(client.call("FT.SEARCH", "i", "@n:[0 1]")) == {B: 1}
+    assert len(passes) == 2
+
+
+def test_query_overtakes_writes_that_are_faster_than_indexing(site, monkeypatch):
+    monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 2)
+    client, api, selected, batches = site.client(), site.cluster.nodes[1].api, [], []
+    before(monkeypatch, Index, "select", lambda *_: selected.append(len(batches)))
+
+    def write():
+        while not selected and len(batches) < 30:
+            batches.append(1)
+            keys = [f"{B}{len(batches)}.{n}" for n in range(30)]
+            requests = [encode_request([b"HSET", key.encode(), b"n", b"1"]) for key in keys]
+            for data in requests[1:]:
+                send(api.submit, 1, data, write=True)
+            ask(api.submit, 1, requests[0], write=True)
+
+    def start(query):
+        if query._read.group.group_id == 1 and not batches:
+            api.scheduler.spawn(write)
+            wait_until(lambda: len(batches) > 2, changed=query._read.expiry.applied)
+
+    before(monkeypatch, group_query.GroupQuery, "select", start)
+    assert len(search(client)) >= 60
+    assert selected[0] < 15
+
+
+def test_scores_do_not_depend_on_the_groups(site):
+    with ServedCluster(size=1, groups=1) as single:
+        single.client().call(*CREATE)
+        replies = []
+        for client in (site.client(), single.client()):
+            for key, text in ((A, "red fox"), (B, "red red hen"), (C, "blue")):
+                client.call("HSET", key, "t", text)
+            replies.append(client.call("FT.SEARCH", "i", "red", "WITHSCORES"))
+    assert replies[0] == replies[1]
+
+
+def test_rebuild_waits_for_no_disk_and_reports_its_progress():
+    with Site() as site:
+        client = site.client()
+        expected = fill(client, 50)
+        client.call("HSET", "d:1", "long", "x" * 1000)
+        site.checkpoint()
+        site.cluster.stalled = True
+        client.call(*CREATE)
+        info = client.call("FT.INFO", "i")
+        assert int(info[info.index("indexing") + 1]) == 1
+        assert "brought up to date" in str(client.call(*SEARCH, "TIMEOUT", 100))
+        site.cluster.stalled = False
+        assert search(client) == expected
+        assert SlowStore.waits == 0
+        site.checkpoint()
+        assert search(client) == expected
+        assert SlowStore.waits == site.node.prefetcher.bytes == 0
+
+
+def test_index_that_does_not_fit_is_dropped_until_there_is_room(monkeypatch, indexed):
+    with ServedCluster(size=1, groups=1) as site:
+        client = site.client()
+        client.call(*CREATE)
+        expected = fill(client, 100)
+        search(client)
+        size = int(client.info("memory_budget_indexes"))
+        monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", size - 1)
+        site.run(1000)
+        assert client.call("HSET", A, "n", 1) == 1
+        assert str(client.call(*SEARCH)).startswith("OOM The index does not fit")
+        assert (client.info("memory_budget_indexes"), len(indexed)) == ("0", 100)
+        monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 2 * size)
+        site.run(300)
+        assert search(client) == expected | {A: 1}
+        monkeypatch.setattr(group_query, "ANSWER_BYTES_MAX", 1000)
+        assert "results exceed" in str(client.call(*SEARCH))
+
+
+def test_bugs_fail_queries_but_not_the_node(site, monkeypatch):
+    client = site.client()
+    with monkeypatch.context() as patch:
+        patch.setattr(live_index, "read_document", None)
+        client.call("HSET", A, "n", 1)
+        assert "internal error" in str(client.call(*SEARCH))
+    monkeypatch.setattr(replica_indexes, "RETRY_MS", 100)
+    site.run(400)
+    assert search(client) == {A: 1}
+    monkeypatch.setattr(Index, "select", None)
+    assert "internal error" in str(client.call(*SEARCH)).lower()
+
+
+def test_nodes_doze_with_an_index_and_free_a_dropped_one(site):
+    client, nodes = site.client(), site.cluster.nodes.values()
+    assert fill(client, 5) == search(client)
+    site.run(7000)
+    assert all(node.doze_if_possible() and node.memory.indexes_bytes for node in nodes)
+    client.call("FT.DROPINDEX", "i")
+    site.run(500)
+    assert not any(node.memory.indexes_bytes or node.replicas[1].applier.keyspace.changes for node in nodes)
