@@ -17,6 +17,7 @@ from redraft.node.requests.read_executor import Read
 from redraft.node.runtime.scheduler import defer, wait
 from redraft.replica.key_watch import KeyWatch
 from redraft.search.documents import load_values
+from redraft.search.index.evaluation import Evaluation
 from redraft.search.limits import ANSWER_BYTES_MAX, SELECTIONS_MAX
 from redraft.search.live_index import BATCH_KEYS, REPLACED
 from redraft.search.messages import GroupReply, GroupRequest
@@ -158,7 +159,7 @@ class GroupQuery:
         live = self._live
         live.readers += 1
         try:
-            found = live.index.select(self._selection, self._pause)
+            found = Evaluation(live.index, self._selection, self._pause).run()
         finally:
             live.readers -= 1
         live.wanted.notify()

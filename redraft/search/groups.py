@@ -61,7 +61,7 @@ class Groups:
         if len(statistics) > 1 and selection.statistics is None:
             selection = replace(selection, statistics=add_statistics(statistics))
             replies = self._ask(definition, msgpack.encode(selection), until_ms)
-        return merge(selection, list(map(self._unpack, replies)))
+        return merge(selection, list(map(self._unpack, replies)), self.pause)
 
     def figures(self, definition: Definition) -> Figures:
         """Return the sums of all groups' figures."""

@@ -198,7 +198,7 @@ class LiveIndex:
                 self._pause()
                 document, deadline_ms = self.read(self._read_document, key)
                 if document is None:
-                    self.index.remove(key)
+                    self.index.remove(key, self._pause)
                 else:
                     self.index.put(key, document, self._pause)
                 self.deadlines.put(key, deadline_ms)

@@ -6,7 +6,6 @@ from functools import partial
 from itertools import count
 
 import pytest
-from redraft.search.index.index import Index
 
 from redraft.base.resp import encode_request
 from redraft.node.memory.memory_budget import MemoryBudget
@@ -14,6 +13,7 @@ from redraft.node.runtime.questions import ask, send
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.replica import key_watch
 from redraft.search import group_query, groups, live_index, pause, replica_indexes
+from redraft.search.index.index import Index
 from redraft.transactions.commit import Commit
 from redraft.transactions.plan import ClientCommand
 from tests.node.test_engines import Mixed

@@ -1,0 +1,113 @@
+"""The values of a tag, numeric or text field by row, and the rows of each tag and number."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from string import whitespace
+from sys import getsizeof
+from typing import Any, Final
+
+from pyroaring import BitMap
+
+from redraft.search.index.sorted_rows import SortedRows, untracked
+from redraft.search.query import Range, Word
+from redraft.search.schema import NumericField, TagField, TextField
+from redraft.search.words import decode, expand, fold
+
+CHECK_COST: Final = 8
+"""Checking the numbers of one row takes as long as collecting this many rows of a range."""
+
+
+class Column:
+    """Keeps each row's values, which are needed to sort it and to remove it."""
+
+    def __init__(self, field: TagField | NumericField | TextField) -> None:
+        self.field = field
+        self._separator = decode(field.separator) if isinstance(field, TagField) else ""
+        self.cells = untracked([])
+        """A row has a tuple of values, except that a single indexed value shares its object with `sorted`."""
+        self.sorted = SortedRows()
+        self.several = BitMap()
+        """These rows have more than one value."""
+        self._tuple_bytes = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        """The estimated memory of the column."""
+        return getsizeof(self.cells) + self._tuple_bytes + self.sorted.memory_bytes
+
+    def values(self, row: int) -> tuple[Any, ...]:
+        """Return the values of a row."""
+        cell = self.cells[row]
+        return cell if type(cell) is tuple else (cell,)
+
+    def put(self, row: int, values: tuple[Any, ...], pause: Callable[[], None]) -> bool:
+        """Replace the values of a row, and return whether they have changed."""
+        if (old := self.values(row)) == values:
+            return False
+        if old:
+            for term in self._terms(old, pause):
+                self.sorted.remove(term, row)
+            self._tuple_bytes -= _size_of(self.cells[row])
+            self.several.discard(row)
+        stored = [self.sorted.add(term, row) for term in self._terms(values, pause)]
+        self.cells[row] = cell = stored[0] if stored and values == (stored[0],) else values
+        self._tuple_bytes += _size_of(cell)
+        if len(values) > 1:
+            self.several.add(row)
+        return True
+
+    def _terms(self, values: Collection[Any], pause: Callable[[], None]) -> Iterator[Any]:
+        """Yield the distinct numbers or tags by which a row is found."""
+        field, separator = self.field, self._separator
+        if isinstance(field, TextField) or not field.is_indexed:
+            return
+        if isinstance(field, TagField):
+            if separator:
+                values = [tag.strip(whitespace) for text in values for tag in text.split(separator)]
+            values = [
+                tag if field.is_case_sensitive else fold(tag) for tag in values if tag or field.indexes_empty
+            ]
+        for count, term in enumerate(dict.fromkeys(values)):
+            if count:
+                pause()
+            yield term
+
+    def tagged(self, words: Sequence[Word], pause: Callable[[], None]) -> BitMap:
+        """Return the rows with any of some tags.  The caller must not change the result."""
+        if len(words) == 1 and words[0].kind == "exact":
+            return self.sorted.rows_of(words[0].text)
+        found = BitMap()
+        for word in words:
+            for tag in (word.text,) if word.kind == "exact" else expand(word, self.sorted, pause):
+                found |= self.sorted.rows_of(tag)
+                pause()
+        return found
+
+    def share_of(self, clause: Range) -> float:
+        """Estimate which part of the rows is in a range, from 0 to 1."""
+        return len(self.sorted.pages_between(clause.low, clause.high)) / len(self.sorted.pages)
+
+    def in_range(self, clause: Range, within: BitMap, pause: Callable[[], None]) -> BitMap:
+        """Return the rows of `within` that have a number in a range."""
+        low, high = clause.low, clause.high
+        if not self.field.is_indexed or CHECK_COST * len(within) > self.share_of(clause) * len(self.cells):
+            return self.sorted.between(low, high, pause) & within
+        found = BitMap()
+        for row in within:
+            if any(low <= number <= high for number in self.values(row)):
+                found.add(row)
+            pause()
+        return found
+
+    def sort_value(self, row: int) -> float | bytes | None:
+        """Return the first value of a row.  Only a SORTABLE string has its case folded."""
+        value: float | str | None = next(iter(self.values(row)), None)
+        if not isinstance(value, str):
+            return value
+        is_folded = self.field.is_sortable and not self.field.is_unnormalized
+        return (fold(value) if is_folded else value).encode(errors="surrogateescape")
+
+
+def _size_of(cell: Any) -> int:
+    return getsizeof(cell) + sum(map(getsizeof, cell)) if type(cell) is tuple and cell else 0

@@ -1,0 +1,182 @@
+"""Evaluates one selection on an index: it finds the matching rows, and then the first of them in order.
+
+Each clause looks only at the rows that the cheaper clauses have left, so a selective query takes about as
+long in a large index as in a small one.  Bitmaps may belong to the index, so none that is passed on is
+changed.
+"""
+
+from __future__ import annotations
+
+import heapq
+import operator
+from array import array
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Any, Final
+
+import numpy as np
+from pyroaring import BitMap
+
+from redraft.search.index import scoring
+from redraft.search.index.index import Index
+from redraft.search.index.sorted_rows import SortedRows
+from redraft.search.query import And, Clause, Maybe, Missing, Nearest, Not, Or, Range, Tags, Term, VectorRange
+from redraft.search.schema import NumericField, VectorField
+from redraft.search.selection import Found, Hit, Selection, blocks, rank
+
+WALK_STEPS: Final = 8
+"""Sorting one row takes as long as this many steps through sorted values."""
+_COSTS: Final = {Tags: 0, Missing: 0, Term: 1, Range: 2, And: 3, Or: 4, Not: 5, VectorRange: 6, Maybe: 7}
+
+
+class Evaluation:
+    """Holds the state of one selection.  Where a name selects values of rows, None selects their scores."""
+
+    def __init__(self, index: Index, selection: Selection, pause: Callable[[], None]) -> None:
+        self._index, self._selection, self._pause = index, selection, pause
+        self._query = selection.query
+        self._aliases: dict[bytes, Nearest | VectorRange] = {}
+        self._statistics = selection.statistics
+
+    def run(self) -> Found:
+        """Return the first matches.  Those of a KNN query are the nearest, in the order of their distance."""
+        index, selection, rows = self._index, self._selection, self._index.rows
+        if selection.keys is not None:
+            found = (
+                row for keys in blocks(selection.keys, self._pause) for row in map(index.by_key.row_of, keys)
+            )
+            rows = rows & BitMap([row for row in found if row is not None])
+        rows = self._match(self._query.filter, rows)
+        if selection.scorer and selection.limit and self._statistics is None:
+            self._statistics = scoring.statistics(index.texts, self._query, len(index), self._pause)
+        total, limit, name = len(rows), selection.limit, selection.sort_by
+        is_descending = selection.is_descending or name is None
+        if nearest := self._query.nearest:
+            vectors, self._aliases[nearest.alias] = index.columns[nearest.field], nearest
+            total = min(nearest.count, len(rows := rows & vectors.rows))
+            rows = vectors.candidates(nearest, rows, self._pause)
+            limit = min(limit, total) if not limit or (name == nearest.alias and not is_descending) else total
+            name, is_descending = nearest.alias, False
+        first = self._first(rows, name, limit, is_descending) if rows and limit else ()
+        hits = [hit for block in blocks(first, self._pause) for hit in self._hits(block, name)]
+        return Found(total, hits, self._statistics)
+
+    def _match(self, clause: Clause, within: BitMap) -> BitMap:
+        """Return the rows of `within` that match a clause."""
+        index, pause, rows = self._index, self._pause, within
+        pause()
+        match clause:
+            case Tags():
+                rows = within & index.columns[clause.field].tagged(clause.tags, pause)
+            case Term():
+                rows = within & index.texts.match(clause, self._query.language, pause)
+            case Range() | VectorRange():
+                rows = index.columns[clause.field].in_range(clause, within, pause)
+                if isinstance(clause, VectorRange) and clause.alias is not None:
+                    self._aliases[clause.alias] = clause
+            case Missing():
+                rows = within & index.missing[clause.field]
+            case And():
+                for part in sorted(clause.clauses, key=self._cost):
+                    rows = self._match(part, rows)
+                if rows and (clause.slop is not None or clause.in_order):
+                    rows = index.texts.near(clause, rows, self._query.language, pause)
+            case Or():
+                rows = BitMap()
+                for part in clause.clauses:
+                    rows |= self._match(part, within)
+            case Not():
+                rows = within - self._match(clause.clause, within)
+            case Maybe():
+                self._match(clause.clause, BitMap())  # This only collects the aliases.
+        return rows
+
+    def _cost(self, clause: Clause) -> float:
+        share: float = self._index.columns[clause.field].share_of(clause) if isinstance(clause, Range) else 0
+        return _COSTS[type(clause)] + share
+
+    def _first(self, rows: BitMap, name: bytes | None, limit: int, is_descending: bool) -> Iterator[Any]:
+        """Return the rank, key, row and value of the first rows."""
+        keys, runs, bound = self._index.keys, [], None
+        reaches = operator.ge if is_descending else operator.le
+        if len(rows) > limit:
+            rows = self._narrow(rows, name, limit, is_descending)
+        for block in blocks(rows, self._pause):
+            run = sorted(
+                (rank(value, is_descending), keys[row], row, value)
+                for row, value in zip(block, self._values(name, block), strict=True)
+                if bound is None or (value is not None and reaches(value, bound))
+            )
+            runs.append(run[:limit])
+            if len(run) >= limit:
+                bound = run[limit - 1][-1]
+        return islice(heapq.merge(*runs), limit)
+
+    def _narrow(self, rows: BitMap, name: bytes | None, limit: int, is_descending: bool) -> BitMap:
+        """Return fewer rows that include the first ones, if that is possible without sorting."""
+        if name is None and not self._selection.scorer:
+            return self._leading(self._index.by_key, rows, limit)
+        if name is None:
+            numbers, scores = np.asarray(rows.to_array()), self._scores(rows)
+            bound = np.partition(scores, -limit)[-limit]
+            self._pause()
+            better, tied = (
+                BitMap(array("I", numbers[each].tobytes())) for each in (scores > bound, scores == bound)
+            )
+            return better | self._leading(self._index.by_key, tied, limit)
+        column = self._index.columns.get(name)
+        if name in self._aliases or not column or not isinstance(column.field, NumericField):
+            return rows
+        return (
+            self._leading(column.sorted, rows - column.several, limit, is_descending) | rows & column.several
+        )
+
+    def _leading(self, order: SortedRows, rows: BitMap, limit: int, is_descending: bool = False) -> BitMap:
+        """Walk through an order until `limit` of the rows are met.  Return all rows if that takes long."""
+        found = BitMap()
+        for row, tied in islice(order.walk(self._pause, reverse=is_descending), WALK_STEPS * len(rows)):
+            if tied is not None:
+                found |= self._leading(self._index.by_key, tied & rows, limit)
+                self._pause()
+            elif row in rows:
+                found.add(row)
+            if len(found) >= limit:
+                return found
+        return rows
+
+    def _scores(self, rows: BitMap) -> Any:
+        index, scorer, numbers = self._index, self._selection.scorer, np.asarray(rows.to_array())
+        assert scorer
+        assert self._statistics
+        scores = scoring.scores(
+            index.texts,
+            self._query,
+            scorer,
+            self._statistics,
+            numbers,
+            lambda clause: self._match(clause, rows),
+            self._pause,
+        )
+        return scores * np.frombuffer(index.scores)[numbers]
+
+    def _values(self, name: bytes | None, rows: list[int]) -> Any:
+        if name is None:
+            if not self._selection.scorer:
+                return [0.0] * len(rows)
+            return self._scores(BitMap(rows))[np.searchsorted(sorted(rows), rows)].tolist()
+        if clause := self._aliases.get(name):
+            return self._index.columns[clause.field].distances(clause, rows, self._pause)
+        if (column := self._index.columns.get(name)) is None or isinstance(column.field, VectorField):
+            return [None] * len(rows)
+        return list(map(column.sort_value, rows))
+
+    def _hits(self, block: list[Any], ordered_by: bytes | None) -> Iterator[Hit]:
+        _, keys, rows, known = zip(*block, strict=True)
+        sort_by = self._selection.sort_by
+        values = {
+            name: known if name == ordered_by else self._values(name, list(rows))
+            for name in dict.fromkeys((None, sort_by, *self._aliases))
+        }
+        for at, key in enumerate(keys):
+            distances = {alias: values[alias][at] for alias in self._aliases if values[alias][at] is not None}
+            yield Hit(key, values[None][at], None if sort_by is None else values[sort_by][at], distances)

@@ -1,0 +1,129 @@
+"""An index gives each document a row number, under which its columns store the document's values.
+
+A new document takes the lowest free row.  Row numbers differ between replicas, so no answer depends on them.
+If `pause` raises during a change, the index can only be cleared.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Container, Iterator
+from typing import Any, Final
+
+from pyroaring import BitMap
+
+from redraft.accel.scan import key_slot
+from redraft.search.documents import Document
+from redraft.search.index.columns import Column
+from redraft.search.index.sorted_rows import SortedRows, untracked
+from redraft.search.index.texts import Texts
+from redraft.search.index.vectors import Vectors
+from redraft.search.schema import Definition, TextField, VectorField
+from redraft.search.selection import BLOCK_ROWS, Figures, blocks
+
+ROW_BYTES: Final = 18
+EMPTY_FIELD_BYTES: Final = 1200
+
+
+class Index:
+    """Holds the documents of one replica.  Selections may overlap each other, but not a change."""
+
+    def __init__(self, definition: Definition) -> None:
+        self.keys = untracked([])
+        self.by_key = SortedRows()
+        self.scores = array("d")
+        self.rows = BitMap()
+        """These rows are searched.  Each other row is free, or has a key that could not be indexed."""
+        self._free = BitMap()
+        self._last_failure = b"", ""
+        self.columns: dict[bytes, Any] = {
+            field.name: Vectors(field) if isinstance(field, VectorField) else Column(field)
+            for field in definition.fields
+        }
+        self.missing = {field.name: BitMap() for field in definition.fields if field.indexes_missing}
+        self.texts = Texts(definition)
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    @property
+    def memory_bytes(self) -> int:
+        """The estimated memory of the index."""
+        columns: int = sum(column.memory_bytes + EMPTY_FIELD_BYTES for column in self.columns.values())
+        return columns + ROW_BYTES * len(self.keys) + self.by_key.memory_bytes + self.texts.memory_bytes
+
+    def figures(self) -> Figures:
+        """Return what FT.INFO reports."""
+        failures = len(self.keys) - len(self._free) - len(self.rows)
+        return Figures(
+            documents=len(self),
+            memory_bytes=self.memory_bytes,
+            vector_bytes=sum(
+                each.memory_bytes for each in self.columns.values() if isinstance(each, Vectors)
+            ),
+            failures=failures,
+            last_failure=self._last_failure if failures else (b"", ""),
+        )
+
+    def put(self, key: bytes, document: Document, pause: Callable[[], None]) -> None:
+        """Add or replace a document.  One that has failed is counted, and can't be found."""
+        if (row := self.by_key.row_of(key)) is None:
+            row = self._take_row()
+            self.keys[row] = self.by_key.add(key, row)
+        self._write(row, document.values or [()] * len(self.columns), pause)
+        self.scores[row] = document.score
+        if document.failure:
+            self.rows.discard(row)
+            self._last_failure = key, document.failure
+        else:
+            self.rows.add(row)
+
+    def remove(self, key: bytes, pause: Callable[[], None] = lambda: None) -> None:
+        """Remove the document of a key, if there is one."""
+        if (row := self.by_key.row_of(key)) is not None:
+            self._write(row, [()] * len(self.columns), pause)
+            self.by_key.remove(key, row)
+            self.keys[row] = None
+            self.rows.discard(row)
+            self._free.add(row)
+
+    def _take_row(self) -> int:
+        if self._free:
+            self._free.remove(row := self._free.min())
+            return row
+        self.keys.append(None)
+        self.scores.append(0)
+        for column in self.columns.values():
+            column.cells.append(())
+        return len(self.keys) - 1
+
+    def _write(self, row: int, values: list[tuple[Any, ...] | None], pause: Callable[[], None]) -> None:
+        texts, has_new_text = {}, False
+        for column, own in zip(self.columns.values(), values, strict=True):
+            field, has_changed = column.field, column.put(row, own or (), pause)
+            if field.indexes_missing:
+                (BitMap.add if own is None else BitMap.discard)(self.missing[field.name], row)
+            if isinstance(field, TextField) and field.is_indexed:
+                texts[field.name] = list(own or ())
+                has_new_text |= has_changed
+        if has_new_text:
+            self.texts.remove(row)
+            if any(texts.values()):
+                self.texts.put(row, texts, pause)
+
+    def keys_in(self, slots: Container[int], pause: Callable[[], None]) -> Iterator[bytes]:
+        """Yield the keys in some slots, including those that have failed.  The index may change meanwhile."""
+        for keys in blocks(self.keys, pause):
+            yield from (key for key in keys if key is not None and key_slot(key) in slots)
+
+    def clear(self, pause: Callable[[], None]) -> None:
+        """Free the memory in small parts.  The index can't be used afterwards."""
+        parts: list[tuple[list[Any], int]] = [(self.keys, BLOCK_ROWS), (self.by_key.pages, 1)]
+        for column in self.columns.values():
+            pages = column.blocks if isinstance(column, Vectors) else column.sorted.pages
+            parts += (column.cells, BLOCK_ROWS), (pages, 1)
+        for items, count in parts:
+            while items:
+                del items[-count:]
+                pause()
+        self.texts.clear(pause)

@@ -1,0 +1,131 @@
+"""A sorted map from keys, tags or numbers to the rows that have them.
+
+It is divided into pages, so it never grows or shrinks by much at once.  A value that only one row has takes
+20 bytes besides its own object.
+"""
+
+from __future__ import annotations
+
+import ctypes
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator
+from sys import getsizeof
+from typing import Any, Final, NamedTuple
+
+from pyroaring import BitMap
+
+PAGE_VALUES: Final = 1024
+VALUE_BYTES: Final = 32
+"""A value takes this much memory in its page, including spare room and the rounding of its object."""
+BITMAP_BYTES: Final = 200
+SHARED_ROW_BYTES: Final = 8
+"""A row in a bitmap takes between one bit and 70 bytes, depending on how far away the other rows are."""
+
+_untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
+
+
+def untracked(items: list[Any]) -> list[Any]:
+    """Hide a list that can't be part of a cycle from the garbage collector, which would visit every item."""
+    _untrack(items)
+    return items
+
+
+class _Page(NamedTuple):
+    values: list[Any]
+    rows: array[int]
+    """This has one of the rows of each value."""
+    shared: list[BitMap | None]
+    """This has all rows of each value that has several."""
+
+
+class SortedRows:
+    """Maps values of one type to rows.  Callers must not change the bitmaps that it returns."""
+
+    def __init__(self) -> None:
+        self.pages = [_Page(untracked([]), array("I"), untracked([]))]
+        self._starts: list[Any] = []
+        """Each page but the first has its lower bound here."""
+        self.memory_bytes = 0
+
+    def _find(self, value: Any) -> tuple[_Page, int, bool]:
+        page = self.pages[bisect_right(self._starts, value)]
+        at = bisect_left(page.values, value)
+        return page, at, at < len(page.values) and page.values[at] == value
+
+    def row_of(self, value: Any) -> int | None:
+        """Return one of the rows that have a value."""
+        page, at, exists = self._find(value)
+        return page.rows[at] if exists else None
+
+    def rows_of(self, value: Any) -> BitMap:
+        """Return all rows that have a value."""
+        page, at, exists = self._find(value)
+        return (page.shared[at] or BitMap((page.rows[at],))) if exists else BitMap()
+
+    def add(self, value: Any, row: int) -> Any:
+        """Add a new pair.  Return the stored object of the value, which the caller can share."""
+        (values, rows, shared), at, exists = self._find(value)
+        if exists:
+            if (bitmap := shared[at]) is None:
+                bitmap = shared[at] = BitMap((rows[at],))
+                self.memory_bytes += BITMAP_BYTES
+            bitmap.add(row)
+            self.memory_bytes += SHARED_ROW_BYTES
+            return values[at]
+        values.insert(at, value)
+        rows.insert(at, row)
+        shared.insert(at, None)
+        self.memory_bytes += getsizeof(value) + VALUE_BYTES
+        if len(values) > PAGE_VALUES:
+            number, half = bisect_right(self._starts, value), len(values) // 2
+            self._starts.insert(number, values[half])
+            self.pages[number : number + 1] = [
+                _Page(untracked(values[part]), rows[part], untracked(shared[part]))
+                for part in (slice(half), slice(half, None))
+            ]
+        return value
+
+    def remove(self, value: Any, row: int) -> None:
+        """Remove an existing pair."""
+        (values, rows, shared), at, exists = self._find(value)
+        assert exists
+        if (bitmap := shared[at]) is not None:
+            bitmap.remove(row)
+            rows[at] = bitmap.min()
+            self.memory_bytes -= SHARED_ROW_BYTES
+            if len(bitmap) == 1:
+                shared[at] = None
+                self.memory_bytes -= BITMAP_BYTES
+            return
+        self.memory_bytes -= getsizeof(values[at]) + VALUE_BYTES
+        del values[at], rows[at], shared[at]
+        if not values and self._starts:
+            number = bisect_right(self._starts, value)
+            del self.pages[number], self._starts[max(0, number - 1)]
+
+    def pages_between(self, low: Any, high: Any) -> range:
+        """Return the numbers of the pages that may have values in a closed range."""
+        return range(bisect_right(self._starts, low), bisect_right(self._starts, high) + 1)
+
+    def between(self, low: Any, high: Any, pause: Callable[[], None]) -> BitMap:
+        """Return the rows that have a value in a closed range."""
+        found = BitMap()
+        for number in self.pages_between(low, high):
+            values, rows, shared = self.pages[number]
+            part = slice(bisect_left(values, low), bisect_right(values, high))
+            found |= BitMap.union(BitMap(rows[part]), *filter(None, shared[part]))
+            pause()
+        return found
+
+    def irange(self, minimum: Any) -> Iterator[Any]:
+        """Yield the values from a minimum on, like the method of a SortedList."""
+        for page in self.pages[bisect_right(self._starts, minimum) :]:
+            yield from page.values[bisect_left(page.values, minimum) :]
+
+    def walk(self, pause: Callable[[], None], *, reverse: bool) -> Iterator[tuple[int, BitMap | None]]:
+        """Yield a row of each value in their order, with all its rows if it has several."""
+        ordered: Callable[[Any], Iterator[Any]] = reversed if reverse else iter  # type: ignore[assignment]
+        for page in ordered(self.pages):
+            yield from zip(ordered(page.rows), ordered(page.shared), strict=True)
+            pause()

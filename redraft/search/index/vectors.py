@@ -1,0 +1,229 @@
+"""The vectors of one field, which are searched exactly.
+
+A scan uses BLAS, whose rounding depends on the processor and on a vector's position.  It therefore only rules
+out vectors that are too far away despite the largest possible error.  The distances of the others are
+computed one by one in double precision, and are the same on every replica.
+"""
+
+from __future__ import annotations
+
+import math
+from array import array
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+from numpy.typing import NDArray
+from pyroaring import BitMap
+
+from redraft.base.resp import CommandError
+from redraft.commands.json.paths.values import ARRAYS, Value
+from redraft.search.index.sorted_rows import untracked
+from redraft.search.query import Nearest, VectorRange
+from redraft.search.schema import VectorField
+
+Array: TypeAlias = NDArray[Any]
+Vector: TypeAlias = tuple[bytes, float]
+"""A vector has its elements and its length.  The length is NaN if a scan might overflow or underflow."""
+
+BLOCK_ELEMENTS: Final = 1 << 21
+GATHERED_ELEMENTS: Final = 1 << 17
+OVERHEAD_ELEMENTS: Final = 64
+"""In the size of a block, each vector counts as this many elements more than it has."""
+GATHER_COST: Final = 8
+"""Picking out one vector takes as long as scanning this many."""
+VECTOR_BYTES: Final = 140
+"""A vector takes this much memory besides its elements."""
+_TYPES: Final[dict[str, np.dtype[Any]]] = {
+    "FLOAT32": np.dtype("<f4"),
+    "FLOAT64": np.dtype("<f8"),
+    "FLOAT16": np.dtype("<f2"),
+    "BFLOAT16": np.dtype("<u2"),
+    "INT8": np.dtype("i1"),
+    "UINT8": np.dtype("u1"),
+}
+
+
+def vector_from_bytes(field: VectorField, data: bytes) -> Vector:
+    """Check and measure a vector, or raise ValueError."""
+    if len(data) != (size := field.dimensions * _TYPES[field.element].itemsize):
+        raise ValueError(f"Could not add vector with blob size {len(data)} (expected size {size})")
+    elements = _elements(field, data)
+    if 1e-30 < (square := float(np.vdot(elements, elements))) < 1e30:
+        return data, math.sqrt(square)
+    if not np.isfinite(elements).all() or float(np.abs(elements).max()) > 1e70:
+        raise ValueError("Invalid vector element: it is NaN, infinite or larger than 1e70")
+    return data, math.nan
+
+
+def vector_from_json(field: VectorField, value: Value) -> Vector:
+    """Convert an array of numbers, or raise ValueError."""
+    if (length := len(value) if isinstance(value, ARRAYS) else 0) != field.dimensions:
+        raise ValueError(f"Invalid vector length. Expected {field.dimensions}, got {length}")
+    numbers = list(value)
+    if not set(map(type, numbers)) <= ({int} if "INT" in field.element else {int, float}):
+        raise ValueError(f"Invalid vector element: it is not a number of the type {field.element}")
+    with np.errstate(all="ignore"):
+        elements = np.array(numbers)
+        if field.element == "BFLOAT16":  # This is the upper half of a FLOAT32, with ties rounded to even.
+            elements = np.rint(elements.astype(np.float32).view(np.uint32) / 65536)
+        return vector_from_bytes(field, elements.astype(_TYPES[field.element]).tobytes())
+
+
+def _elements(field: VectorField, data: bytes | bytearray) -> Array:
+    """Return elements as floats that BLAS can multiply."""
+    elements = np.frombuffer(data, _TYPES[field.element])
+    if field.element == "BFLOAT16":
+        return (elements.astype(np.uint32) << 16).view(np.float32)
+    return elements if elements.itemsize > 2 else elements.astype(np.float32)
+
+
+class Vectors:
+    """Stores vectors in blocks without gaps: the last vector takes the position of one that is removed."""
+
+    def __init__(self, field: VectorField) -> None:
+        self.field = field
+        self._size = field.dimensions * _TYPES[field.element].itemsize
+        self._per_block = max(1, BLOCK_ELEMENTS // (field.dimensions + OVERHEAD_ELEMENTS))
+        self._per_gather = max(1, GATHERED_ELEMENTS // (field.dimensions + OVERHEAD_ELEMENTS))
+        self._float: Any = np.float64 if field.element == "FLOAT64" else np.float32
+        self._error = 2 * (field.dimensions + 8) * float(np.finfo(self._float).eps)
+        self.blocks: list[bytearray] = []
+        self._owners, self._lengths = array("I"), array("d")
+        self.cells = untracked([])
+        """Each row has the positions of its vectors here."""
+        self.rows = BitMap()
+        self._most_per_row = 1
+
+    @property
+    def memory_bytes(self) -> int:
+        """The estimated memory of the vectors."""
+        return len(self._owners) * (self._size + VECTOR_BYTES) + 8 * len(self.cells)
+
+    def put(self, row: int, vectors: Sequence[Vector], pause: Callable[[], None]) -> None:
+        """Replace the vectors of a row."""
+        while self.cells[row]:
+            self._remove(self.cells[row].pop())
+            pause()
+        if not vectors:
+            self.cells[row] = ()
+            self.rows.discard(row)
+            return
+        self.cells[row] = untracked([self._append(row, *vector) for vector in vectors])
+        self.rows.add(row)
+        self._most_per_row = max(self._most_per_row, len(vectors))
+
+    def _append(self, row: int, data: bytes, length: float) -> int:
+        if not (position := len(self._owners)) % self._per_block:
+            self.blocks.append(bytearray())
+        self.blocks[-1] += data
+        self._owners.append(row)
+        self._lengths.append(length)
+        return position
+
+    def _remove(self, position: int) -> None:
+        owner, length = self._owners.pop(), self._lengths.pop()
+        if position != (last := len(self._owners)):
+            self._view(position)[:] = self._view(last)
+            self._owners[position], self._lengths[position] = owner, length
+            self.cells[owner][self.cells[owner].index(last)] = position
+        del self.blocks[-1][-self._size :]
+        if not self.blocks[-1]:
+            self.blocks.pop()
+
+    def _view(self, position: int) -> memoryview:
+        block, at = divmod(position, self._per_block)
+        return memoryview(self.blocks[block])[at * self._size : (at + 1) * self._size]
+
+    def candidates(self, clause: Nearest, rows: BitMap, pause: Callable[[], None]) -> BitMap:
+        """Return rows that include the nearest of some rows with vectors, and all that tie with those."""
+        count, bound = max(1, clause.count) * self._most_per_row, math.inf
+        highest, kept, found = np.empty(0), [], BitMap()
+        for owners, lower, upper in self._scan(clause.vector, rows, pause):
+            near = np.flatnonzero(~(lower > bound))
+            kept.append((owners[near], lower[near]))
+            if len(near) and len(highest := np.concatenate((highest, upper[near]))) >= count:
+                highest = np.partition(highest, count - 1)[:count]
+                bound = highest[-1]
+        for owners, lower in kept:
+            found.update(owners[~(lower > bound)].tolist())
+            pause()
+        return found
+
+    def in_range(self, clause: VectorRange, within: BitMap, pause: Callable[[], None]) -> BitMap:
+        """Return the rows of `within` that have a vector in a range."""
+        found = BitMap()
+        for owners, lower, upper in self._scan(clause.vector, within & self.rows, pause):
+            is_inside = upper < clause.radius
+            found.update(owners[is_inside].tolist())
+            unsure = owners[~(is_inside | (lower > clause.radius))].tolist()
+            distances = self.distances(clause, unsure, pause)
+            found.update([row for row, each in zip(unsure, distances, strict=True) if each is not None])
+        return found
+
+    def distances(
+        self, clause: Nearest | VectorRange, rows: Sequence[int], pause: Callable[[], None]
+    ) -> list[float | None]:
+        """Return the least distance of each row, or None if it has no vector within the clause's radius."""
+        query = _elements(self.field, clause.vector).astype(np.float64)
+        least: dict[int, float] = {}
+        for data, owners, _ in self._gather(rows):
+            with np.errstate(all="ignore"):
+                radius = float(self._float(clause.radius)) if isinstance(clause, VectorRange) else math.inf
+                distances = self._exact(data, query).astype(self._float).tolist()
+            for row, distance in zip(owners, distances, strict=True):
+                if distance <= least.get(row, radius):
+                    least[row] = distance
+            pause()
+        return list(map(least.get, rows))
+
+    def _exact(self, data: bytes, query: Array) -> Any:
+        """As in Redis, L2 is the squared distance.  A zero vector is at a right angle to every vector."""
+        matrix = _elements(self.field, data).astype(np.float64).reshape(-1, len(query))
+        if self.field.metric == "L2":
+            return np.square(matrix - query).sum(axis=1)
+        products = (matrix * query).sum(axis=1)
+        if self.field.metric == "IP":
+            return 1 - products
+        lengths = np.sqrt(np.square(matrix).sum(axis=1) * np.square(query).sum())
+        return np.maximum(0, 1 - np.where(lengths > 0, products / lengths, 0))
+
+    def _gather(self, rows: BitMap | Sequence[int]) -> Iterator[tuple[Any, Sequence[int], Sequence[float]]]:
+        """Yield the elements, owners and lengths of some rows' vectors, a block at a time."""
+        positions = chain.from_iterable(map(self.cells.__getitem__, rows))
+        while some := list(islice(positions, self._per_gather)):
+            data = b"".join(map(self._view, some))
+            yield data, [self._owners[at] for at in some], [self._lengths[at] for at in some]
+
+    def _all_blocks(self) -> Iterator[tuple[Any, Sequence[int], Sequence[float]]]:
+        for number, data in enumerate(self.blocks):
+            part = slice(number * self._per_block, (number + 1) * self._per_block)
+            yield data, self._owners[part], self._lengths[part]
+
+    def _scan(self, vector: bytes, rows: BitMap, pause: Callable[[], None]) -> Iterator[Sequence[Array]]:
+        """Yield the owners of some rows' vectors, and bounds of their distances, which are NaN if unknown."""
+        try:
+            query = vector_from_bytes(self.field, vector)
+        except ValueError as invalid:
+            raise CommandError(f"ERR Error parsing vector similarity query: {invalid}") from None
+        are_few, wanted = GATHER_COST * len(rows) < len(self.rows), None
+        if not are_few and len(rows) < len(self.rows):
+            wanted = np.zeros(len(self.cells), bool)
+            wanted[np.asarray(rows.to_array())] = True
+        for data, owners, lengths in self._gather(rows) if are_few else self._all_blocks():
+            with np.errstate(all="ignore"):
+                distances, error = self._estimate(data, np.asarray(lengths), *query)
+                found = np.asarray(owners), distances - error, distances + error
+            yield found if wanted is None else [each[wanted[found[0]]] for each in found]
+            pause()
+
+    def _estimate(self, data: bytes, lengths: Array, vector: bytes, length: float) -> tuple[Array, Any]:
+        """Return distances and their largest errors.  No view of `data` remains, so its block can grow."""
+        products = _elements(self.field, data).reshape(len(lengths), -1) @ _elements(self.field, vector)
+        if self.field.metric == "COSINE":
+            return 1 - products / (lengths * length), self._error
+        if self.field.metric == "IP":
+            return 1 - products, lengths * (length * self._error) + self._error
+        squares = lengths * lengths + length * length
+        return squares - 2 * products, squares * self._error
