@@ -19,7 +19,7 @@ from redraft.commands.reply import REFUSED, bulk
 from redraft.node.runtime.questions import Question, Round
 from redraft.node.runtime.scheduler import sleep, wait
 from redraft.replica.request import SEARCH_HEAD
-from redraft.search.group_query import TOO_SLOW, WAIT_MS
+from redraft.search.group_query import TOO_SLOW, WAIT_MS, answer
 from redraft.search.limits import QUERY_TIMEOUT_MS
 from redraft.search.messages import GroupReply, GroupRequest
 from redraft.search.replica_indexes import ReplicaIndexes
@@ -48,6 +48,7 @@ class Groups:
         """`stored` returns the definitions in this node's replica of the topology group."""
         self._node = coordinator.node
         self.indexes = ReplicaIndexes(self._node, stored)
+        self.answer = partial(answer, self.indexes)
         self.pause = self.indexes.slices.pause
         self._lulls = Lulls(coordinator)
         self._known: dict[int, int] = {}
@@ -58,7 +59,7 @@ class Groups:
         until_ms = self._node.now_ms() + (timeout_ms or QUERY_TIMEOUT_MS)
         replies = self._ask(definition, msgpack.encode(selection), until_ms)
         statistics = [each.found.statistics for each in replies if each.found and each.found.statistics]
-        if len(statistics) > 1 and selection.statistics is None:
+        if len(statistics) > 1 and any(each.documents_with for each in statistics):
             selection = replace(selection, statistics=add_statistics(statistics))
             replies = self._ask(definition, msgpack.encode(selection), until_ms)
         return merge(selection, list(map(self._unpack, replies)), self.pause)

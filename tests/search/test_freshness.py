@@ -13,6 +13,7 @@ from redraft.node.runtime.questions import ask, send
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.replica import key_watch
 from redraft.search import group_query, groups, live_index, pause, replica_indexes
+from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
 from redraft.transactions.commit import Commit
 from redraft.transactions.plan import ClientCommand
@@ -213,7 +214,7 @@ def test_document_that_changes_during_every_selection_takes_two_passes(site, mon
         )
         sleep(60)
 
-    before(monkeypatch, Index, "select", change)
+    before(monkeypatch, Evaluation, "run", change)
     assert numbers(client.call("FT.SEARCH", "i", "@n:[0 1]")) == {B: 1}
     assert len(passes) == 2
 
@@ -221,7 +222,7 @@ def test_document_that_changes_during_every_selection_takes_two_passes(site, mon
 def test_query_overtakes_writes_that_are_faster_than_indexing(site, monkeypatch):
     monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 2)
     client, api, selected, batches = site.client(), site.cluster.nodes[1].api, [], []
-    before(monkeypatch, Index, "select", lambda *_: selected.append(len(batches)))
+    before(monkeypatch, Evaluation, "run", lambda *_: selected.append(len(batches)))
 
     def write():
         while not selected and len(batches) < 30:
@@ -300,7 +301,7 @@ def test_bugs_fail_queries_but_not_the_node(site, monkeypatch):
     monkeypatch.setattr(replica_indexes, "RETRY_MS", 100)
     site.run(400)
     assert search(client) == {A: 1}
-    monkeypatch.setattr(Index, "select", None)
+    monkeypatch.setattr(Evaluation, "run", None)
     assert "internal error" in str(client.call(*SEARCH)).lower()
 
 
