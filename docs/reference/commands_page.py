@@ -48,6 +48,7 @@ _TITLES: Final = {
     "hyperloglog": "HyperLogLogs",
     "pubsub": "Pub/Sub",
     "scripting": "Scripts and functions",
+    "search": "Search",
     **{data_type.commands[0].group: data_type.title for data_type in DATA_TYPES},
 }
 """Titles of the groups of commands; the others have their capitalized names."""

@@ -1,4 +1,4 @@
-"""The cluster's scripts and libraries, as ordinary keys of the topology group.
+"""The cluster's scripts, libraries and index definitions, as ordinary keys of the topology group.
 
 So snapshots have them, and nodes get them by ordinary linearizable reads (`redraft.server.scripts.catalog`).
 They are not in the topology's record, which is rewritten and saved whole at each change.
@@ -19,7 +19,7 @@ from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.storage.engine.value_record import memory_bytes, payload
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.topology.scripts import ChangeLibraries, ScriptCommand, StoreScript
+from redraft.topology.scripts import ChangeIndexes, ChangeLibraries, ScriptCommand, StoreScript
 
 LOADED: Final = b"{06S}loaded-scripts"
 """A hash from SHA-1 to source.  The tag puts the keys into the only slot of the topology group."""
@@ -29,7 +29,10 @@ FLUSHES: Final = b"{06S}script-flushes"
 """How often scripts were deleted."""
 LIBRARIES: Final = b"{06S}libraries"
 """A hash from name to `LibraryRecord`."""
-LIBRARIES_VERSION: Final = b"{06S}libraries-version"
+INDEXES: Final = b"{06S}indexes"
+"""A hash from name to `redraft.search.schema.Definition`."""
+VERSION_SUFFIX: Final = b"-version"
+"""The changes of each of these two hashes are counted under its key with this suffix."""
 
 
 def record_of(keyspace: Keyspace, key: bytes) -> bytes | None:
@@ -38,12 +41,15 @@ def record_of(keyspace: Keyspace, key: bytes) -> bytes | None:
 
 
 def carry_out(ctx: Context, command: ScriptCommand) -> bytes:
-    """Apply a command; the reply is OK, an error, or CHANGED if other libraries came first."""
+    """Apply a command; the reply is OK, an error, or CHANGED if another change came first."""
     ctx.deny_oom = False  # they have limits of their own, and a script may be what frees memory
     if isinstance(command, StoreScript):
         return _store_script(ctx, command)
     if isinstance(command, ChangeLibraries):
-        return _change_libraries(ctx, command)
+        put = {library.name: msgspec.msgpack.encode(library) for library in command.put}
+        return _change_hash(ctx, LIBRARIES, command.version, put, command.delete)
+    if isinstance(command, ChangeIndexes):
+        return _change_hash(ctx, INDEXES, command.version, command.put, command.delete)
     _flush(ctx, LOADED, EVALUATED)
     return OK
 
@@ -69,15 +75,17 @@ def _flush(ctx: Context, *keys: bytes) -> None:
     _execute(ctx, b"INCR", FLUSHES)
 
 
-def _change_libraries(ctx: Context, command: ChangeLibraries) -> bytes:
-    version = record_of(ctx.keyspace, LIBRARIES_VERSION)
-    if command.version != (int(payload(version)) if version is not None else 0):
+def _change_hash(
+    ctx: Context, key: bytes, version: int, put: dict[bytes, bytes], delete: tuple[bytes, ...]
+) -> bytes:
+    stored = record_of(ctx.keyspace, key + VERSION_SUFFIX)
+    if version != (int(payload(stored)) if stored is not None else 0):
         return CHANGED
-    for name in command.delete:
-        _execute(ctx, b"HDEL", LIBRARIES, name)
-    for library in command.put:
-        _execute(ctx, b"HSET", LIBRARIES, library.name, msgspec.msgpack.encode(library))
-    _execute(ctx, b"INCR", LIBRARIES_VERSION)
+    for name in delete:
+        _execute(ctx, b"HDEL", key, name)
+    for name, record in put.items():
+        _execute(ctx, b"HSET", key, name, record)
+    _execute(ctx, b"INCR", key + VERSION_SUFFIX)
     return OK
 
 

@@ -10,3 +10,17 @@ LOADED_FIELDS_MAX: Final = 50_000  # of a hash that a query returns as a whole
 QUERY_TIMEOUT_MS: Final = 30_000  # by default, which outlasts a failover and a modest rebuild
 ANSWER_BYTES_MAX: Final = 128 << 20  # loaded by a query in one group; twice that by all queries of a node
 SELECTIONS_MAX: Final = 8  # under way in one index of a replica; further queries wait
+
+INDEXES_MAX: Final = 10_000  # in a cluster
+DEFINITIONS_BYTES_MAX: Final = 2 << 20  # of all indexes, which a node decodes at once
+DEFINITION_BYTES_MAX: Final = 128 << 10  # of one index with its aliases, which travels with each query
+FIELDS_MAX: Final = 1024  # in a schema, and after RETURN
+PREFIXES_MAX: Final = 256
+NAME_BYTES_MAX: Final = 1024  # of an index, an alias, a field, a path or a prefix
+DIMENSIONS_MAX: Final = 32_768
+FIELD_WEIGHT_MAX: Final = 1e9
+ARGUMENTS_MAX: Final = 16_384  # of one command
+FILTERS_MAX: Final = 64  # FILTER options of one FT.SEARCH
+RESULTS_MAX: Final = 1_000_000  # for the offset and the count of LIMIT
+REPLY_BYTES_MAX: Final = 256 << 20  # of FT.SEARCH
+QUERY_TIMEOUT_MS_MAX: Final = 600_000  # also for TIMEOUT 0

@@ -109,3 +109,15 @@ class Query(Struct, frozen=True):
     filter: Clause
     nearest: Nearest | None = None
     language: str = "english"
+
+
+def distance_aliases(part: Query | Clause | Nearest | None) -> list[bytes]:
+    """Return the names under which a query, or a part of it, yields distances."""
+    match part:
+        case Query():
+            return distance_aliases(part.nearest) + distance_aliases(part.filter)
+        case And() | Or():
+            return [alias for clause in part.clauses for alias in distance_aliases(clause)]
+        case Not() | Maybe():
+            return distance_aliases(part.clause)
+    return [part.alias] if isinstance(part, Nearest | VectorRange) and part.alias is not None else []

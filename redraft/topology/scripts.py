@@ -1,7 +1,7 @@
-"""The commands of the topology group that change the cluster's scripts and libraries.
+"""The commands of the topology group that change the cluster's scripts, libraries and search indexes.
 
-The client's node has compiled them, so applying these needs no Lua (`redraft.replica.stored_scripts`).  Field
-names are a format, as in `redraft.topology.records`.
+The client's node has compiled the scripts, so applying these needs no Lua (`redraft.replica.stored_scripts`).
+Field names are a format, as in `redraft.topology.records`.
 """
 
 from __future__ import annotations
@@ -45,4 +45,12 @@ class ChangeLibraries(msgspec.Struct, frozen=True, tag="change_libraries"):
     delete: tuple[bytes, ...]
 
 
-ScriptCommand = StoreScript | FlushScripts | ChangeLibraries
+class ChangeIndexes(msgspec.Struct, frozen=True, tag="change_indexes"):
+    """Add, replace and delete encoded index definitions, if `version` is current.  It needs `RELEASE_0_4`."""
+
+    version: int
+    put: dict[bytes, bytes]
+    delete: tuple[bytes, ...]
+
+
+ScriptCommand = StoreScript | FlushScripts | ChangeLibraries | ChangeIndexes

@@ -9,7 +9,7 @@ from redraft.commands.table.all_commands import ROWS
 from redraft.commands.table.claims import modules
 from redraft.commands.table.unsupported import reason_for
 
-_OTHER_CATEGORIES: Final = frozenset(b"@array @cms @cuckoo @search @tdigest @timeseries @topk".split())
+_OTHER_CATEGORIES: Final = frozenset(b"@array @cms @cuckoo @tdigest @timeseries @topk".split())
 _MODULE_PREFIXES: Final = tuple(module.prefix for module in modules(NEWEST))
 """The originals of the built-in modules have internal commands too."""
 

@@ -9,6 +9,7 @@ Must not know: connections, groups, what is stored.
 from __future__ import annotations
 
 import hmac
+import re
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from functools import cache, cached_property
@@ -27,6 +28,8 @@ from redraft.topology.users import EVERYTHING, READ, WRITE, SelectorRecord, User
 
 PERMIT_SELECTORS_MAX: Final = 4
 """Only a user's first selectors are in its `permits`: each takes a millisecond to prepare."""
+_OPEN_ENDED: Final = re.compile(rb"(?:[^\\\[]|\\.)*\*", re.DOTALL)
+"""A pattern that ends in a wildcard and matches a prefix also matches every key with that prefix."""
 
 
 class Reason(IntEnum):
@@ -100,6 +103,13 @@ class User:
             denials.append(denial)
         return max(denials)
 
+    def may_use_prefixes(self, words: Sequence[bytes], prefixes: Sequence[bytes], access: int) -> bool:
+        """Whether one selector allows a command, and an access to every key that has one of some prefixes."""
+        return self.may_do_everything or any(
+            each.check(command_of(words), words) is None and each.covers(prefixes, access)
+            for each in self._selectors
+        )
+
     def may_receive(self, name: bytes, *, is_pattern: bool) -> bool:
         """Whether the user may keep a subscription."""
         return any(each.allows_channel(name, is_pattern=is_pattern) for each in self._selectors)
@@ -167,6 +177,12 @@ class _Selector:
         if command.has_patterns and not self._reads_all_keys and (at := pattern_option_position(words)):
             return Denial(Reason.SORT_PATTERN, at, words[at])
         return None
+
+    def covers(self, prefixes: Sequence[bytes], access: int) -> bool:
+        patterns = list(map(compile_pattern, filter(_OPEN_ENDED.fullmatch, self._patterns_by_access[access])))
+        return self._record.all_keys or all(
+            any(each.match(prefix) for each in patterns) for prefix in prefixes
+        )
 
     def patterns_for(self, command: Command) -> tuple[bytes, ...] | None:
         """Return patterns that allow a command if each of its keys matches one, or its only channel does.

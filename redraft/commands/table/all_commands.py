@@ -19,6 +19,7 @@ from redraft.commands.table.geo import GEO
 from redraft.commands.table.hyperloglog import HYPERLOGLOGS
 from redraft.commands.table.pubsub import PUBSUB
 from redraft.commands.table.scripting import SCRIPTING
+from redraft.commands.table.search import SEARCH
 from redraft.commands.table.server import LOCAL
 
 COMMANDS: tuple[Command, ...] = (
@@ -33,6 +34,7 @@ COMMANDS: tuple[Command, ...] = (
     *PUBSUB,
     *CLUSTER,
     *SCRIPTING,
+    *SEARCH,
 )
 """Every command; containers include their subcommands."""
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4
 from redraft.commands.table.all_commands import COMMANDS
 
 
@@ -26,6 +26,7 @@ class Module(NamedTuple):
     name: str
     prefix: bytes
     """Of its commands."""
+    semantics: int = RELEASE_0_3
     version: int = 80400
 
     @property
@@ -35,7 +36,7 @@ class Module(NamedTuple):
 
 
 LAST_BEFORE_8: Final = "7.4.0"
-_MODULES: Final = (Module("ReJSON", b"json."), Module("bf", b"bf."))
+_MODULES: Final = (Module("ReJSON", b"json."), Module("bf", b"bf."), Module("search", b"ft.", RELEASE_0_4))
 
 
 def versions(semantics: int) -> Versions:
@@ -45,4 +46,4 @@ def versions(semantics: int) -> Versions:
 
 def modules(semantics: int) -> tuple[Module, ...]:
     """Return the modules that it lists."""
-    return _MODULES if semantics >= RELEASE_0_3 else ()
+    return tuple(module for module in _MODULES if semantics >= module.semantics)

@@ -11,7 +11,16 @@ from typing import Final
 from redraft.commands.errors import unknown_command
 
 UNSUPPORTED: Final = (
-    ("ft.*", "search is not part of redraft"),
+    (
+        "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck ft.sugadd ft.sugdel ft.sugget ft.suglen ft.synadd "
+        "ft.syndump ft.synupdate",
+        "search has no spelling correction, suggestions or synonyms",
+    ),
+    ("ft.explain ft.explaincli ft.profile", "search does not show query plans"),
+    ("ft.hybrid", "rankings are not fused; `FT.SEARCH` can filter a vector query by text"),
+    ("ft.tagvals", "`FT.AGGREGATE` with `GROUPBY` lists the values of a field"),
+    ("ft.add ft.del ft.get ft.mget", "documents are written and read as hashes or JSON"),
+    ("ft.config|set", "search has no settings; a query can give `DIALECT` and `TIMEOUT`"),
     (
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
         "vector sets are not part of redraft",

@@ -28,7 +28,8 @@ KEPT_BYTES_MAX: Final = 1024
 _WITHOUT_SECRETS: Final = frozenset(
     name
     for name, row in ROWS.items()
-    if (row.kind is not CommandKind.LOCAL or row.group == "scripting") and "skip_slowlog" not in row.flags
+    if (row.kind is not CommandKind.LOCAL or row.group in {"scripting", "search"})
+    and "skip_slowlog" not in row.flags
 )
 
 

@@ -25,6 +25,7 @@ from redraft.server.node_commands import (
     pubsub,
     replication,
     scripting,
+    search,
 )
 from redraft.server.node_commands.info import cluster_probes, memory, sections
 from redraft.server.node_commands.info.server_version import module_list
@@ -36,6 +37,7 @@ SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     b"client": client.SUBCOMMANDS | client_tracking.SUBCOMMANDS,
     b"commandlog": diagnostics.COMMAND_LOG,
     b"config": config.SUBCOMMANDS,
+    **search.SUBCOMMANDS,
     b"function": scripting.FUNCTION,
     b"latency": diagnostics.LATENCY,
     b"module": {b"list": lambda connection, _args: module_list(connection)},
@@ -52,6 +54,7 @@ HANDLERS: dict[bytes, Handler] = {
     **pubsub.HANDLERS,
     **multi.HANDLERS,
     **replication.HANDLERS,
+    **search.HANDLERS,
     **{name: container(name, handlers) for name, handlers in SUBCOMMANDS.items()},
     b"cluster": cluster_probes.unless_hidden(container(b"cluster", cluster.SUBCOMMANDS)),
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),

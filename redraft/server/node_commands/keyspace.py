@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from redraft.accel.scan import key_slot
@@ -20,15 +21,17 @@ from redraft.commands import arguments
 from redraft.commands.collections.member_scan import SCAN_COUNT_MAX
 from redraft.commands.errors import READ_ONLY, SLOT_UNSERVED, SYNTAX
 from redraft.commands.generic.keyspace_commands import format_cursor, parse_cursor
-from redraft.commands.reply import NIL
+from redraft.commands.reply import NIL, OK
+from redraft.commands.semantics import RELEASE_0_4
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.slot_stats import parse_slot
 from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.protocol.selected_database import stored_words
-from redraft.server.sessions.handler import Handler, Reply, ask_groups, call_groups, in_task
+from redraft.server.sessions.handler import Handler, Reply, ask_groups, call_groups, in_task, wait_for
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
+from redraft.transactions.outcomes import Outcome
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.split_commands import GroupRequest, for_slots, merge_replies
 
@@ -60,34 +63,51 @@ def read_all(connection: Session, args: list[bytes]) -> Value | Reply:
     if not requests:
         return 0 if args[0].lower() == b"dbsize" else []
     if len(requests) < 2 or not connection.writes_several_groups:
-        return _fan_out(connection, args, requests)
+        merge = partial(merge_replies, args[0].lower())
+        connection.fan_out(requests, write=False, then=lambda replies: connection.reply(merge(replies)))
+        return Reply.LATER
     connection.block(BlockedOn.GROUPS)
     command = ClientCommand(encode_request(args), connection.proto)
     connection.front.coordinator.read_keyspace(command, lambda outcome: connection.reply(outcome.reply))
     return Reply.LATER
 
 
-def flush(connection: Session, args: list[bytes]) -> Reply:
-    """FLUSHALL, FLUSHDB and SWAPDB: one transaction if there are several groups."""
+@in_task
+def swapdb(connection: Session, args: list[bytes]) -> Value:
+    """SWAPDB index1 index2."""
+    return Encoded(_write_all(connection, args))
+
+
+@in_task
+def flush(connection: Session, args: list[bytes]) -> Value:
+    """FLUSHALL and FLUSHDB.  As in Redis, the search indexes are dropped with the keys of database 0."""
+    if split_database(args)[0] or connection.front.node.semantics < RELEASE_0_4:
+        return Encoded(_write_all(connection, args))
+    catalog = connection.front.index_catalog
+    asked = catalog.ask_version()
+    reply = _write_all(connection, args)
+    try:
+        if reply == OK and catalog.current(asked):
+            catalog.change(dict.clear)
+    except CommandError:
+        if (
+            catalog.cached or catalog.is_behind()
+        ):  # Without indexes, a flush does not need the topology group.
+            raise CommandError("TIMEOUT The keys were deleted, but the search indexes may remain") from None
+    return Encoded(reply)
+
+
+def _write_all(connection: Session, args: list[bytes]) -> bytes:
+    """Execute a write in all groups in scope, as one transaction if there are several."""
     if connection.writes_several_groups and len(_scope(connection, write=True)) > 1:
-        connection.block(BlockedOn.GROUPS)
         command = ClientCommand(encode_request(args), connection.proto)
-        connection.front.coordinator.execute([command], lambda outcome: connection.reply(outcome.reply))
-        return Reply.LATER
-    return _fan_out(connection, args, _requests(connection, args, write=True), write=True)
-
-
-def _fan_out(
-    connection: Session, args: list[bytes], requests: list[GroupRequest], *, write: bool = False
-) -> Reply:
-    """Send the requests, and reply with the merged replies."""
-    if not requests:
+        outcome: Outcome = wait_for(
+            connection, BlockedOn.GROUPS, partial(connection.front.coordinator.execute, [command])
+        )
+        return outcome.reply
+    if not (requests := _requests(connection, args, write=True)):
         raise CommandError(SLOT_UNSERVED)
-    name = args[0].lower()
-    connection.fan_out(
-        requests, write=write, then=lambda replies: connection.reply(merge_replies(name, replies))
-    )
-    return Reply.LATER
+    return merge_replies(args[0].lower(), ask_groups(connection, requests, write=True))
 
 
 @in_task
@@ -221,5 +241,5 @@ HANDLERS: dict[bytes, Handler] = {
     b"keys": read_all,
     b"randomkey": randomkey,
     b"scan": scan,
-    b"swapdb": flush,
+    b"swapdb": swapdb,
 }

@@ -12,33 +12,25 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-import msgspec
-
-from redraft.accel.words import split_request
 from redraft.base.limits import LIBRARIES_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request
-from redraft.commands.reply import NIL, OK, ONE
+from redraft.commands.reply import NIL, ONE
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.questions import Answer, ask, send
-from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LIBRARIES_VERSION, LOADED
-from redraft.replica.topology_applier import topology_request
+from redraft.node.runtime.questions import ask
+from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LOADED
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.value_record import collection_size, memory_bytes, payload
-from redraft.topology.scripts import ChangeLibraries, FlushScripts, LibraryRecord, ScriptCommand, StoreScript
+from redraft.topology.scripts import ChangeLibraries, FlushScripts, LibraryRecord, StoreScript
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.scripting.programs import Program, parse_script, sha1hex
+from redraft.transactions.versioned_hash import GroupError, VersionedHash, read, write
 
 Edit = Callable[[dict[bytes, LibraryRecord]], None]
 """Changes libraries, or raises CommandError; is called again if another change came first."""
 
-_decode_library: Final = msgspec.msgpack.Decoder(LibraryRecord).decode
 _BY_DIGEST: Final = [call.name for call in SCRIPT_CALLS if call.name.startswith(b"evalsha")]
-
-
-class _GroupError(CommandError):
-    """An error of the topology group, not of the client."""
 
 
 class Libraries(NamedTuple):
@@ -60,6 +52,13 @@ class Catalog:
         """Some of those that the cluster has stored."""
         self._flushes: bytes | None = None
         self._libraries = Libraries(0, {}, {})
+        self._stored = VersionedHash(
+            node,
+            LIBRARIES,
+            LibraryRecord,
+            LIBRARIES_BYTES_MAX,
+            lambda version, put, delete: ChangeLibraries(version, tuple(put.values()), delete),
+        )
 
     def resolve(self, calls: Sequence[Call]) -> None:
         """Give each call its program, or its failure.
@@ -85,7 +84,7 @@ class Catalog:
                 call.program = result
             else:
                 call.failure = result.reply
-                call.is_unavailable = isinstance(result, _GroupError)
+                call.is_unavailable = isinstance(result, GroupError)
 
     def _find(self, call: Call) -> Program:
         name = call.words[1]
@@ -127,7 +126,7 @@ class Catalog:
     def source_of(self, sha: bytes) -> bytes | None:
         """Return the source of a stored script, None if there is none."""
         for key in (EVALUATED, LOADED):  # in the direction in which scripts move
-            (reply,) = _read(self._node, [b"HGET", key, sha])
+            (reply,) = read(self._node, [b"HGET", key, sha])
             if reply not in NIL:
                 return payload(reply)
         return None
@@ -135,20 +134,19 @@ class Catalog:
     def store_script(self, source: bytes, *, is_loaded: bool) -> Program:
         """Compile a script, and store it in the cluster."""
         scripts, script = self._scripts, self._interpreters.check_script(source)
-        _write(self._node, StoreScript(script.sha, source, is_loaded))
+        write(self._node, StoreScript(script.sha, source, is_loaded))
         return scripts.setdefault(script.sha, script)
 
     def have_scripts(self, shas: Sequence[bytes]) -> list[bool]:
         """Return whether each is stored."""
         replies = [
-            _read(self._node, *([b"HEXISTS", key, sha.lower()] for sha in shas))
-            for key in (EVALUATED, LOADED)
+            read(self._node, *([b"HEXISTS", key, sha.lower()] for sha in shas)) for key in (EVALUATED, LOADED)
         ]
         return [ONE in both for both in zip(*replies, strict=True)]
 
     def flush_scripts(self) -> None:
         """Delete all scripts.  Other nodes forget theirs when they apply the entry."""
-        _write(self._node, FlushScripts())
+        write(self._node, FlushScripts())
         self._scripts = {}
 
     def catch_up(self) -> None:
@@ -159,31 +157,24 @@ class Catalog:
 
     def libraries(self) -> Libraries:
         """Return the current ones."""
-        (reply,) = _read(self._node, [b"GET", LIBRARIES_VERSION])
-        version = 0 if reply in NIL else int(payload(reply))
-        if version > self._libraries.version:
-            records = map(_decode_library, split_request(_read(self._node, [b"HVALS", LIBRARIES])[0]))
-            by_name = {library.name: library for library in records}
-            self._libraries = Libraries(version, by_name, _functions_of(by_name))
+        self._stored.current()
+        return self._cached_libraries()
+
+    def _cached_libraries(self) -> Libraries:
+        if self._stored.version > self._libraries.version:
+            by_name = self._stored.cached
+            self._libraries = Libraries(self._stored.version, by_name, _functions_of(by_name))
         return self._libraries
 
     def change_libraries(self, edit: Edit) -> None:
         """Change them atomically."""
-        end_ms = self._node.request_clock_ms() + self._node.config.request_timeout_ms
-        while self._node.request_clock_ms() < end_ms:
-            version, before, _functions = self.libraries()
-            after = dict(before)
-            edit(after)
-            _functions_of(after)
-            if len(msgspec.msgpack.encode(after)) > LIBRARIES_BYTES_MAX:
-                raise CommandError(f"ERR All libraries together may have {LIBRARIES_BYTES_MAX} bytes")
-            put = tuple(library for name, library in after.items() if library != before.get(name))
-            deleted = tuple(name for name in before if name not in after)
-            if after == before or _write(self._node, ChangeLibraries(version, put, deleted)) == OK:
-                if after != before and self._libraries.version == version:
-                    self._libraries = Libraries(version + 1, after, _functions_of(after))
-                return
-        raise CommandError("TRYAGAIN Other changes of libraries came first. Not executed")
+
+        def edit_and_check(libraries: dict[bytes, LibraryRecord]) -> None:
+            edit(libraries)
+            _functions_of(libraries)
+
+        self._stored.change(edit_and_check)
+        self._cached_libraries()
 
 
 def _functions_of(libraries: Mapping[bytes, LibraryRecord]) -> dict[bytes, Program]:
@@ -195,18 +186,3 @@ def _functions_of(libraries: Mapping[bytes, LibraryRecord]) -> dict[bytes, Progr
                 raise CommandError(b"ERR Function %b already exists" % function.name)
             found[function.name.lower()] = Program(sha, library.code, function.flags, function.name)
     return found
-
-
-def _read(node: NodeApi, *commands: list[bytes]) -> list[bytes]:
-    sent = [send(node.submit, TOPOLOGY_GROUP, encode_request(words), write=False) for words in commands]
-    return [_checked(each.result()) for each in sent]
-
-
-def _write(node: NodeApi, command: ScriptCommand) -> bytes:
-    return _checked(ask(node.submit, TOPOLOGY_GROUP, topology_request(command), write=True))
-
-
-def _checked(answer: Answer) -> bytes:
-    if answer.reply.startswith(b"-"):
-        raise _GroupError.of(answer.reply)
-    return answer.reply

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
@@ -15,6 +16,7 @@ from redraft.node.transport.node_messages import Published
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
+from redraft.search.catalog import IndexCatalog
 from redraft.server.access.client_pause import ClientPause
 from redraft.server.access.logins import Logins
 from redraft.server.clients.blocked_clients import BlockedClients
@@ -47,6 +49,9 @@ from redraft.server.sessions.tracking import Tracking
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.transaction import WatchedKey
+
+if TYPE_CHECKING:
+    from redraft.search.commands import Search
 
 # CLIENT REPLY
 REPLIES_ON: Final = 0
@@ -330,6 +335,7 @@ class Services:
         self.logins = Logins(node)
         self.pause = ClientPause(clients, self._update_restrictions)
         self.scripts = ScriptRunner(coordinator, self._update_restrictions)
+        self.index_catalog = IndexCatalog(node)
         self.blocked_clients = BlockedClients(coordinator)
         self.rdb_sync = RdbSync(lambda sock: adopt(sock, "127.0.0.1:0", self.client_port))
 
@@ -338,6 +344,13 @@ class Services:
         self.machine_settings = MachineSettings(node, self.siblings, self._setting_as_text)
         self.overview: Callable[[Session, list[bytes]], Any] = lambda _connection, _args: None
         """The handler of REDRAFT OVERVIEW, which `redraft.server.monitoring` sets."""
+
+    @cached_property
+    def search(self) -> Search:
+        """The search commands are loaded at their first use."""
+        from redraft.search.commands import Search  # noqa: PLC0415
+
+        return Search(self.coordinator, self.index_catalog)
 
     @property
     def config(self) -> Config:

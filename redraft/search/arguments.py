@@ -1,0 +1,101 @@
+"""Reads the words of an `FT.*` command."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from redraft.base.resp import CommandError
+from redraft.commands.arguments import parse_integer
+from redraft.commands.sorted_sets.scores import parse_score
+from redraft.search.limits import ARGUMENTS_MAX, NAME_BYTES_MAX
+
+QUOTED_BYTES: Final = 128
+"""An error quotes this much of a word.  Every keyword and every number is shorter."""
+_NOT_CONVERTED: Final = b"Could not convert argument to expected type"
+_OUT_OF_BOUNDS: Final = b"Value is outside acceptable bounds"
+
+
+def unsupported(what: bytes) -> CommandError:
+    """Return the error for a feature that Redis has and redraft does not."""
+    return CommandError(b"ERR %b is not supported by redraft" % what)
+
+
+class Arguments:
+    """Hands out words from left to right.  Its errors name the last keyword that was read."""
+
+    def __init__(self, words: Sequence[bytes], keyword: bytes = b"the command") -> None:
+        if len(words) > ARGUMENTS_MAX:
+            raise CommandError(f"ERR A search command may have at most {ARGUMENTS_MAX} arguments")
+        self._words, self._keyword = deque(words), keyword
+
+    def __len__(self) -> int:
+        """Return the number of words that are left."""
+        return len(self._words)
+
+    def peek(self) -> bytes:
+        """Return the next word in upper case without taking it, or an empty string at the end."""
+        return self._words[0][:QUOTED_BYTES].upper() if self._words else b""
+
+    def accept(self, *keywords: bytes) -> bytes | None:
+        """Take the next word if it is one of some keywords, and return it in upper case."""
+        return self.keyword() if self.peek() in keywords else None
+
+    def keyword(self) -> bytes:
+        """Take the name of an option, and return it in upper case."""
+        self._keyword = self.word()[:QUOTED_BYTES]
+        return self._keyword.upper()
+
+    def word(self) -> bytes:
+        """Take any word."""
+        if not self._words:
+            raise self.bad(b"Expected an argument, but none provided")
+        return self._words.popleft()
+
+    def name(self) -> bytes:
+        """Take a name or a path."""
+        if len(word := self.word()) > NAME_BYTES_MAX:
+            raise self.bad(b"A name may have at most %d bytes" % NAME_BYTES_MAX)
+        return word
+
+    def choice(self, allowed: Collection[str]) -> str:
+        """Take one of some words in any case, and return it as `allowed` spells it."""
+        word = self.word()[:QUOTED_BYTES]
+        for each in allowed:
+            if each.encode().upper() == word.upper():
+                return each
+        raise unsupported(b"%b %b" % (self._keyword.upper(), word))
+
+    def integer(self, low: int = 0, high: float = math.inf) -> int:
+        """Take an integer within bounds."""
+        number = parse_integer(self.word())
+        if number is None or not low <= number <= high:
+            raise self.bad(_NOT_CONVERTED if number is None else _OUT_OF_BOUNDS)
+        return number
+
+    def number(self, low: float = -math.inf, high: float = math.inf) -> float:
+        """Take a double within bounds."""
+        number = parse_score(self.name())
+        if number is None or not low <= number <= high:
+            raise self.bad(_NOT_CONVERTED if number is None else _OUT_OF_BOUNDS)
+        return number
+
+    def counted(self) -> list[bytes]:
+        """Take a count and that many words."""
+        return [self.word() for _ in range(self.integer())]
+
+    def section(self) -> Arguments:
+        """Take a count and that many words, and return a reader for them."""
+        return Arguments(self.counted(), self._keyword)
+
+    def bad(self, reason: bytes) -> CommandError:
+        """Return the error for a wrong value of the last keyword."""
+        return CommandError(b"Bad arguments for %b: %b" % (self._keyword.upper(), reason))
+
+    def unknown(self, missing_features: Collection[bytes] = ()) -> CommandError:
+        """Return the error for a last keyword that the command does not have."""
+        if self._keyword.upper() in missing_features:
+            return unsupported(self._keyword.upper())
+        return CommandError(b"Unknown argument `%b`" % self._keyword)

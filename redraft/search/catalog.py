@@ -1,0 +1,71 @@
+"""The cluster's index definitions, as one node finds and changes them.
+
+Every node has a catalog, so this file imports none of the libraries that indexes need.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec import msgpack
+
+from redraft.base.resp import CommandError
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.scheduler import Task
+from redraft.replica.stored_scripts import INDEXES
+from redraft.search.limits import DEFINITION_BYTES_MAX, DEFINITIONS_BYTES_MAX
+from redraft.search.schema import Definition
+from redraft.topology.scripts import ChangeIndexes
+from redraft.transactions.versioned_hash import VersionedHash
+
+UNKNOWN_INDEX: Final = b"Unknown index name"
+
+
+class IndexCatalog(VersionedHash[Definition]):
+    """Holds the definitions by name."""
+
+    def __init__(self, node: NodeApi) -> None:
+        super().__init__(node, INDEXES, Definition, DEFINITIONS_BYTES_MAX, _change_command)
+        self._refresh: Task | None = None
+
+    def stored(self) -> Collection[Definition]:
+        """Return the cached definitions without waiting, and begin to fetch newer ones if there are any."""
+        if self.is_behind() and (self._refresh is None or self._refresh.has_ended):
+            self._refresh = self._node.scheduler.spawn(self._try_refresh)
+        return self.cached.values()
+
+    def _try_refresh(self) -> None:
+        with suppress(CommandError):
+            self.current()
+
+    def using(self, name: bytes, reply_for: Callable[[Definition], bytes]) -> bytes | None:
+        """Return a reply that is made from an index's current definition, or None if there is no such index.
+
+        The reply is made from the cached definition while the version is read, and again if that was
+        outdated.
+        """
+        asked = self.ask_version()
+        assumed = None if self.is_behind() else find(self.cached, name)
+        try:
+            reply = reply_for(assumed) if assumed else None
+        except CommandError as failure:
+            reply = failure.reply
+        if (definition := find(self.current(asked), name)) == assumed:
+            return reply
+        return reply_for(definition) if definition else None
+
+
+def find(definitions: Mapping[bytes, Definition], name: bytes) -> Definition | None:
+    """Return the definition that has a name or an alias."""
+    return definitions.get(name) or next(
+        (each for each in definitions.values() if name in each.aliases), None
+    )
+
+
+def _change_command(version: int, put: dict[bytes, Definition], delete: tuple[bytes, ...]) -> ChangeIndexes:
+    encoded = {name: msgpack.encode(definition) for name, definition in put.items()}
+    if any(len(each) > DEFINITION_BYTES_MAX for each in encoded.values()):
+        raise CommandError(f"ERR The definition of an index may have at most {DEFINITION_BYTES_MAX} bytes")
+    return ChangeIndexes(version, encoded, delete)

@@ -1,0 +1,173 @@
+"""Executes the `FT.*` commands of a node's clients.  The methods wait, so they are called in a task."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from redraft.base.resp import CommandError, encode_request
+from redraft.commands.json.paths.path import parse_path
+from redraft.commands.json.paths.values import Work
+from redraft.node.runtime.scheduler import Event
+from redraft.search.arguments import Arguments
+from redraft.search.catalog import UNKNOWN_INDEX, IndexCatalog, find
+from redraft.search.groups import Groups
+from redraft.search.info import info_reply
+from redraft.search.limits import INDEXES_MAX, QUERY_TIMEOUT_MS_MAX
+from redraft.search.query import And, Query
+from redraft.search.schema import Definition
+from redraft.search.schema_parser import parse_alter, parse_create
+from redraft.search.search_command import SearchCommand
+from redraft.search.selection import Selection
+from redraft.topology.users import READ, WRITE
+from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.outcomes import Outcome
+from redraft.transactions.plan import ClientCommand
+
+LISTED_KEYS: Final = 50_000
+DELETED_KEYS: Final = 500
+"""FT.DROPINDEX DD finds `LISTED_KEYS` documents with one query, and deletes this many with one command."""
+
+Authorize = Callable[[Definition, int], None]
+"""Raises CommandError unless the client has an access to all keys that an index can cover."""
+
+
+class Search:
+    """Holds all that a node needs for search.  Each method takes the words of a whole command."""
+
+    def __init__(self, coordinator: Coordinator, catalog: IndexCatalog) -> None:
+        self._coordinator, self._catalog = coordinator, catalog
+        self.groups = Groups(coordinator, catalog.stored)
+
+    # ---- queries ----
+
+    def search(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
+        """Return the reply to FT.SEARCH."""
+        command = SearchCommand(definition, words)
+        found = self.groups.select(definition, command.selection(), command.options.timeout_ms)
+        return command.reply(found, proto, self.groups.pause)
+
+    def info(self, definition: Definition, _words: list[bytes], proto: int) -> bytes:
+        """Return the reply to FT.INFO."""
+        return info_reply(definition, self.groups.figures(definition), proto)
+
+    # ---- definitions ----
+
+    def create(self, words: list[bytes], authorize: Authorize) -> None:
+        """Execute FT.CREATE."""
+        definition = parse_create(words)
+        authorize(definition, READ)
+
+        def edit(definitions: dict[bytes, Definition]) -> None:
+            if find(definitions, definition.name):
+                raise CommandError("Index already exists")
+            if len(definitions) >= INDEXES_MAX:
+                raise CommandError(f"Maximum number of indexes ({INDEXES_MAX}) reached")
+            self._put(definitions, definition)
+
+        self._catalog.change(edit)
+
+    def alter(self, words: list[bytes], authorize: Authorize) -> None:
+        """Execute FT.ALTER.  The index is built anew."""
+
+        def edit(definitions: dict[bytes, Definition]) -> None:
+            definition = _existing(definitions, words[1], UNKNOWN_INDEX)
+            authorize(definition, READ)
+            self._put(definitions, parse_alter(definition, words))
+
+        self._catalog.change(edit)
+
+    def _put(self, definitions: dict[bytes, Definition], definition: Definition) -> None:
+        """Store a new schema.  Its id is the version that this change will give the catalog."""
+        definitions[definition.name] = replace(definition, id=self._catalog.version + 1)
+        for field in definition.fields if definition.on_json else ():
+            try:
+                parse_path(field.source, Work())
+            except CommandError:
+                raise CommandError(
+                    b"Invalid JSONPath '%b' in attribute '%b'" % (field.source, field.name)
+                ) from None
+            self.groups.pause()
+
+    def change_alias(self, words: list[bytes], authorize: Authorize, *, may_exist: bool) -> None:
+        """Give an alias to the index that the command names, or delete the alias if it names none."""
+        alias = Arguments(words[1:]).name()
+
+        def edit(definitions: dict[bytes, Definition]) -> None:
+            if owner := find(definitions, alias):
+                if owner.name == alias:
+                    raise CommandError("Alias conflicts with an existing index name")
+                if not may_exist:
+                    raise CommandError("Alias already exists")
+                authorize(owner, READ)
+                definitions[owner.name] = replace(
+                    owner, aliases=tuple(each for each in owner.aliases if each != alias)
+                )
+            elif not words[2:]:
+                raise CommandError("Alias does not exist")
+            for name in words[2:]:
+                if (target := definitions.get(name)) is None:
+                    raise CommandError("Unknown index name (or name is an alias itself)")
+                authorize(target, READ)
+                definitions[name] = replace(target, aliases=(*target.aliases, alias))
+
+        self._catalog.change(edit)
+
+    def drop(self, words: list[bytes], authorize: Authorize, *, deletes: bool) -> None:
+        """Drop an index.  `deletes` says whether the command deletes the documents by default.
+
+        The documents go first, so the command can be repeated after a failure.
+        """
+        arguments = Arguments(words[2:])
+        if arguments.accept(b"KEEPDOCS" if deletes else b"DD"):
+            deletes = not deletes
+        if arguments and (
+            arguments.keyword() or arguments
+        ):  # Older clients send an empty word for no option.
+            raise arguments.unknown()
+        definition = _existing(self._catalog.current(), words[1])
+        authorize(definition, READ | WRITE if deletes else READ)
+        if deletes:
+            self._delete_documents(definition)
+
+        def edit(definitions: dict[bytes, Definition]) -> None:
+            _check_unchanged(definitions, definition)
+            del definitions[definition.name]
+
+        self._catalog.change(edit)
+
+    def _delete_documents(self, definition: Definition) -> None:
+        everything = Selection(Query(And(())), LISTED_KEYS)
+        select = partial(self.groups.select, definition, everything, QUERY_TIMEOUT_MS_MAX)
+        found = select()
+        for _ in range(2 * found.total // LISTED_KEYS + 1):
+            for at in range(0, len(found.hits), DELETED_KEYS):
+                _check_unchanged(self._catalog.current(), definition)
+                self._unlink([hit.key for hit in found.hits[at : at + DELETED_KEYS]])
+            if found.total <= LISTED_KEYS:
+                return
+            found = select()
+        raise CommandError("TRYAGAIN Documents are being added too fast to delete them all")
+
+    def _unlink(self, keys: list[bytes]) -> None:
+        done: Event[Outcome] = Event()
+        self._coordinator.execute([ClientCommand(encode_request([b"UNLINK", *keys]), 2)], done.set)
+        if (reply := done.result().reply).startswith(b"-"):
+            raise CommandError.of(reply)
+
+
+def _existing(
+    definitions: Mapping[bytes, Definition], name: bytes, complaint: bytes = b"Unknown Index name"
+) -> Definition:
+    """Return a definition.  Clients compare the complaint exactly, and expect the capital I from a drop."""
+    if (definition := find(definitions, name)) is None:
+        raise CommandError(complaint)
+    return definition
+
+
+def _check_unchanged(definitions: Mapping[bytes, Definition], definition: Definition) -> None:
+    if _existing(definitions, definition.name).id != definition.id:
+        raise CommandError("TRYAGAIN The index was altered or replaced while it was being dropped")

@@ -1,0 +1,71 @@
+"""The options that FT.SEARCH and FT.AGGREGATE share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from redraft.search.arguments import Arguments, unsupported
+from redraft.search.index.scoring import SCORERS
+from redraft.search.limits import QUERY_TIMEOUT_MS_MAX
+from redraft.search.query import Query
+from redraft.search.query_parser import parse_query
+from redraft.search.schema import Definition
+from redraft.search.words import LANGUAGES
+
+
+def _read_params(arguments: Arguments) -> dict[bytes, bytes]:
+    section, params = arguments.section(), {}
+    if len(section) % 2:
+        raise arguments.bad(b"Parameters must be specified in PARAM VALUE pairs")
+    while section:
+        if (name := section.name()) in params:
+            raise arguments.bad(b"Duplicate parameter `%b`" % name)
+        params[name] = section.word()
+    return params
+
+
+_PARSER_OPTIONS: Final[dict[bytes, tuple[str, Callable[[Arguments], object]]]] = {
+    b"DIALECT": ("dialect", lambda arguments: arguments.integer(1, 4)),
+    b"INFIELDS": ("in_fields", lambda arguments: tuple(arguments.counted()) or None),
+    b"INORDER": ("in_order", lambda _arguments: True),
+    b"LANGUAGE": ("language", lambda arguments: arguments.choice(LANGUAGES)),
+    b"NOSTOPWORDS": ("uses_stop_words", lambda _arguments: False),
+    b"PARAMS": ("params", _read_params),
+    b"SLOP": ("slop", lambda arguments: slop if (slop := arguments.integer(-1, 2**31)) >= 0 else None),
+    b"VERBATIM": ("is_verbatim", lambda _arguments: True),
+}
+"""Each option sets a parameter of `parse_query`."""
+_UNSUPPORTED: Final = (
+    b"BM25STD_TANH_FACTOR EXPANDER EXPLAINSCORE GEOFILTER HIGHLIGHT PAYLOAD SUMMARIZE".split()
+)
+
+
+class QueryOptions:
+    """Collects the options that say how a query is parsed, scored and limited in time."""
+
+    def __init__(self) -> None:
+        self.scorer = "BM25STD"
+        self.timeout_ms = 0
+        self.parsing: dict[str, Any] = {"dialect": 1, "params": {}}
+
+    def read(self, keyword: bytes, arguments: Arguments) -> None:
+        """Read the option whose keyword was just taken.  Raises CommandError if there is no such option."""
+        if keyword in _PARSER_OPTIONS:
+            parameter, read = _PARSER_OPTIONS[keyword]
+            self.parsing[parameter] = read(arguments)
+        elif keyword == b"SCORER":
+            self.scorer = arguments.choice(SCORERS)
+        elif keyword == b"TIMEOUT":
+            self.timeout_ms = min(arguments.integer() or QUERY_TIMEOUT_MS_MAX, QUERY_TIMEOUT_MS_MAX)
+        elif keyword == b"FORMAT":
+            arguments.choice(["STRING"])
+        elif keyword not in {b"WITHCOUNT", b"WITHOUTCOUNT"}:  # The count is always exact.
+            raise arguments.unknown(_UNSUPPORTED)
+
+    def parse(self, text: bytes, definition: Definition) -> Query:
+        """Parse a query.  Dialects after 2 differ only in how they return the values of JSON paths."""
+        dialect = self.parsing["dialect"]
+        if dialect > 2 and definition.on_json:
+            raise unsupported(b"DIALECT %d with an index ON JSON" % dialect)
+        return parse_query(text, definition, **self.parsing | {"dialect": min(dialect, 2)})

@@ -1,0 +1,171 @@
+"""Turns the words of FT.SEARCH into a selection, and what the groups have found into the reply."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from redraft.base.long_reply import LongReply, pieces_of
+from redraft.base.resp import CommandError
+from redraft.commands.reply import NIL, array_head, bulk, double, integer, mapping_head
+from redraft.search.arguments import Arguments
+from redraft.search.limits import FIELDS_MAX, FILTERS_MAX, REPLY_BYTES_MAX, RESULTS_MAX
+from redraft.search.query import And, Range, distance_aliases
+from redraft.search.query_options import QueryOptions
+from redraft.search.schema import Definition, NumericField
+from redraft.search.selection import Found, Hit, Selection
+
+_FLAGS: Final = (b"NOCONTENT", b"WITHPAYLOADS", b"WITHSCORES", b"WITHSORTKEYS")
+_RESP3_HEAD: Final = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n"
+_RESP3_TAIL: Final = b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n"
+
+
+class SearchCommand:
+    """Holds one parsed FT.SEARCH."""
+
+    def __init__(self, definition: Definition, words: list[bytes]) -> None:
+        self._definition, self.options = definition, QueryOptions()
+        self._flags: set[bytes] = set()
+        self._offset, self._count = 0, 10
+        self._sort_by: bytes | None = None
+        self._is_descending = False
+        self._keys: tuple[bytes, ...] | None = None
+        self._filters: list[Range] = []
+        self._returned: dict[bytes, bytes] = {}
+        """Each name in the reply has a hash field, a path or a distance."""
+        arguments = Arguments(words[3:])
+        while arguments:
+            self._read_option(arguments.keyword(), arguments)
+        self._query = self.options.parse(words[2], definition)
+        self._returns_all = not self._returned
+        if self._returns_all and self._sort_by is not None:
+            self._returned[self._sort_by] = self._source_of(self._sort_by)
+
+    def _read_option(self, keyword: bytes, arguments: Arguments) -> None:
+        if keyword in _FLAGS:
+            self._flags.add(keyword)
+        elif keyword == b"LIMIT":
+            self._offset, self._count = arguments.integer(), arguments.integer()
+            if max(self._offset, self._count) > RESULTS_MAX:
+                raise CommandError(f"LIMIT exceeds maximum of {RESULTS_MAX}")
+        elif keyword == b"SORTBY":
+            if self._sort_by is not None:
+                raise CommandError("Multiple SORTBY steps are not allowed")
+            self._sort_by = arguments.name().removeprefix(b"@")
+            self._is_descending = arguments.accept(b"ASC", b"DESC") == b"DESC"
+        elif keyword == b"RETURN":
+            self._read_returned(arguments.section())
+        elif keyword == b"INKEYS":
+            self._keys = tuple(arguments.counted())
+        elif keyword == b"FILTER":
+            self._read_filter(arguments)
+        else:
+            self.options.read(keyword, arguments)
+
+    def _read_returned(self, section: Arguments) -> None:
+        if not section:
+            self._flags.add(b"NOCONTENT")
+        while section:
+            name = section.name()
+            label = section.name() if section.accept(b"AS") else name
+            if label not in self._returned:
+                self._returned[label] = self._source_of(name)
+            if len(self._returned) > FIELDS_MAX:
+                raise CommandError(f"ERR RETURN may name at most {FIELDS_MAX} fields")
+
+    def _source_of(self, name: bytes) -> bytes:
+        field = self._definition.field(name)
+        return field.source if field else name
+
+    def _read_filter(self, arguments: Arguments) -> None:
+        if not isinstance(self._definition.field(name := arguments.name()), NumericField):
+            raise arguments.bad(b"`%b` is not a numeric field" % name)
+        if len(self._filters) >= FILTERS_MAX:
+            raise CommandError(f"ERR FILTER may be given at most {FILTERS_MAX} times")
+        self._filters.append(
+            Range(name, _bound(arguments.name(), math.inf), _bound(arguments.name(), -math.inf))
+        )
+
+    def selection(self) -> Selection:
+        """Return what to ask the groups for."""
+        query, sort_by, distances = self._query, self._sort_by, distance_aliases(self._query)
+        if self._filters:
+            query = replace(query, filter=And((query.filter, *self._filters)))
+        if sort_by is not None and sort_by not in distances and not self._definition.field(sort_by):
+            raise CommandError(b"Property `%b` not loaded nor in schema" % sort_by)
+        shows_scores, has_content = b"WITHSCORES" in self._flags, b"NOCONTENT" not in self._flags
+        if sort_by is None and query.nearest and not shows_scores:
+            sort_by = query.nearest.alias
+        loads = tuple(source for source in self._returned.values() if source not in distances)
+        return Selection(
+            query,
+            self._offset + self._count if self._count else 0,
+            sort_by,
+            self._is_descending,
+            self.options.scorer if self._count and (shows_scores or sort_by is None) else None,
+            keys=self._keys,
+            loads=loads if has_content else (),
+            loads_all=has_content and self._returns_all,
+        )
+
+    def reply(self, found: Found, proto: int, pause: Callable[[], None]) -> bytes:
+        """Return the reply.  The hits are taken out of `found`, so that they are freed one by one."""
+        first, *rest = pieces_of(self._reply_parts(found, proto, pause))
+        return LongReply.of(first, rest) if rest else bytes(first)
+
+    def _reply_parts(self, found: Found, proto: int, pause: Callable[[], None]) -> Iterator[bytes]:
+        shown, size = max(0, len(found.hits) - self._offset), 0
+        width = 1 + len(self._flags ^ {b"NOCONTENT"})  # Each flag adds an item to a hit, or takes one away.
+        yield _RESP3_HEAD % shown if proto == 3 else array_head(1 + width * shown) + integer(found.total)
+        found.hits.reverse()
+        while found.hits:
+            hit = found.hits.pop()
+            for part in self._hit_parts(hit, width, proto) if len(found.hits) < shown else [b""]:
+                if (size := size + len(part)) > REPLY_BYTES_MAX:
+                    raise CommandError(f"ERR The reply exceeds {REPLY_BYTES_MAX} bytes: use LIMIT or RETURN")
+                yield part
+                pause()
+        if proto == 3:
+            yield _RESP3_TAIL % found.total
+
+    def _hit_parts(self, hit: Hit, width: int, proto: int) -> Iterator[bytes]:
+        items, values = {b"id": bulk(hit.key)}, {}
+        if b"WITHSCORES" in self._flags:
+            items[b"score"] = double(proto, hit.score)
+        if b"WITHPAYLOADS" in self._flags:
+            items[b"payload"] = NIL[proto]
+        if b"WITHSORTKEYS" in self._flags:
+            items[b"sortkey"] = _sort_key(hit.sort_value if self._sort_by else None, proto)
+        if b"NOCONTENT" not in self._flags:
+            values = self._values(hit)
+            items[b"extra_attributes"] = mapping_head(proto, len(values))
+        if proto == 3:
+            yield mapping_head(proto, width + 1) + b"".join([b"+%b\r\n%b" % item for item in items.items()])
+        else:
+            yield b"".join(items.values())
+        for name, value in values.items():
+            yield b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(value), value)
+        if proto == 3:
+            yield b"+values\r\n*0\r\n"
+
+    def _values(self, hit: Hit) -> dict[bytes, bytes]:
+        distances = {alias: b"%.12g" % distance for alias, distance in hit.distances.items()}
+        known = hit.values | distances
+        values = {name: known[source] for name, source in self._returned.items() if source in known}
+        if not self._returns_all:
+            return values
+        return distances | values | ({b"$": known[b"$"]} if self._definition.on_json else known)
+
+
+def _bound(word: bytes, inward: float) -> float:
+    number = Arguments([word.removeprefix(b"(")], b"FILTER").number()
+    return math.nextafter(number, inward) if word.startswith(b"(") else number
+
+
+def _sort_key(value: float | bytes | None, proto: int) -> bytes:
+    if value is None:
+        return NIL[proto]
+    return bulk(b"$" + value if isinstance(value, bytes) else b"#%.17g" % value)

@@ -1,0 +1,104 @@
+"""Connects the `FT.*` commands to a client's session.  Every port answers for the whole cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from redraft.base.resp import CommandError
+from redraft.commands.acl.permissions import command_of
+from redraft.commands.errors import OVER_MEMORY, READ_ONLY
+from redraft.search.catalog import UNKNOWN_INDEX
+from redraft.search.limits import NAME_BYTES_MAX, QUERY_TIMEOUT_MS, RESULTS_MAX
+from redraft.search.schema import Definition
+from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
+from redraft.server.sessions import authentication
+from redraft.server.sessions.handler import Handler, in_task
+from redraft.server.sessions.session import Session
+from redraft.topology.users import READ
+
+if TYPE_CHECKING:
+    from redraft.search.commands import Authorize, Search
+
+_SETTINGS: Final = {
+    b"DEFAULT_DIALECT": "1",
+    b"DEFAULT_SCORER": "BM25STD",
+    b"MAXSEARCHRESULTS": str(RESULTS_MAX),
+    b"ON_TIMEOUT": "fail",
+    b"TIMEOUT": f"{QUERY_TIMEOUT_MS:.0f}",
+}
+
+
+def _authorize(connection: Session, args: list[bytes], definition: Definition, access: int) -> None:
+    """Raise CommandError unless the client may use all keys that an index can cover."""
+    if connection.database:
+        is_new = not definition.id
+        raise CommandError(
+            "Cannot create index on db != 0" if is_new else "ERR Indexes can be used only in database 0"
+        )
+    user = connection.user
+    if user is None or not user.may_use_prefixes(args, definition.prefixes, access):
+        authentication.record(connection, "key", definition.name, user.name if user else b"")
+        raise CommandError("NOPERM User does not have the required permissions to query the index")
+
+
+def _query(
+    method: Callable[[Search], Callable[[Definition, list[bytes], int], bytes]], missing: bytes = b""
+) -> Handler:
+    """Return the handler of a command that reads an index.  `missing` replaces the error for no index."""
+
+    def handle(connection: Session, args: list[bytes]) -> Value:
+        def reply_for(definition: Definition) -> bytes:
+            _authorize(connection, args, definition, READ)
+            return method(connection.front.search)(definition, args, connection.proto)
+
+        if (reply := connection.front.index_catalog.using(args[1], reply_for)) is None:
+            raise CommandError(missing or b"No such index " + args[1][:NAME_BYTES_MAX])
+        return Encoded(reply)
+
+    return in_task(handle)
+
+
+def _change(method: Callable[[Search], Callable[[list[bytes], Authorize], None]]) -> Handler:
+    """Return the handler of a command that changes the definitions."""
+
+    def handle(connection: Session, args: list[bytes]) -> Value:
+        if connection.port.role != "master":
+            raise CommandError(READ_ONLY)
+        if command_of(args).denied_on_oom and connection.front.node.is_over_memory:
+            raise CommandError(OVER_MEMORY)
+        method(connection.front.search)(args, partial(_authorize, connection, args))
+        return OK
+
+    return in_task(handle)
+
+
+def _config_get(connection: Session, args: list[bytes]) -> Value:
+    found = {
+        name: value for name, value in _SETTINGS.items() if args[2][:NAME_BYTES_MAX].upper() in {name, b"*"}
+    }
+    return found if connection.proto == 3 else list(found.items())
+
+
+def _cursor(_connection: Session, _args: list[bytes]) -> Value:
+    raise CommandError("Cursor not found")
+
+
+HANDLERS: Final[dict[bytes, Handler]] = {
+    b"ft._list": in_task(lambda connection, _args: Members(sorted(connection.front.index_catalog.current()))),
+    b"ft.aggregate": _query(lambda search: search.aggregate),
+    b"ft.aliasadd": _change(lambda search: partial(search.change_alias, may_exist=False)),
+    b"ft.aliasdel": _change(lambda search: partial(search.change_alias, may_exist=True)),
+    b"ft.aliasupdate": _change(lambda search: partial(search.change_alias, may_exist=True)),
+    b"ft.alter": _change(lambda search: search.alter),
+    b"ft.create": _change(lambda search: search.create),
+    b"ft.drop": _change(lambda search: partial(search.drop, deletes=True)),
+    b"ft.dropindex": _change(lambda search: partial(search.drop, deletes=False)),
+    b"ft.info": _query(lambda search: search.info, UNKNOWN_INDEX),
+    b"ft.search": _query(lambda search: search.search),
+}
+SUBCOMMANDS: Final[dict[bytes, dict[bytes, Handler]]] = {
+    b"ft.config": {b"get": _config_get},
+    b"ft.cursor": {b"del": _cursor, b"read": _cursor},
+}

@@ -1,0 +1,112 @@
+"""Caches and changes a hash of the topology group, such as the function libraries or the search indexes.
+
+A counter beside the hash is its version.  One linearizable read of the counter shows whether the cache is
+current, and a change is applied only to the version that it was made from (`redraft.replica.stored_scripts`).
+Whatever waits here runs in a task and raises CommandError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Generic, TypeVar
+
+from msgspec import msgpack
+
+from redraft.accel.words import split_request
+from redraft.base.resp import CommandError, encode_request
+from redraft.commands.reply import NIL, OK
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.questions import Answer, send
+from redraft.node.runtime.scheduler import Event
+from redraft.replica.stored_scripts import VERSION_SUFFIX
+from redraft.replica.topology_applier import topology_request
+from redraft.storage.engine.value_record import payload
+from redraft.topology.scripts import ScriptCommand
+from redraft.topology.state import TOPOLOGY_GROUP
+
+_Record = TypeVar("_Record")
+
+
+class GroupError(CommandError):
+    """The topology group has failed, and the client is not at fault."""
+
+
+class VersionedHash(Generic[_Record]):
+    """Holds a node's copy of the records, which is at least as new as `version`."""
+
+    def __init__(
+        self,
+        node: NodeApi,
+        key: bytes,
+        kind: type[_Record],
+        bytes_max: int,
+        command: Callable[[int, dict[bytes, _Record], tuple[bytes, ...]], ScriptCommand],
+    ) -> None:
+        """`command` makes a change from the version, the records to store and the names to delete."""
+        self._node, self._key, self._bytes_max, self._command = node, key, bytes_max, command
+        self._decode = msgpack.Decoder(kind).decode
+        self.version = 0
+        self.cached: Mapping[bytes, _Record] = {}
+
+    def is_behind(self) -> bool:
+        """Return whether this node's replica has a newer version than the cache."""
+        record = self._node.script_record(self._key + VERSION_SUFFIX)
+        return record is not None and int(payload(record)) > self.version
+
+    def ask_version(self) -> Event[Answer]:
+        """Begin the read that `current` needs, so that other work can overlap it."""
+        return _send_read(self._node, [b"GET", self._key + VERSION_SUFFIX])
+
+    def current(self, asked: Event[Answer] | None = None) -> Mapping[bytes, _Record]:
+        """Return the records with all changes that were acknowledged before the version was asked for."""
+        reply = _reply(asked or self.ask_version())
+        version = 0 if reply in NIL else int(payload(reply))
+        if version > self.version:
+            words = split_request(read(self._node, [b"HGETALL", self._key])[0])
+            self._keep(version, dict(zip(words[::2], map(self._decode, words[1::2]), strict=True)))
+        return self.cached
+
+    def change(self, edit: Callable[[dict[bytes, _Record]], object]) -> None:
+        """Change the records atomically.  `edit` is called again if another change came first."""
+        end_ms = self._node.request_clock_ms() + self._node.config.request_timeout_ms
+        subject = self._key.partition(b"}")[2].decode()
+        while self._node.request_clock_ms() < end_ms:
+            before = self.current()
+            version, after = self.version, dict(before)
+            edit(after)
+            if after == before:
+                return
+            if len(msgpack.encode(after)) > self._bytes_max:
+                raise CommandError(f"ERR All {subject} together may have {self._bytes_max} bytes")
+            put = {name: record for name, record in after.items() if record != before.get(name)}
+            deleted = tuple(name for name in before if name not in after)
+            if write(self._node, self._command(version, put, deleted)) == OK:
+                self._keep(version + 1, after)
+                return
+        raise CommandError(f"TRYAGAIN Other changes of {subject} came first. Not executed")
+
+    def _keep(self, version: int, records: dict[bytes, _Record]) -> None:
+        if version > self.version:  # Another task may have been faster.
+            self.version, self.cached = version, records
+
+
+def read(node: NodeApi, *commands: list[bytes]) -> list[bytes]:
+    """Return the topology group's replies to linearizable reads."""
+    sent = [_send_read(node, words) for words in commands]
+    return list(map(_reply, sent))
+
+
+def write(node: NodeApi, command: ScriptCommand) -> bytes:
+    """Return the topology group's reply to a change."""
+    return _reply(send(node.submit, TOPOLOGY_GROUP, topology_request(command), write=True))
+
+
+def _send_read(node: NodeApi, words: list[bytes]) -> Event[Answer]:
+    return send(node.submit, TOPOLOGY_GROUP, encode_request(words), write=False)
+
+
+def _reply(sent: Event[Answer]) -> bytes:
+    reply = sent.result().reply
+    if reply.startswith(b"-"):
+        raise GroupError.of(reply)
+    return reply
