@@ -24,3 +24,9 @@ FILTERS_MAX: Final = 64  # FILTER options of one FT.SEARCH
 RESULTS_MAX: Final = 1_000_000  # for the offset and the count of LIMIT
 REPLY_BYTES_MAX: Final = 256 << 20  # of FT.SEARCH
 QUERY_TIMEOUT_MS_MAX: Final = 600_000  # also for TIMEOUT 0
+
+QUERY_BYTES_MAX: Final = 1 << 20  # with the parameters filled in
+QUERY_PARTS_MAX: Final = 20_000  # words, tags and operators
+QUERY_DEPTH_MAX: Final = 128
+QUERY_WEIGHT_MAX: Final = 10**9
+PATTERN_CHARACTERS_MAX: Final = 256  # of a wildcard or fuzzy pattern

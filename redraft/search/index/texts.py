@@ -1,0 +1,210 @@
+"""The inverted index of all text fields.
+
+A term is a word, or a stem behind `STEM_MARK`.  Each field maps its terms to bitmaps of rows.  Frequencies
+are stored in such maps too, one for each bit of the frequency minus one, so a frequency of 1 takes no memory.
+Positions are not stored: a phrase is checked in the texts of the rows that have all its words.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from array import array
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import groupby, repeat
+from typing import Final
+
+from pyroaring import BitMap
+
+from redraft.search.index.sorted_rows import SortedRows, untracked
+from redraft.search.query import And, Clause, Maybe, Or, Term
+from redraft.search.schema import Definition, TextField
+from redraft.search.selection import BLOCK_ROWS, blocks
+from redraft.search.words import expand, matcher, split, stem, stop_word_set
+
+STEM_MARK: Final = "S"
+"""No word begins with this, because words are in lower case."""
+STEMMED_CHARACTERS_MIN: Final = 4
+STEM_WEIGHT: Final = 0.2
+WEIGHT_MAX: Final = 1 << 20
+VALUE_GAP: Final = 99
+"""The strings of a JSON array count as separated by this many words."""
+
+
+class Texts:
+    """Finds rows by their words.  It shares the texts themselves with the columns, which count their size."""
+
+    def __init__(self, definition: Definition) -> None:
+        self._fields = [field for field in definition.fields if isinstance(field, TextField)]
+        self._language, self._stop_words = definition.language, stop_word_set(definition.stop_words)
+        self._texts = {field.name: untracked([]) for field in self._fields}
+        self._postings = {field.name: SortedRows() for field in self._fields}
+        self.frequency_bits: defaultdict[int, SortedRows] = defaultdict(SortedRows)
+        self.lengths = array("f")
+        """Each row has its number of words here.  A word counts as often as its field's weight says."""
+        self.top_frequencies = array("f")
+        self.total_length = 0.0
+
+    def _maps(self) -> list[SortedRows]:
+        return [*self._postings.values(), *self.frequency_bits.values()]
+
+    @property
+    def memory_bytes(self) -> int:
+        """The estimated memory of the inverted index."""
+        return sum(each.memory_bytes for each in self._maps()) + 9 * len(self.lengths) * (
+            1 + len(self._texts)
+        )
+
+    def put(self, row: int, texts: Mapping[bytes, Sequence[str]], pause: Callable[[], None]) -> None:
+        """Add a row that has no texts yet."""
+        missing = row + 1 - len(self.lengths)
+        self.lengths.frombytes(zeros := bytes(4) * missing)
+        self.top_frequencies.frombytes(zeros)
+        for name, cells in self._texts.items():
+            cells.extend(repeat((), missing))
+            cells[row] = tuple(texts.get(name, ()))
+        self.lengths[row], self.top_frequencies[row] = self._post(row, SortedRows.add, pause)
+        self.total_length += self.lengths[row]
+
+    def remove(self, row: int, pause: Callable[[], None] = lambda: None) -> None:
+        """Remove the texts of a row, if it has any."""
+        if row < len(self.lengths):
+            self._post(row, SortedRows.remove, pause)
+            self.total_length -= self.lengths[row]
+            self.lengths[row] = self.top_frequencies[row] = 0
+            for cells in self._texts.values():
+                cells[row] = ()
+
+    def clear(self, pause: Callable[[], None]) -> None:
+        """Free the memory in small parts.  The object can't be used afterwards."""
+        parts = [(cells, BLOCK_ROWS) for cells in self._texts.values()]
+        for items, count in parts + [(each.pages, 1) for each in self._maps()]:
+            while items:
+                del items[-count:]
+                pause()
+
+    def _post(
+        self, row: int, change: Callable[[SortedRows, str, int], object], pause: Callable[[], None]
+    ) -> tuple[int, int]:
+        """Add or remove the postings of a row.  Return its length and its highest frequency."""
+        frequencies: dict[str, int] = {}
+        last_fields: dict[str, bytes] = {}
+        length = top = 0
+        for field, _, words in self._words(row, pause):
+            name, postings, weight = field.name, self._postings[field.name], min(field.weight, WEIGHT_MAX)
+            length += max(1, int(weight)) * len(words)
+            stems = filter(None, map(self._stem_term, words)) if field.is_stemmed else ()
+            for terms, step in (words, max(1, int(weight))), (stems, max(1, int(weight * STEM_WEIGHT))):
+                for term in terms:
+                    frequencies[term] = frequencies.get(term, 0) + step
+                    if last_fields.get(term) is not name:
+                        last_fields[term] = name
+                        change(postings, term, row)
+        for block in blocks(frequencies.items(), pause):
+            for term, frequency in [each for each in block if each[1] > 1]:
+                top = max(top, frequency)
+                for bit in range(frequency.bit_length()):
+                    if (frequency - 1) >> bit & 1:
+                        change(self.frequency_bits[bit], term, row)
+        return length, top or min(1, length)
+
+    def _words(self, row: int, pause: Callable[[], None]) -> Iterator[tuple[TextField, int, list[str]]]:
+        """Yield the words of a row in lists, each with its field and the position of its first word."""
+        position = 0
+        for field in self._fields:
+            for number, text in enumerate(self._texts[field.name][row]):
+                position += VALUE_GAP if number else 0
+                is_empty_word = field.indexes_empty and not text
+                for words in [[""]] if is_empty_word else split(text, self._stop_words, pause):
+                    yield field, position, words
+                    position += len(words)
+
+    def _stem_term(self, word: str) -> str | None:
+        if len(word) < STEMMED_CHARACTERS_MIN or (root := stem(word, self._language)) == word:
+            return None
+        return STEM_MARK + root
+
+    def terms(self, clause: Term, language: str, pause: Callable[[], None]) -> Iterable[str]:
+        """Return the distinct terms that a clause looks for."""
+        word = clause.word
+        if word.kind == "exact":
+            return (word.text,)
+        if word.kind == "stemmed":
+            return dict.fromkeys((word.text, root := stem(word.text, language), STEM_MARK + root))
+        found = heapq.merge(*[expand(word, self._postings[name], pause) for name in clause.fields])
+        return (term for term, _ in groupby(found) if not term.startswith(STEM_MARK))
+
+    def rows_of(self, term: str, fields: Iterable[bytes] | None = None) -> BitMap:
+        """Return the rows that have a term in some fields, or in any field."""
+        names = self._postings if fields is None else fields
+        return BitMap.union(BitMap(), *[self._postings[name].rows_of(term) for name in names])
+
+    def match(self, clause: Term, language: str, pause: Callable[[], None]) -> BitMap:
+        """Return the rows that match a clause."""
+        found = BitMap()
+        for term in self.terms(clause, language, pause):
+            found |= self.rows_of(term, clause.fields)
+        return found
+
+    def near(self, clause: And, rows: BitMap, language: str, pause: Callable[[], None]) -> BitMap:
+        """Return those of a clause's matches in which its words are close enough, and in order if need be."""
+        found = rows.copy()
+        for row in rows:
+            words = list(self._words(row, pause)) if row < len(self.lengths) else []
+            if not _are_near(
+                clause, [self._places(part, words, language, pause) for part in clause.clauses], pause
+            ):
+                found.remove(row)
+        return found
+
+    def _places(
+        self,
+        clause: Clause,
+        text: list[tuple[TextField, int, list[str]]],
+        language: str,
+        pause: Callable[[], None],
+    ) -> list[int] | None:
+        """Return the positions of a clause's words, or None if the clause doesn't need any."""
+        pause()
+        if isinstance(clause, Maybe):
+            return self._places(clause.clause, text, language, pause) or None
+        if isinstance(clause, And | Or):
+            parts = [self._places(part, text, language, pause) for part in clause.clauses]
+            if isinstance(clause, And) and ([] in parts or not _are_near(clause, parts, pause)):
+                return []
+            merged = blocks(heapq.merge(*filter(None, parts)), pause)
+            return [at for block in merged for at in block] or (None if None in parts else [])
+        if not isinstance(clause, Term):
+            return None
+        is_pattern = clause.word.kind not in {"exact", "stemmed"}
+        terms = set(() if is_pattern else self.terms(clause, language, pause))
+        matches, places = matcher(clause.word) if is_pattern else terms.__contains__, []
+        for field, start, words in text:
+            by_stem = field.is_stemmed and clause.word.kind == "stemmed"
+            places += [
+                at
+                for at, word in enumerate(words if field.name in clause.fields else (), start)
+                if matches(word) or (by_stem and self._stem_term(word) in terms)
+            ]
+            pause()
+        return places
+
+
+def _are_near(clause: And, parts: list[list[int] | None], pause: Callable[[], None]) -> bool:
+    """Return whether each part has a position in a window that is narrow enough for a clause."""
+    lists = [places for places in parts if places]
+    if len(lists) < 2 or (clause.slop is None and not clause.in_order):
+        return True
+    width = len(lists) - 1 + (math.inf if clause.slop is None else clause.slop)
+    for start in lists[0] if clause.in_order else heapq.merge(*lists):
+        end = start
+        for places in lists:
+            if (at := bisect_left(places, end if clause.in_order else start)) == len(places):
+                return False
+            end = max(end, places[at])
+        if end - start <= width and (clause.in_order or end > start):
+            return True
+        pause()
+    return False
