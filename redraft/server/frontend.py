@@ -79,6 +79,7 @@ class FrontEnd(Services):
             (sentinel.EVENTS_MS, self.sentinel_port.announce_changes),
             (sentinel.ASK_MS, self.sentinel_port.ask_for_ports),
             (CLIENTS_CRON_MS, self.machine_settings.restate),
+            (CLIENTS_CRON_MS, self._review_indexes),
             # Clients
             (CLIENTS_CRON_MS, self._sample),
             (CLIENTS_CRON_MS, self.listeners.handshakes.close_stalled),
@@ -90,6 +91,12 @@ class FrontEnd(Services):
         reactor.add_flush(self._flush)
         node.questions.answer = self._answer
         node.clients = self
+        node.read_executor.search = lambda read: self.search.groups.answer(read)  # noqa: PLW0108 - it is lazy
+
+    def _review_indexes(self) -> None:
+        """Keep the search indexes warm.  Search is loaded only once there is a definition."""
+        if "search" in vars(self) or self.index_catalog.stored():
+            self.search.groups.indexes.review()
 
     # ---- connections ----
 

@@ -224,6 +224,7 @@ class FakeNode:
         node_context = NodeContext(self.config, node_id, 1, FakeClock(self))
         self.questions = PeerQuestions(node_context, Links(self.now_ms), self)
         self.transactions: Any = NoTransactions()
+        self.read_executor = SimpleNamespace()
         self.timers, self.scheduler = Timers(), Scheduler(self.now_ms)
         self.latches = Latches(
             {}, BatchWindow(self.timers, self.now_ms, WRITE_CLIENTS_MAX), self.timers, self.submit
