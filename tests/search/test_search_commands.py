@@ -132,8 +132,9 @@ def test_errors_name_what_is_wrong(filled):
 
 def test_a_definition_survives_being_written_as_words():
     words = (
-        "FT.CREATE i ON JSON PREFIX 2 a b LANGUAGE German SCORE 0.5 SCORE_FIELD $.s NOHL STOPWORDS 1 x SCHEMA "
-        f"$.t AS t TEXT NOSTEM WEIGHT 2 INDEXEMPTY SORTABLE UNF $.g TAG SEPARATOR ; CASESENSITIVE $.v {VECTOR}"
+        "FT.CREATE i ON JSON PREFIX 2 a b LANGUAGE German SCORE 0.5 SCORE_FIELD $.s NOHL STOPWORDS 1 x "
+        "SCHEMA $.t AS t TEXT NOSTEM WEIGHT 2 INDEXEMPTY SORTABLE UNF $.g TAG SEPARATOR ; "
+        f"CASESENSITIVE $.v {VECTOR}"
     ).encode().split()  # fmt: skip
     assert parse_create(create_words(parse_create(words))) == parse_create(words)
 

@@ -42,7 +42,7 @@ def test_commands_are_in_the_categories_of_redis(site: Site, redis_7_0: Oracle) 
     for category in sorted(CATEGORIES_IN_7_2):
         words = [b"ACL", b"CAT", category]
         assert names(client.ask(*words)) & shared == names(redis_7_0.ask(words)) & shared, category
-    assert all(map(is_absent, (b"pfdebug", b"module|load", b"ft.search", b"bf.load", b"@search")))
+    assert all(map(is_absent, (b"pfdebug", b"module|load", b"ft.sugadd", b"bf.load", b"@timeseries")))
 
 
 def test_administration_has_its_own_category() -> None:

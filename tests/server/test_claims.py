@@ -8,7 +8,7 @@ from unittest.mock import patch
 import hiredis
 import pytest
 
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from redraft.commands.table.unsupported import UNSUPPORTED
 from redraft.topology.slots import SLOTS
 from tests.server.harness import Site
@@ -86,6 +86,8 @@ def test_modules_are_listed_alike_everywhere_once_the_cluster_has_their_commands
     assert "json.set" in call(client, "COMMAND", "LIST", "FILTERBY", "MODULE", "ReJSON")
     assert "bf.add" in call(client, "COMMAND", "LIST", "FILTERBY", "MODULE", "bf")
     assert call(client, "COMMAND", "LIST", "FILTERBY", "MODULE", "search") == []
+    site.node.semantics = RELEASE_0_4
+    assert [each["name"] for each in call(client, "MODULE", "LIST")] == ["ReJSON", "bf", "search"]
 
 
 def test_scripts_know_the_server_and_have_a_clock(served):
