@@ -51,7 +51,7 @@ def read_document(ctx: Context, definition: Definition, key: bytes) -> Document 
         return Document([], failure=str(failure))
     except CommandError:
         return Document([], failure="The paths of the schema visit too many values")
-    return Document(values, definition.score if score is None else score)
+    return Document(values, definition.score if score is None or abs(score) > 1e38 else score)
 
 
 def load_values(ctx: Context, definition: Definition, key: bytes, selection: Selection) -> dict[bytes, bytes]:

@@ -12,7 +12,7 @@ from pyroaring import BitMap
 from redraft.search.index.sorted_rows import SortedRows, untracked
 from redraft.search.query import Range, Word
 from redraft.search.schema import NumericField, TagField, TextField
-from redraft.search.words import decode, expand, fold
+from redraft.search.words import decode, encode, expand, fold
 
 CHECK_COST: Final = 8
 """Checking the numbers of one row takes as long as collecting this many rows of a range."""
@@ -106,7 +106,7 @@ class Column:
         if not isinstance(value, str):
             return value
         is_folded = self.field.is_sortable and not self.field.is_unnormalized
-        return (fold(value) if is_folded else value).encode(errors="surrogateescape")
+        return encode(fold(value) if is_folded else value)
 
 
 def _size_of(cell: Any) -> int:

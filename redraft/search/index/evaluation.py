@@ -37,6 +37,8 @@ class Evaluation:
         self._query = selection.query
         self._aliases: dict[bytes, Nearest | VectorRange] = {}
         self._statistics = selection.statistics
+        self._scorer = selection.scorer if selection.scorer == "DOCSCORE" else None
+        """Without a term in the query, every other scorer gives all matches a score of 0."""
 
     def run(self) -> Found:
         """Return the first matches.  Those of a KNN query are the nearest, in the order of their distance."""
@@ -47,7 +49,7 @@ class Evaluation:
             )
             rows = rows & BitMap([row for row in found if row is not None])
         rows = self._match(self._query.filter, rows)
-        if selection.scorer and selection.limit and self._statistics is None:
+        if self._scorer and selection.limit and self._statistics is None:
             self._statistics = scoring.statistics(index.texts, self._query, len(index), self._pause)
         total, limit, name = len(rows), selection.limit, selection.sort_by
         is_descending = selection.is_descending or name is None
@@ -69,6 +71,7 @@ class Evaluation:
             case Tags():
                 rows = within & index.columns[clause.field].tagged(clause.tags, pause)
             case Term():
+                self._scorer = self._selection.scorer
                 rows = within & index.texts.match(clause, self._query.language, pause)
             case Range() | VectorRange():
                 rows = index.columns[clause.field].in_range(clause, within, pause)
@@ -114,7 +117,7 @@ class Evaluation:
 
     def _narrow(self, rows: BitMap, name: bytes | None, limit: int, is_descending: bool) -> BitMap:
         """Return fewer rows that include the first ones, if that is possible without sorting."""
-        if name is None and not self._selection.scorer:
+        if name is None and not self._scorer:
             return self._leading(self._index.by_key, rows, limit)
         if name is None:
             numbers, scores = np.asarray(rows.to_array()), self._scores(rows)
@@ -145,7 +148,7 @@ class Evaluation:
         return rows
 
     def _scores(self, rows: BitMap) -> Any:
-        index, scorer, numbers = self._index, self._selection.scorer, np.asarray(rows.to_array())
+        index, scorer, numbers = self._index, self._scorer, np.asarray(rows.to_array())
         assert scorer
         assert self._statistics
         scores = scoring.scores(
@@ -161,7 +164,7 @@ class Evaluation:
 
     def _values(self, name: bytes | None, rows: list[int]) -> Any:
         if name is None:
-            if not self._selection.scorer:
+            if not self._scorer:
                 return [0.0] * len(rows)
             return self._scores(BitMap(rows))[np.searchsorted(sorted(rows), rows)].tolist()
         if clause := self._aliases.get(name):

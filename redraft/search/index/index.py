@@ -104,10 +104,10 @@ class Index:
             if field.indexes_missing:
                 (BitMap.add if own is None else BitMap.discard)(self.missing[field.name], row)
             if isinstance(field, TextField) and field.is_indexed:
-                texts[field.name] = list(own or ())
+                texts[field.name] = column.values(row)
                 has_new_text |= has_changed
         if has_new_text:
-            self.texts.remove(row)
+            self.texts.remove(row, pause)
             if any(texts.values()):
                 self.texts.put(row, texts, pause)
 
