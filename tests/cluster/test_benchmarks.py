@@ -156,3 +156,28 @@ def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
     rows = json.loads(out.read_text())["results"]
     assert [len(row["disk_bytes"]) for row in rows] == [3, 3, 5, 4, 3, 3]
     assert all(row["requests"] for row in rows[1:-1])
+
+
+@pytest.mark.campaign
+def test_benchmarks_search_measures_every_ratio(directory: Path) -> None:
+    """`python -m benchmarks.search` runs with few documents on one node."""
+    out = directory / "search.json"
+    flags = [
+        "--sizes",
+        "500",
+        "--nodes",
+        "1",
+        "--rounds",
+        "1",
+        "--seconds",
+        "1",
+        "--json",
+        out,
+        "--dir",
+        directory,
+    ]
+    command = [sys.executable, "-m", "benchmarks.search", *flags]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    figures = json.loads(out.read_text())["results"]["500"]
+    assert sum(value > 0 for name, value in figures.items() if name.endswith("ratio")) == 4
