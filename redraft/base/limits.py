@@ -46,6 +46,7 @@ CLIENT_RESERVE_SHARE: Final = 8  # beyond `maxmemory_clients`, small requests ma
 PIPELINES_PER_TURN: Final = 16  # answered at once, before other connections get their turn
 ACCEPTS_PER_TURN: Final = 256  # connections accepted from one listener before others get their turn
 CLIENT_READS_WITHIN_SECONDS: Final = 60  # what is buffered for it, or it is slow when memory is short
+INDEXES_REVIEW_MS: Final = 200  # how often search indexes are compared with their definitions and replicas
 CLIENTS_CRON_MS: Final = 1000  # how often idle clients, and those that do not read, are looked for
 HTTP_WARNING_MS: Final = 60_000  # between two warnings of HTTP requests, as in Redis
 FILES_WARNING_MS: Final = 60_000  # between two warnings that clients are refused for lack of open files

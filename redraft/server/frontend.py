@@ -17,7 +17,12 @@ from dataclasses import replace
 from redraft.accel.scan import configure
 from redraft.base.address import Audience
 from redraft.base.errors import AddressError
-from redraft.base.limits import CLIENTS_CRON_MS, LEADERS_REFRESH_MS, SENTINEL_REPLICA_PORT_OFFSET
+from redraft.base.limits import (
+    CLIENTS_CRON_MS,
+    INDEXES_REVIEW_MS,
+    LEADERS_REFRESH_MS,
+    SENTINEL_REPLICA_PORT_OFFSET,
+)
 from redraft.commands.table.all_commands import scan_table
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.node_api import NodeApi
@@ -79,7 +84,7 @@ class FrontEnd(Services):
             (sentinel.EVENTS_MS, self.sentinel_port.announce_changes),
             (sentinel.ASK_MS, self.sentinel_port.ask_for_ports),
             (CLIENTS_CRON_MS, self.machine_settings.restate),
-            (CLIENTS_CRON_MS, self._review_indexes),
+            (INDEXES_REVIEW_MS, self._review_indexes),
             # Clients
             (CLIENTS_CRON_MS, self._sample),
             (CLIENTS_CRON_MS, self.listeners.handshakes.close_stalled),

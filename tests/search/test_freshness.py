@@ -58,7 +58,7 @@ def before(monkeypatch, owner, name, action):
 def site():
     with ServedCluster() as site:
         assert site.client().call(*CREATE) == "OK"
-        site.run(300)
+        site.run(500)
         yield site
 
 
@@ -102,7 +102,7 @@ def test_every_kind_of_change_is_seen_on_every_engine(tmp_path):
         site.restart(3)
         assert search(site.client(3)) == {C: 7}
         clients[0].call("CONFIG", "SET", "maxmemory-policy", "allkeys-random", "maxmemory", 1)
-        site.run(300)
+        site.run(500)
         assert search(clients[0]) == {}
         for node in (1, 2, 3):
             site.cluster.crash(node)
@@ -128,7 +128,7 @@ def test_expired_keys_and_fields_are_left_out(active_expire):
 def test_failover_and_flush_of_another_database_rebuild_nothing(site, indexed):
     client = site.client()
     expected = fill(client, 30)
-    site.run(300)
+    site.run(500)
     assert len(indexed) == 3 * 30
     for words in (("SELECT", 1), ("HSET", "d:1", "n", 9), ("HSET", A, "n", 9), ("FLUSHDB",)):
         client.call(*words)
@@ -286,7 +286,7 @@ def test_index_that_does_not_fit_is_dropped_until_there_is_room(monkeypatch, ind
         assert str(client.call(*SEARCH)).startswith("OOM The index does not fit")
         assert (client.info("memory_budget_indexes"), len(indexed)) == ("0", 100)
         monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 2 * size)
-        site.run(300)
+        site.run(500)
         assert search(client) == expected | {A: 1}
         monkeypatch.setattr(group_query, "ANSWER_BYTES_MAX", 1000)
         assert "results exceed" in str(client.call(*SEARCH))
