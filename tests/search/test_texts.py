@@ -1,0 +1,109 @@
+"""Texts are found by their words, stems, patterns and phrases, and scored."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from redraft.search.documents import Document
+from redraft.search.index import scoring
+from redraft.search.index.evaluation import Evaluation
+from redraft.search.index.index import Index
+from redraft.search.query_parser import parse_query
+from redraft.search.schema import Definition, TextField
+from redraft.search.selection import Selection
+from redraft.search.words import LANGUAGES, decode, encode, split, stem
+
+DEFINITION = Definition(
+    b"i",
+    (
+        TextField(name=b"x", source=b"x", indexes_empty=True),
+        TextField(name=b"y", source=b"y", weight=3, is_stemmed=False),
+    ),
+)
+TEXTS = [
+    (["Running dogs chase the red cat"], ["birds"]),
+    (["cat, cat: run"], ["red"]),
+    (["red", "cat"], []),
+    ([r"e\-mail snake_case ÄRGER" + decode(b"\nbad\xffbytes")], []),
+    ([""], []),
+]
+
+
+def no_pause():
+    pass
+
+
+def filled(texts=TEXTS):
+    index = Index(DEFINITION)
+    for number, values in enumerate(texts):
+        index.put(b"%d" % number, Document(list(map(tuple, values))), no_pause)
+    return index
+
+
+def search(index, text, scorer="BM25STD"):
+    selection = Selection(parse_query(encode(text), DEFINITION, dialect=2), 10_000, scorer=scorer)
+    return {int(hit.key): hit.score for hit in Evaluation(index, selection, no_pause).run().hits}
+
+
+MATCHES = {
+    "runs": [0, 1],
+    '"run"': [1],
+    "bird": [],
+    "@y:red": [1],
+    r"e\-mail snake_case ärger": [3],
+    decode(b"bad\xffbytes"): [3],
+    "mail | snake": [],
+    '@x:""': [4],
+    "runn* *ogs *has* w'b?r*s'": [0],
+    "%cut% %%dig%%": [0],
+    "%act%": [],
+    '"red cat"': [0],
+    '"chase red"': [0],
+    "(cat dog)=>{$slop: 2}": [0],
+    "(cat dog)=>{$slop: 1}": [],
+    "(cat dog)=>{$inorder: true}": [],
+    "((dog | fox) cha*)=>{$slop: 0; $inorder: true}": [0],
+}
+
+
+@pytest.mark.parametrize("text", MATCHES, ids=ascii)
+def test_query_finds_its_texts(text):
+    assert sorted(search(filled(), text)) == MATCHES[text]
+
+
+def test_every_language_has_a_stemmer():
+    assert all(stem("hotels", language) for language in LANGUAGES)
+    assert stem("kindern", "german") == "kind"
+
+
+def test_prefix_expands_to_all_its_words():
+    assert len(search(filled([([f"word{number}"], []) for number in range(1500)]), "wo*")) == 1500
+
+
+def test_long_text_is_split_in_short_steps():
+    parts = list(split("The Cat " * 5000, frozenset({"the"}), no_pause))
+    assert [word for part in parts for word in part] == ["cat"] * 5000
+    assert max(map(len, parts)) <= 1024
+
+
+def test_bm25_counts_weighted_words(monkeypatch):
+    monkeypatch.setattr(scoring, "SCORED_ROWS", 1)
+    index = filled([(["cat cat cat dog"], ["cat"]), (["cat"], []), (["fox"], [])])
+
+    def bm25(frequency, length):
+        return math.log(1 + 1.5 / 2.5) * frequency * 2.2 / (frequency + 1.2 * (0.25 + 0.75 * length / 3))
+
+    assert search(index, "cat") == pytest.approx({0: bm25(6, 7), 1: bm25(1, 1)})
+    assert search(index, "~cat=>{$weight: 2}") == pytest.approx({0: 2 * bm25(6, 7), 1: 2 * bm25(1, 1), 2: 0})
+    assert search(index, "cat | (dog fox)") == search(index, "cat")
+
+
+@pytest.mark.parametrize("scorer", scoring.SCORERS)
+def test_replaced_texts_leave_no_trace(scorer):
+    index = filled(TEXTS[::-1])
+    for number, values in enumerate(TEXTS):
+        index.put(b"%d" % number, Document(list(map(tuple, values))), no_pause)
+    assert search(index, "cat | runs | re*", scorer) == search(filled(), "cat | runs | re*", scorer)
+    assert index.texts.memory_bytes == pytest.approx(filled().texts.memory_bytes, abs=32)
