@@ -38,7 +38,7 @@ _F = TypeVar("_F", bound=Field)
 _NOTHING: Final = Or(())
 _TAG: Final = re.compile(TAG, re.DOTALL | re.ASCII)
 _NUMBER: Final = re.compile(rf"[-+]?(?:{NUMBER}|inf(?:inity)?)", re.IGNORECASE | re.ASCII)
-_AFFIXED: Final = re.compile(r"(\*?)((?:[^*\\]++|\\.|\*(?!\Z))*+)(\*?)", re.DOTALL)
+_AFFIXED: Final = re.compile(r"(\*?)((?:[^*\\]++|\\.|\*(?!\Z))*)(\*?)", re.DOTALL)
 _AFFIXES: Final[dict[tuple[str, str], Any]] = {
     ("", ""): "exact",
     ("", "*"): "prefix",

@@ -22,12 +22,13 @@ from redraft.search.words import LETTER, WORD
 CACHED_TREES: Final = 256
 CACHED_TOKENS_MAX: Final = 100
 TOO_MANY_PARTS: Final = f"ERR A query may have at most {QUERY_PARTS_MAX} words, tags and operators"
-NUMBER: Final = r"(?:\d++\.?+\d*+|\.\d++)(?:[eE][-+]?\d++)?+"
+# Early releases of Python 3.11 mishandle a possessive group that fails after an inner repeat or lookahead.
+NUMBER: Final = r"(?:\d++\.?+\d*+|\.\d++)(?:[eE][-+]?\d++)?"
 _SINGLE_QUOTED: Final = r"'(?:[^'\\]++|\\.)*+'"
 _QUOTED: Final = rf'(?:"(?:[^"\\]++|\\.)*+"|{_SINGLE_QUOTED})'
 TAG: Final = (
     rf"\s*+(?:(?P<quoted>w{_SINGLE_QUOTED}|\*?{_QUOTED}\*?)(?=\s*+[|}}])"
-    r"|(?P<plain>(?:\s*+(?:[^\s|{}\\]++|\\.))++))\s*+[|}]"
+    r"|(?P<plain>(?>(?:\s*+(?:[^\s|{}\\]++|\\.))+)))\s*+[|}]"
 )
 """This matches a tag and the bar or brace after it."""
 _TOKENS: Final = {
@@ -36,7 +37,7 @@ _TOKENS: Final = {
     "BOUNDS": rf"@(?P<bounded_field>{WORD})\s*+:\s*+\[(?P<bounds>[^][]{{,1024}}+)\]",
     "COMPARISON": rf"@(?P<compared_field>{WORD})\s*+(?P<operator>[=!]=|[<>]=?)\s*+"
     rf"(?P<operand>[-+]?(?:{NUMBER}|\$?{WORD}))",
-    "FIELDS": rf"@(?P<fields>{WORD}(?:\s*+\|\s*+{WORD}){{,1024}}+)\s*+:",
+    "FIELDS": rf"@(?P<fields>{WORD}(?:\s*+\|\s*+{WORD}){{,1024}})\s*+:",
     "MISSING": rf"(?i:ismissing)\s*+\(\s*+@(?P<missing_field>{WORD})\s*+\)",
     "KNN": rf"=>\s*+\[\s*+(?i:KNN)\s++(?P<count>\S++)\s++@(?P<vector_field>{WORD})\s++(?P<blob>\${WORD})"
     r"(?P<options>(?:\s++[^][\s]++\s++[^][\s]++){,16})\s*+\]",
