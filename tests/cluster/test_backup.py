@@ -50,6 +50,8 @@ def test_restore_to_the_moment_before_a_flush(tmp_path, capsys):
         client.execute_command("ACL SETUSER", "ada", "on", ">secret", "(~a +get +select)")
         client.config_set("maxmemory-policy", "volatile-ttl")
         client.set("c", 3, ex=1000)
+        with client_of(old.nodes[0].port) as node:
+            node.call_all([("FT.CREATE", "index", "SCHEMA", "t", "TEXT"), ("FT.ALIASADD", "alias", "index")])
         for key in ("packed", "large"):
             newer.execute_command("HPERSIST", key, "FIELDS", 1, "b")
             newer.execute_command("HEXPIRE", key, 2000, "FIELDS", 1, "c")
@@ -76,6 +78,8 @@ def test_restore_to_the_moment_before_a_flush(tmp_path, capsys):
         assert (code, "The archive ends" in text, client.dbsize()) == (1, True, 0)
         code, text = redraft("restore", backup, "--archive", archive, "--to", moment, at=new)
         assert (code, "Restored 7 keys" in text) == (0, True), text
+        with client_of(new.nodes[0].port) as node:
+            assert node.call("FT.INFO", "alias")[1] == b"index"
         with new.client(0, db=3) as newer:
             assert {key: newer.dump(key) for key in dumps} == dumps
         assert (client.mget("a", "b", "c"), client.pexpiretime("c")) == ([b"1", b"2", b"3"], deadline)

@@ -14,7 +14,7 @@ from redraft.tools.backup.recipient import Recipient, module_of
 from redraft.tools.backup.state import BackupState, open_backup
 from redraft.tools.client import Client, Endpoint, TransferError
 from redraft.tools.transfer.rdb_file import write_rdb
-from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.records import KeyRecord, quoted
 from redraft.tools.transfer.reporter import Reporter
 from redraft.tools.transfer.target import is_position
 
@@ -60,6 +60,10 @@ def export(
         path.open("wb") as file,
     ):
         version = write_rdb(file, counted(exported_records(state, Recipient(dialect))), state.libraries())
+        for index in state.indexes():
+            reporter.say(
+                f"Left behind: the index {quoted(index.name)}, because an export holds no search indexes."
+            )
     if version != VERSION:
         reporter.say(f"The file has hashes with expiring fields, so it needs {_NEEDED[dialect]}.")
     if modules:

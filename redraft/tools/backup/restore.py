@@ -11,6 +11,7 @@ from redraft.base.limits import ACL_RULES_MAX
 from redraft.base.plurals import counted
 from redraft.base.resp import CommandError
 from redraft.commands.acl.rules import apply_rules, rules_of
+from redraft.search.schema_parser import create_words
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.state import BackupState
 from redraft.tools.client import Client, Endpoint, Word
@@ -52,7 +53,7 @@ def restore(
     with_configuration: bool,
     reporter: Reporter,
 ) -> int:
-    """Write keys, functions and scripts, and perhaps settings and users; return the number of keys."""
+    """Write keys, functions, scripts, indexes, and perhaps settings and users; return the number of keys."""
     settings = (state.topology.settings or {}) if with_configuration else {}
     users = state.topology.acl.users if with_configuration and state.topology.acl.version else ()
     _check_users(users)
@@ -61,6 +62,8 @@ def restore(
         with reporter.phase("verify", state.key_count, "keys") as meter:
             count = rehearsal.run(state.records(), meter.update)
         check_permissions(client, rehearsal.examples.values())
+        if indexes := state.indexes():
+            _call(client, "FT._LIST")  # A cluster without search fails here, before anything is deleted.
         if flushes:
             _call(client, "FLUSHALL")
             _call(client, "FUNCTION", "FLUSH")
@@ -73,6 +76,12 @@ def restore(
             _call(client, "FUNCTION", "LOAD", "REPLACE", library)
         for script in state.scripts():
             _call(client, "SCRIPT", "LOAD", script)
+        for index in indexes:  # The drop makes the pipeline safe to repeat, and may find nothing.
+            aliases = [("FT.ALIASUPDATE", alias, index.name) for alias in index.aliases]
+            for reply in client.pipeline_in(0, [("FT.DROPINDEX", index.name), create_words(index), *aliases])[
+                1:
+            ]:
+                client.checked(reply, f"the index {quoted(index.name)}")
         _configure(client, settings, after_keys=True)
         if users:
             _set_users(client, users)

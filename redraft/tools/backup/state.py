@@ -23,6 +23,7 @@ from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
 from redraft.replica.division import divide
 from redraft.replica.topology_applier import TopologyApplier
+from redraft.search.schema import Definition
 from redraft.storage.archive.frames import decode_entries, frames_of
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
@@ -195,6 +196,13 @@ class BackupState:
         stored = self._read(b"HGETALL", stored_scripts.LIBRARIES)
         records = (msgspec.msgpack.decode(each, type=LibraryRecord) for each in stored[1::2])
         return {name: record.code for name, record in zip(stored[::2], records, strict=True)}
+
+    def indexes(self) -> list[Definition]:
+        """Return the definition of each search index."""
+        return [
+            msgspec.msgpack.decode(each, type=Definition)
+            for each in self._read(b"HVALS", stored_scripts.INDEXES)
+        ]
 
     def scripts(self) -> list[bytes]:
         """Return the source of each script that SCRIPT LOAD has stored."""

@@ -24,6 +24,7 @@ from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.tools.client import TransferError, encode_command
 from redraft.tools.transfer.append_only import CommandLog, Commands, is_part, listed_files
 from redraft.tools.transfer.follower import OWN_COMMANDS, Follower
+from redraft.tools.transfer.indexes import SEARCH_MODULES
 from redraft.tools.transfer.json_dialects import JsonModule, check_commands
 from redraft.tools.transfer.rdb_file import BLOCK_BYTES, COMMANDS_BEGIN, RdbFile, check_unconverted, mapped
 from redraft.tools.transfer.records import KeyRecord
@@ -81,8 +82,8 @@ def open_rdb(data: bytes | mmap.mmap, name: str, target: Target, reporter: Repor
     with reporter.phase("Checking", len(data), "bytes") as meter:
         file = RdbFile(data, name, meter.update)
     target.check_database(file.last_database)
-    if file.modules:
-        reporter.say(f"{name} contains module data, which is left out: {', '.join(sorted(file.modules))}.")
+    if modules := file.modules - SEARCH_MODULES:
+        reporter.say(f"{name} contains module data, which is left out: {', '.join(sorted(modules))}.")
     return file
 
 
@@ -109,6 +110,11 @@ def _open(
             )
         return None, files
     base = open_rdb(data, name, target, reporter)
+    if base.modules & SEARCH_MODULES:
+        reporter.say(
+            f"{name} has data of a search module. Any indexes in it are left behind: create them again with "
+            "FT.CREATE, or import from the running server."
+        )
     if data[base.end : base.end + 1] in COMMANDS_BEGIN:
         return base, [Commands(name, data, base.end), *files[1:]]
     if base.is_aof_base and listed is None:
@@ -234,7 +240,9 @@ class _FileImport:
         if position.phase is not Phase.REPLAY:
             position = replaced(position, phase=Phase.REPLAY, offset=0)
         commands = (words for words in self._log if words[0] != b"function")
-        follower = Follower(_Replayed(commands, position.history), self._target, position, 0, self._module)
+        follower = Follower(
+            _Replayed(commands, position.history), self._target, position, 0, self._reporter.say, self._module
+        )
         with self._reporter.phase("Replaying", self.command_bytes, "bytes") as meter:
             while follower.position.offset < self.command_bytes:
                 follower.advance()

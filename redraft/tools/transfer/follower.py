@@ -9,7 +9,7 @@ the cluster may then read these keys whole.  A transaction that the cluster refu
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain, groupby
 from operator import itemgetter
@@ -28,6 +28,7 @@ from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.replica.state.request_slots import reads_other_slots
 from redraft.storage.keyspace.budget import EXCEEDED
 from redraft.tools.client import RefusedError, TransferError, encode_command
+from redraft.tools.transfer.indexes import change_index, drop_indexes, index_command
 from redraft.tools.transfer.json_dialects import JsonModule, adapt
 from redraft.tools.transfer.list_moves import MOVES, ListEnds
 from redraft.tools.transfer.records import KeyRecord, quoted
@@ -113,12 +114,13 @@ class Follower:
         target: Target,
         position: Position,
         start: int,
+        say: Callable[[str], None],
         module: JsonModule = JsonModule.REDIS_8,
     ) -> None:
         self.position = position
         self.writes = 0
         """Commands that clients of the source have caused."""
-        self._link, self._target, self._module = link, target, module
+        self._link, self._target, self._module, self._say = link, target, module, say
         self._reader = hiredis.Reader()
         self._parsed, self._database = start, position.database
         self._in_block = False
@@ -317,6 +319,7 @@ class Follower:
         commands: list[Words] = []
         database = 0
         for step in steps:
+            self._change_indexes(step)
             if step.commands and step.database != database:
                 database = step.database
                 self._target.check_database(database)
@@ -328,6 +331,14 @@ class Follower:
             position = replace(position, holds_fields=True)
         self._check_replies(commands, self._target.commit(position, commands))
         self.position, self._link.applied = position, last.end
+
+    def _change_indexes(self, step: Step) -> None:
+        if words := index_command(step.words):
+            self._target.check_owner()
+            change_index(self._target.client, step.database, words, self._say)
+        elif step.words[0] == b"flushall" or (step.words[0] == b"flushdb" and not step.database):
+            self._target.check_owner()
+            drop_indexes(self._target.client)
 
     def _check_replies(self, commands: list[Words], replies: list[Any]) -> None:
         for words, whole in zip(commands, replies, strict=False):

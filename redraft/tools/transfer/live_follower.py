@@ -13,7 +13,7 @@ versions.  Such a command is skipped, as is one that exceeds the cluster's limit
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, groupby
 from operator import itemgetter
@@ -54,9 +54,15 @@ class LiveFollower(Follower):
     """Its user calls both `advance` and `copy_stale_keys` repeatedly."""
 
     def __init__(
-        self, link: ReplicationLink, source: Source, target: Target, position: Position, start: int
+        self,
+        link: ReplicationLink,
+        source: Source,
+        target: Target,
+        position: Position,
+        start: int,
+        say: Callable[[str], None],
     ) -> None:
-        super().__init__(link, target, position, start)
+        super().__init__(link, target, position, start, say)
         self._source = source
         self.stale = stale_keys(target, position)
         self._copied: set[Key] = set()

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from redraft.tools.client import RefusedError, TransferError
 from redraft.tools.transfer import scan_import
+from redraft.tools.transfer.indexes import copy_indexes
 from redraft.tools.transfer.live_follower import stale_keys, stale_set
 from redraft.tools.transfer.psync_import import PsyncImport
 from redraft.tools.transfer.records import quoted
@@ -46,6 +47,7 @@ class LiveImport:
             self._scan(before)
         if not self.cut_over:
             return
+        copy_indexes(self.source.client, self.source.sizes(), self.target.client, self.reporter.say)
         self.target.finish()
         self.reporter.say(f"The import is complete (keys: {sum(self.target.sizes().values()):,}).")
         if self.source.pause_s:
@@ -123,6 +125,7 @@ class LiveImport:
         if self.cut_over:
             scan_import.compare(self.source, self.target, self.reporter)
         else:
+            copy_indexes(self.source.client, self.source.sizes(), self.target.client, self.reporter.say)
             self.reporter.say(
                 "The keys are copied. To finish, run the import with --cut-over, without --flush."
             )

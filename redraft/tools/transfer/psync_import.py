@@ -9,6 +9,7 @@ from typing import Final
 
 from redraft.tools.client import TransferError
 from redraft.tools.transfer.file_import import open_rdb
+from redraft.tools.transfer.indexes import copy_indexes
 from redraft.tools.transfer.live_follower import LiveFollower
 from redraft.tools.transfer.rdb_file import mapped
 from redraft.tools.transfer.replication import ReplicationLink
@@ -50,7 +51,8 @@ class PsyncImport:
         )
         target.commit(position)
         self._reporter.say(f"The snapshot is loaded (keys: {snapshot.keys:,}).")
-        return LiveFollower(link, self._source, target, position, offset)
+        copy_indexes(self._source.client, self._source.sizes(), target.client, self._reporter.say)
+        return LiveFollower(link, self._source, target, position, offset, self._reporter.say)
 
     def resume(self, before: Position) -> LiveFollower:
         """Go on from a position.  A running import is displaced only when the source has agreed."""
@@ -60,7 +62,9 @@ class PsyncImport:
         if position is None or position.phase not in {Phase.FOLLOW, Phase.RELEASE}:
             raise TransferError("Another import has finished or restarted in the meantime.")
         self._reporter.say(f"Resuming at replication offset {position.offset:,}.")
-        return LiveFollower(self._link, self._source, self._target, position, before.offset)
+        return LiveFollower(
+            self._link, self._source, self._target, position, before.offset, self._reporter.say
+        )
 
     def follow(self, follower: LiveFollower) -> None:
         """Apply the source's writes until another process takes over."""

@@ -23,6 +23,7 @@ from redraft.commands.streams.idempotence import content_id
 from redraft.commands.streams.references import RULES
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.tools.client import TransferError
+from redraft.tools.transfer.indexes import index_command
 from redraft.tools.transfer.records import KeyRecord, quoted
 from redraft.tools.transfer.suspended_expiry import suspend, suspend_field, suspend_record
 from redraft.tools.transfer.values import commands_for
@@ -37,7 +38,8 @@ _WITHOUT_EFFECT: Final = frozenset((
 _WRITES: Final = frozenset(
     row.name
     for row in COMMANDS
-    if any(each.may_replicate or "write" in each.flags for each in (row, *row.subcommands))
+    if row.group != "search"
+    and any(each.may_replicate or "write" in each.flags for each in (row, *row.subcommands))
 )
 _VALUES_OF_ADD_OPTIONS: Final = {
     **dict.fromkeys((b"nomkstream", *RULES), 0),
@@ -52,7 +54,7 @@ _TIMES: Final = {b"ex": (1000, True), b"px": (1, True), b"exat": (1000, False), 
 def translate(words: Words, now_ms: int) -> list[Words]:
     """Return the commands for the cluster; names are in lower case in both.  Raises TransferError."""
     name = words[0]
-    if name in _WITHOUT_EFFECT:
+    if name in _WITHOUT_EFFECT or index_command(words):  # The follower changes the indexes separately.
         return []
     if name not in _TRANSLATIONS and name not in _WRITES:
         raise _not_applicable(f"the command {quoted(name.upper())}")

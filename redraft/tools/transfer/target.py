@@ -28,6 +28,7 @@ from redraft.tools.client import (
     UnavailableError,
     encode_command,
 )
+from redraft.tools.transfer.indexes import drop_indexes
 from redraft.tools.transfer.loader import load
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
@@ -232,7 +233,7 @@ class Target:
         return client.retry(attempt)
 
     def begin(self, position: Position, libraries: Iterable[bytes], *, flush: bool) -> None:
-        """Become the owner and load libraries; with `flush`, in place of all keys and functions.
+        """Become the owner and load libraries; with `flush`, in place of all keys, functions and indexes.
 
         The libraries come first, all or none: only the cluster can tell whether it takes them.
         """
@@ -257,6 +258,8 @@ class Target:
             self.claim()
         for reply in self.commit(position, [("FLUSHALL",)] if flush else []):
             self.client.checked(reply)
+        if flush:
+            drop_indexes(self.client)
 
     def check_permissions(self, commands: Iterable[Command]) -> None:
         """Raise if the user may not run one of the commands; they are only queued."""
