@@ -72,6 +72,8 @@ nav:
       - using/caching.md
       - using/json.md
       - using/bloom.md
+      - using/search.md
+      - using/langgraph.md
       - using/python-testing.md
   - Operating:
       - Deploy:
