@@ -17,6 +17,7 @@ from redraft.commands.hashes.fields import Fields, find_hash
 from redraft.commands.json.document import Document as Json
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import ARRAYS, NUMBERS, Value, Work
+from redraft.commands.json.pieces import BYTES_PER_STEP
 from redraft.commands.sorted_sets.scores import parse_score
 from redraft.search.index.vectors import vector_from_bytes, vector_from_json
 from redraft.search.limits import DOCUMENT_STEPS_MAX, FIELD_BYTES_MAX, FIELD_VALUES_MAX, LOADED_FIELDS_MAX
@@ -42,7 +43,8 @@ def read_document(ctx: Context, definition: Definition, key: bytes) -> Document 
         return None
     try:
         if isinstance(stored, Fields):
-            values = [_from_hash(field, stored.get(field.source)) for field in definition.fields]
+            work = Work(DOCUMENT_STEPS_MAX)
+            values = [_from_hash(field, stored.get(field.source), work) for field in definition.fields]
         else:
             stored.work.steps_left = DOCUMENT_STEPS_MAX
             values = [_from_json(field, stored) for field in definition.fields]
@@ -50,7 +52,7 @@ def read_document(ctx: Context, definition: Definition, key: bytes) -> Document 
     except ValueError as failure:
         return Document([], failure=str(failure))
     except CommandError:
-        return Document([], failure="The paths of the schema visit too many values")
+        return Document([], failure="The indexed fields are too large together")
     return Document(values, definition.score if score is None or abs(score) > 1e38 else score)
 
 
@@ -71,9 +73,10 @@ def _find(ctx: Context, definition: Definition, key: bytes) -> Fields | Json | N
     return None
 
 
-def _from_hash(field: Field, text: bytes | None) -> tuple[Any, ...] | None:
+def _from_hash(field: Field, text: bytes | None, work: Work) -> tuple[Any, ...] | None:
     if text is None:
         return None
+    work.spend(len(text) // BYTES_PER_STEP)
     if isinstance(field, VectorField):
         return (vector_from_bytes(field, text),)
     _check_size(field, text)

@@ -32,6 +32,8 @@ from redraft.topology.slots import ranges_of
 
 BATCH_KEYS: Final = 64
 """This many keys are listed or fetched from disk together."""
+INDEXED_KEYS: Final = 16
+"""This many documents are put into the index together."""
 PACED_KEY_BYTES: Final = 256
 """The pacer counts a scanned document like moving this many bytes."""
 BACKLOG_KEYS_MAX: Final = 10_000
@@ -194,16 +196,18 @@ class LiveIndex:
         while len(stale) > left:
             keys = [stale.popitem()[0] for _ in range(min(len(stale), BATCH_KEYS))]
             self.read(self._keyspace.engine.expect_keys, keys)
-            for key in keys:
-                self._pause()
-                document, deadline_ms = self.read(self._read_document, key)
-                if document is None:
-                    self.index.remove(key, self._pause)
-                else:
-                    self.index.put(key, document, self._pause)
-                self.deadlines.put(key, deadline_ms)
-                self._owed_keys -= 1
+            for at in range(0, len(keys), INDEXED_KEYS):
+                self._index_keys(keys[at : at + INDEXED_KEYS])
             self._count_memory()
+
+    def _index_keys(self, keys: list[bytes]) -> None:
+        documents: dict[bytes, Document | None] = {}
+        for key in keys:
+            self._pause()
+            documents[key], deadline_ms = self.read(self._read_document, key)
+            self.deadlines.put(key, deadline_ms)
+        self.index.update(documents, self._pause)
+        self._owed_keys -= len(keys)
 
     def _read_document(self, key: bytes) -> tuple[Document | None, int]:
         slot = key_slot(key)

@@ -139,3 +139,14 @@ def test_huge_hash_is_loaded_only_by_field(monkeypatch: pytest.MonkeyPatch) -> N
     assert load(ctx, b"a") == {b"a": b"1"}
     with pytest.raises(CommandError, match="more than 1 fields"):
         load(ctx)
+
+
+def test_schema_cannot_multiply_a_large_value() -> None:
+    fields = tuple(replace(TEXT, name=b"%d" % at) for at in range(200))
+    for on_json, ctx in (
+        (False, after([b"HSET", b"k", b"$.f", b"x" * 99_999])),
+        (True, with_json({"f": "x" * 99_999})),
+    ):
+        document = read_document(ctx, Definition(b"i", fields, on_json=on_json), b"k")
+        assert document is not None
+        assert "too large" in document.failure

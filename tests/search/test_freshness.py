@@ -66,7 +66,7 @@ def site():
 def indexed(monkeypatch):
     """The keys that any node has put into an index."""
     keys = []
-    before(monkeypatch, Index, "put", lambda _index, key, *_: keys.append(key))
+    before(monkeypatch, Index, "update", lambda _index, batch, _pause: keys.extend(filter(batch.get, batch)))
     return keys
 
 

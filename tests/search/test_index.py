@@ -139,15 +139,15 @@ def test_index_answers_like_a_scan(seed: int, monkeypatch: pytest.MonkeyPatch) -
     scan = Scan(seed)
     groups = [Index(Definition(b"i", (TAG, NUMBER, scan.field))) for _ in range(1 + seed % 2)]
     for written in (0.9, 0.05, 0.7):
+        batches: list[dict[bytes, Document | None]] = [{} for _ in groups]
         for key in (b"k%d" % scan.rng.randrange(150) for _ in range(250)):
-            index = groups[key_slot(key) % len(groups)]
             scan.documents.pop(key, None)
-            if scan.rng.random() < written:
-                index.put(key, scan.write(key), go_on)
-            elif scan.rng.random() < 0.1:
-                index.put(key, Document([], failure="bad"), go_on)
-            else:
-                index.remove(key)
+            other = Document([], failure="bad") if scan.rng.random() < 0.1 else None
+            batches[key_slot(key) % len(groups)][key] = (
+                scan.write(key) if scan.rng.random() < written else other
+            )
+        for index, batch in zip(groups, batches, strict=True):
+            index.update(batch, go_on)
         for selection in (scan.selection() for _ in range(30)):
             found = select(selection, *groups)
             assert (found.total, [hit.key for hit in found.hits]) == scan.answer(selection), selection
@@ -157,7 +157,7 @@ def test_index_answers_like_a_scan(seed: int, monkeypatch: pytest.MonkeyPatch) -
 def with_vectors(field: VectorField, points: Any, order: range) -> Index:
     index = Index(Definition(b"i", (field,)))
     for at in order:
-        index.put(b"%03d" % at, Document([(vector_from_json(field, points[at].tolist()),)]), go_on)
+        index.update({b"%03d" % at: Document([(vector_from_json(field, points[at].tolist()),)])}, go_on)
     return index
 
 
@@ -185,11 +185,11 @@ def test_query_vector_with_nan_is_refused() -> None:
 
 def test_failure_is_counted_until_its_key_is_removed() -> None:
     index = Index(Definition(b"i", (NUMBER,)))
-    index.put(b"k", Document([], failure="bad"), go_on)
+    index.update({b"k": Document([], failure="bad")}, go_on)
     figures = index.figures() + index.figures()
     assert (figures.documents, figures.failures, figures.last_failure) == (0, 2, (b"k", "bad"))
     for key in index.keys_in({key_slot(b"k")}, go_on):
-        index.remove(key)
+        index.update({key: None}, go_on)
     assert not index.figures().failures
 
 
@@ -198,7 +198,7 @@ def filled(size: int, dimensions: int = 1) -> Index:
     index = Index(Definition(b"i", (TAG, NUMBER, vector_field(dimensions))))
     for at in range(size):
         vector = np.full(dimensions, at + 1, np.float32).tobytes(), (at + 1) * math.sqrt(dimensions)
-        index.put(b"key:%09d" % at, Document([(f"id{at}",), (float(at),), (vector,)]), go_on)
+        index.update({b"key:%09d" % at: Document([(f"id{at}",), (float(at),), (vector,)])}, go_on)
     return index
 
 
@@ -247,7 +247,7 @@ def test_memory_bytes_follows_the_allocations(dimensions: int) -> None:
         assert index.memory_bytes == pytest.approx(full, rel=0.2)
         assert full < 2000 * (450 + 4.5 * dimensions)
         for at in range(2000):
-            index.remove(b"key:%09d" % at)
+            index.update({b"key:%09d" % at: None}, go_on)
         assert max(index.memory_bytes, tracemalloc.get_traced_memory()[0]) < full / 4
     finally:
         tracemalloc.stop()

@@ -38,7 +38,7 @@ def no_pause():
 def filled(texts=TEXTS):
     index = Index(DEFINITION)
     for number, values in enumerate(texts):
-        index.put(b"%d" % number, Document(list(map(tuple, values))), no_pause)
+        index.update({b"%d" % number: Document(list(map(tuple, values)))}, no_pause)
     return index
 
 
@@ -104,6 +104,6 @@ def test_bm25_counts_weighted_words(monkeypatch):
 def test_replaced_texts_leave_no_trace(scorer):
     index = filled(TEXTS[::-1])
     for number, values in enumerate(TEXTS):
-        index.put(b"%d" % number, Document(list(map(tuple, values))), no_pause)
+        index.update({b"%d" % number: Document(list(map(tuple, values)))}, no_pause)
     assert search(index, "cat | runs | re*", scorer) == search(filled(), "cat | runs | re*", scorer)
     assert index.texts.memory_bytes == pytest.approx(filled().texts.memory_bytes, abs=32)

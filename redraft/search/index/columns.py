@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from string import whitespace
 from sys import getsizeof
 from typing import Any, Final
@@ -46,32 +46,33 @@ class Column:
         if (old := self.values(row)) == values:
             return False
         if old:
-            for term in self._terms(old, pause):
+            for term in self._terms(old):
                 self.sorted.remove(term, row)
+                pause()
             self._tuple_bytes -= _size_of(self.cells[row])
             self.several.discard(row)
-        stored = [self.sorted.add(term, row) for term in self._terms(values, pause)]
-        self.cells[row] = cell = stored[0] if stored and values == (stored[0],) else values
+        stored = None
+        for term in self._terms(values):
+            stored = self.sorted.add(term, row)
+            pause()
+        self.cells[row] = cell = stored if values == (stored,) else values
         self._tuple_bytes += _size_of(cell)
         if len(values) > 1:
             self.several.add(row)
         return True
 
-    def _terms(self, values: Collection[Any], pause: Callable[[], None]) -> Iterator[Any]:
-        """Yield the distinct numbers or tags by which a row is found."""
+    def _terms(self, values: Collection[Any]) -> Collection[Any]:
+        """Return the distinct numbers or tags by which a row is found."""
         field, separator = self.field, self._separator
         if isinstance(field, TextField) or not field.is_indexed:
-            return
+            return ()
         if isinstance(field, TagField):
             if separator:
                 values = [tag.strip(whitespace) for text in values for tag in text.split(separator)]
             values = [
                 tag if field.is_case_sensitive else fold(tag) for tag in values if tag or field.indexes_empty
             ]
-        for count, term in enumerate(dict.fromkeys(values)):
-            if count:
-                pause()
-            yield term
+        return dict.fromkeys(values) if len(values) > 1 else values
 
     def tagged(self, words: Sequence[Word], pause: Callable[[], None]) -> BitMap:
         """Return the rows with any of some tags.  The caller must not change the result."""

@@ -113,7 +113,7 @@ class Evaluation:
             runs.append(run[:limit])
             if len(run) >= limit:
                 bound = run[limit - 1][-1]
-        return islice(heapq.merge(*runs), limit)
+        return iter(runs[0]) if len(runs) == 1 else islice(heapq.merge(*runs), limit)
 
     def _narrow(self, rows: BitMap, name: bytes | None, limit: int, is_descending: bool) -> BitMap:
         """Return fewer rows that include the first ones, if that is possible without sorting."""

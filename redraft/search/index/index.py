@@ -7,7 +7,7 @@ If `pause` raises during a change, the index can only be cleared.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Any, Final
 
 from pyroaring import BitMap
@@ -42,6 +42,9 @@ class Index:
         }
         self.missing = {field.name: BitMap() for field in definition.fields if field.indexes_missing}
         self.texts = Texts(definition)
+        self._text_names = {
+            each.name for each in definition.fields if isinstance(each, TextField) and each.is_indexed
+        }
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -65,27 +68,32 @@ class Index:
             last_failure=self._last_failure if failures else (b"", ""),
         )
 
-    def put(self, key: bytes, document: Document, pause: Callable[[], None]) -> None:
-        """Add or replace a document.  One that has failed is counted, and can't be found."""
+    def update(self, documents: Mapping[bytes, Document | None], pause: Callable[[], None]) -> None:
+        """Add or replace documents, and remove those that are None.  One that has failed is only counted."""
+        values = {}
+        for key, document in documents.items():
+            if (row := self._register(key, document)) is not None:
+                values[row] = (document and document.values) or [()] * len(self.columns)
+        self._write(values, pause)
+
+    def _register(self, key: bytes, document: Document | None) -> int | None:
+        """Update all but the fields of a key, and return the row that it has or had."""
         if (row := self.by_key.row_of(key)) is None:
+            if document is None:
+                return None
             row = self._take_row()
             self.keys[row] = self.by_key.add(key, row)
-        self._write(row, document.values or [()] * len(self.columns), pause)
-        self.scores[row] = document.score
-        if document.failure:
-            self.rows.discard(row)
+        self.rows.discard(row)
+        if document is None:
+            self.by_key.remove(key, row)
+            self.keys[row] = None
+            self._free.add(row)
+        elif document.failure:
             self._last_failure = key, document.failure
         else:
             self.rows.add(row)
-
-    def remove(self, key: bytes, pause: Callable[[], None] = lambda: None) -> None:
-        """Remove the document of a key, if there is one."""
-        if (row := self.by_key.row_of(key)) is not None:
-            self._write(row, [()] * len(self.columns), pause)
-            self.by_key.remove(key, row)
-            self.keys[row] = None
-            self.rows.discard(row)
-            self._free.add(row)
+            self.scores[row] = document.score
+        return row
 
     def _take_row(self) -> int:
         if self._free:
@@ -97,19 +105,19 @@ class Index:
             column.cells.append(())
         return len(self.keys) - 1
 
-    def _write(self, row: int, values: list[tuple[Any, ...] | None], pause: Callable[[], None]) -> None:
-        texts, has_new_text = {}, False
-        for column, own in zip(self.columns.values(), values, strict=True):
-            field, has_changed = column.field, column.put(row, own or (), pause)
-            if field.indexes_missing:
-                (BitMap.add if own is None else BitMap.discard)(self.missing[field.name], row)
-            if isinstance(field, TextField) and field.is_indexed:
-                texts[field.name] = column.values(row)
-                has_new_text |= has_changed
-        if has_new_text:
+    def _write(self, values: dict[int, list[Any]], pause: Callable[[], None]) -> None:
+        """Write one column after the other, which is faster than one row after the other."""
+        with_new_text = BitMap()
+        for at, (name, column) in enumerate(self.columns.items()):
+            for row, own in values.items():
+                if column.put(row, own[at] or (), pause) and name in self._text_names:
+                    with_new_text.add(row)
+                if name in self.missing:
+                    (BitMap.add if own[at] is None else BitMap.discard)(self.missing[name], row)
+            pause()
+        for row in with_new_text:
             self.texts.remove(row, pause)
-            if any(texts.values()):
-                self.texts.put(row, texts, pause)
+            self.texts.put(row, {name: self.columns[name].values(row) for name in self._text_names}, pause)
 
     def keys_in(self, slots: Container[int], pause: Callable[[], None]) -> Iterator[bytes]:
         """Yield the keys in some slots, including those that have failed.  The index may change meanwhile."""
