@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import Work
 from redraft.node.runtime.scheduler import Event
+from redraft.search.aggregate.cursors import Cursors, Page
+from redraft.search.aggregate.execution import aggregate, encode_page
+from redraft.search.aggregate.plan import Plan
+from redraft.search.aggregate.values import Budget
 from redraft.search.arguments import Arguments
 from redraft.search.catalog import UNKNOWN_INDEX, IndexCatalog, find
 from redraft.search.groups import Groups
 from redraft.search.info import info_reply
-from redraft.search.limits import INDEXES_MAX, QUERY_TIMEOUT_MS_MAX
+from redraft.search.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX
 from redraft.search.query import And, Query
 from redraft.search.schema import Definition
 from redraft.search.schema_parser import parse_alter, parse_create
@@ -38,9 +43,11 @@ Authorize = Callable[[Definition, int], None]
 class Search:
     """Holds all that a node needs for search.  Each method takes the words of a whole command."""
 
-    def __init__(self, coordinator: Coordinator, catalog: IndexCatalog) -> None:
+    def __init__(self, coordinator: Coordinator, catalog: IndexCatalog, cursor_ids: Iterator[int]) -> None:
         self._coordinator, self._catalog = coordinator, catalog
         self.groups = Groups(coordinator, catalog.stored)
+        self.cursors = Cursors(coordinator.node.scheduler, cursor_ids)
+        self._budgets: set[Budget] = set()
 
     # ---- queries ----
 
@@ -49,6 +56,32 @@ class Search:
         command = SearchCommand(definition, words)
         found = self.groups.select(definition, command.selection(), command.options.timeout_ms)
         return command.reply(found, proto, self.groups.pause)
+
+    def aggregate(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
+        """Return the reply to FT.AGGREGATE."""
+        plan, now_ms = Plan(definition, words, self.groups.pause), self._coordinator.node.now_ms
+        until_ms = now_ms() + (plan.options.timeout_ms or QUERY_TIMEOUT_MS)
+
+        def pause() -> None:
+            self.groups.pause()
+            if now_ms() > until_ms:
+                raise CommandError("Timeout limit was reached")
+
+        budget = Budget(pause, self._budgets)
+        try:
+            page = aggregate(
+                plan,
+                lambda selection: self.groups.select(definition, selection, max(1, until_ms - now_ms())),
+                self.cursors,
+                budget,
+            )
+            return encode_page(page, proto, self.groups.pause)
+        finally:
+            self._budgets.discard(budget)
+
+    def cursor_reply(self, page: bytes, proto: int) -> bytes:
+        """Return the reply to FT.CURSOR READ for a page that the cursor's node has handed out."""
+        return encode_page(msgpack.decode(page, type=Page), proto, self.groups.pause)
 
     def info(self, definition: Definition, _words: list[bytes], proto: int) -> bytes:
         """Return the reply to FT.INFO."""

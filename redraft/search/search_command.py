@@ -19,8 +19,8 @@ from redraft.search.schema import Definition, NumericField
 from redraft.search.selection import Found, Hit, Selection
 
 _FLAGS: Final = (b"NOCONTENT", b"WITHPAYLOADS", b"WITHSCORES", b"WITHSORTKEYS")
-_RESP3_HEAD: Final = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n"
-_RESP3_TAIL: Final = b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n"
+RESP3_HEAD: Final = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n"
+RESP3_TAIL: Final = b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n"
 
 
 class SearchCommand:
@@ -119,7 +119,7 @@ class SearchCommand:
     def _reply_parts(self, found: Found, proto: int, pause: Callable[[], None]) -> Iterator[bytes]:
         shown, size = max(0, len(found.hits) - self._offset), 0
         width = 1 + len(self._flags ^ {b"NOCONTENT"})  # Each flag adds an item to a hit, or takes one away.
-        yield _RESP3_HEAD % shown if proto == 3 else array_head(1 + width * shown) + integer(found.total)
+        yield RESP3_HEAD % shown if proto == 3 else array_head(1 + width * shown) + integer(found.total)
         found.hits.reverse()
         while found.hits:
             hit = found.hits.pop()
@@ -129,7 +129,7 @@ class SearchCommand:
                 yield part
                 pause()
         if proto == 3:
-            yield _RESP3_TAIL % found.total
+            yield RESP3_TAIL % found.total
 
     def _hit_parts(self, hit: Hit, width: int, proto: int) -> Iterator[bytes]:
         items, values = {b"id": bulk(hit.key)}, {}

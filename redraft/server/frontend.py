@@ -33,6 +33,7 @@ from redraft.node.transport.client_messages import (
     ClientCommand,
     Invalidate,
     Metrics,
+    ReadCursor,
     Readiness,
     Result,
     Subject,
@@ -270,6 +271,8 @@ class FrontEnd(Services):
                 return 0
             case ChangedSettings():
                 return take_changes(self, subject)
+            case ReadCursor(index_id, cursor_id, count):
+                return self.search.cursors.read(index_id, cursor_id, count)
             case Metrics() | Readiness():  # answered later by others: the HTTP port, if any, and `siblings`
                 return None
             case Invalidate(number, invalidations):

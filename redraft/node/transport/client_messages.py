@@ -56,7 +56,20 @@ class ChangedSettings(msgspec.Struct, array_like=True, tag=18):
     values: list[tuple[str, str, tuple[int, int]]]
 
 
-Subject: TypeAlias = Subscribed | ClientCommand | Invalidate | CatchUp | Readiness | Metrics | ChangedSettings
+class ReadCursor(msgspec.Struct, array_like=True, tag=19):
+    """A client of the sender reads or deletes a search cursor of the receiver, since release 0.4.
+
+    The fields and the result are those of `Cursors.read`.
+    """
+
+    index_id: int
+    cursor_id: int
+    count: int | None
+
+
+Subject: TypeAlias = (
+    Subscribed | ClientCommand | Invalidate | CatchUp | Readiness | Metrics | ChangedSettings | ReadCursor
+)
 Result: TypeAlias = int | bytes | None
 """None if the sender has no room for the result on its link."""
 

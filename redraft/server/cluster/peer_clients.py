@@ -10,7 +10,8 @@ invalidation for those that there was no room for, and is disconnected when the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count
 from typing import Final
 
 from redraft.node.peers.peer_questions import PeerQuestions, Results
@@ -31,6 +32,11 @@ def id_before_first(node_id: int, incarnation: int) -> int:
     return (incarnation - 1) % _STARTS * _IDS_PER_START * ID_STEP + node_id % ID_STEP
 
 
+def cursor_ids(node_id: int, incarnation: int) -> Iterator[int]:
+    """Return the ids for a node's search cursors, which name the node and its start as clients' ids do."""
+    return (id_before_first(node_id, incarnation) + (at % _IDS_PER_START + 1) * ID_STEP for at in count())
+
+
 class PeerClients:
     """Asks peers about their clients, and passes invalidations between the nodes."""
 
@@ -44,9 +50,10 @@ class PeerClients:
         """Return the peers that a client's command concerns: all, or those of the clients with these ids."""
         if connection.port.cluster_enabled or not connection.may_wait:
             return []
-        return self._nodes_of(ids) if ids is not None else sorted(self._questions.link_ids())
+        return self.nodes_of(ids) if ids is not None else sorted(self._questions.link_ids())
 
-    def _nodes_of(self, ids: Iterable[int]) -> list[int]:
+    def nodes_of(self, ids: Iterable[int]) -> list[int]:
+        """Return the linked peers that have given out any of these ids."""
         wanted = {number % ID_STEP for number in ids}
         return [peer for peer in sorted(self._questions.link_ids()) if peer % ID_STEP in wanted]
 
@@ -61,7 +68,7 @@ class PeerClients:
 
     def invalidate(self, number: int, invalidations: list[Invalidation], if_gone: Callable[[], None]) -> None:
         """Send invalidations to a peer's client."""
-        peers = self._nodes_of([number])
+        peers = self.nodes_of([number])
         if not peers:
             if_gone()
         elif not self._questions.has_room(peers[0]):

@@ -9,12 +9,15 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.resp import CommandError
 from redraft.commands.acl.permissions import command_of
 from redraft.commands.errors import OVER_MEMORY, READ_ONLY
-from redraft.search.catalog import UNKNOWN_INDEX
+from redraft.node.transport.client_messages import ReadCursor
+from redraft.search.arguments import Arguments
+from redraft.search.catalog import UNKNOWN_INDEX, find
 from redraft.search.limits import NAME_BYTES_MAX, QUERY_TIMEOUT_MS, RESULTS_MAX
 from redraft.search.schema import Definition
+from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
 from redraft.server.sessions import authentication
-from redraft.server.sessions.handler import Handler, in_task
+from redraft.server.sessions.handler import Handler, in_task, wait_for
 from redraft.server.sessions.session import Session
 from redraft.topology.users import READ
 
@@ -81,8 +84,33 @@ def _config_get(connection: Session, args: list[bytes]) -> Value:
     return found if connection.proto == 3 else list(found.items())
 
 
-def _cursor(_connection: Session, _args: list[bytes]) -> Value:
-    raise CommandError("Cursor not found")
+def _cursor(connection: Session, args: list[bytes], *, deletes: bool = False) -> Value:
+    front, arguments = connection.front, Arguments(args[3:], b"the cursor")
+    cursor_id, options = arguments.integer(), {}
+    while option := arguments.accept(b"COUNT", b"MAXIDLE"):  # redis-py can send MAXIDLE, which has no effect.
+        options[option] = arguments.integer()
+    if arguments and arguments.keyword():
+        raise arguments.unknown()
+    if (definition := find(front.index_catalog.current(), args[2])) is None:
+        raise CommandError(b"No such index " + args[2][:NAME_BYTES_MAX])
+    _authorize(connection, args, definition, READ)
+    page = _read_cursor(connection, definition.id, cursor_id, None if deletes else options.get(b"COUNT", 0))
+    if not page:
+        raise CommandError("Cursor does not exist" if deletes else f"Cursor not found, id: {cursor_id}")
+    return OK if deletes else Encoded(front.search.cursor_reply(page, connection.proto))
+
+
+def _read_cursor(connection: Session, index_id: int, cursor_id: int, count: int | None) -> bytes:
+    """Read a cursor at its node.  A lost page ends the cursor, because the next read would skip rows."""
+    peer_clients = connection.front.peer_clients
+    if not (peers := peer_clients.nodes_of([cursor_id])):
+        return connection.front.search.cursors.read(index_id, cursor_id, count)
+    ask = partial(peer_clients.ask, peers, ReadCursor(index_id, cursor_id, count))
+    match wait_for(connection, BlockedOn.PEERS, ask):
+        case [bytes(page)]:
+            return page
+    peer_clients.ask(peers, ReadCursor(index_id, cursor_id, None), lambda _results: None)
+    raise CommandError("ERR The cursor is lost because its node did not answer; repeat the aggregation")
 
 
 HANDLERS: Final[dict[bytes, Handler]] = {
@@ -100,5 +128,5 @@ HANDLERS: Final[dict[bytes, Handler]] = {
 }
 SUBCOMMANDS: Final[dict[bytes, dict[bytes, Handler]]] = {
     b"ft.config": {b"get": _config_get},
-    b"ft.cursor": {b"del": _cursor, b"read": _cursor},
+    b"ft.cursor": {b"del": in_task(partial(_cursor, deletes=True)), b"read": in_task(_cursor)},
 }

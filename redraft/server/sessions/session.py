@@ -27,7 +27,7 @@ from redraft.server.clients.rdb_sync import RdbSync
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.cluster.machine_settings import MachineSettings
 from redraft.server.cluster.migration_history import MigrationHistory
-from redraft.server.cluster.peer_clients import PeerClients
+from redraft.server.cluster.peer_clients import PeerClients, cursor_ids
 from redraft.server.cluster.reply_cache import ReplyCache
 from redraft.server.cluster.sentinel import SentinelPort, SentinelReplicaPort
 from redraft.server.cluster.siblings import Siblings
@@ -350,7 +350,9 @@ class Services:
         """The search commands are loaded at their first use."""
         from redraft.search.commands import Search  # noqa: PLC0415
 
-        return Search(self.coordinator, self.index_catalog)
+        return Search(
+            self.coordinator, self.index_catalog, cursor_ids(self.node.node_id, self.node.incarnation)
+        )
 
     @property
     def config(self) -> Config:

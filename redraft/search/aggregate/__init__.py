@@ -1,0 +1,1 @@
+"""FT.AGGREGATE, which runs at the client's node on the hits of one selection."""

@@ -1,0 +1,115 @@
+"""Runs an aggregation: selects the hits, passes them through the steps, and writes the reply.
+
+All rows come from one selection, so they show one state.  A result is complete or it is an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from redraft.base.long_reply import LongReply, pieces_of
+from redraft.commands import reply
+from redraft.search.aggregate.cursors import Cursor, Cursors, Page
+from redraft.search.aggregate.plan import KEY, SCORE, Plan
+from redraft.search.aggregate.reducers import count_rows
+from redraft.search.aggregate.steps import Apply, Arrange, Group
+from redraft.search.aggregate.values import VALUE_OVERHEAD_BYTES, Budget, Row, as_text, check_rows
+from redraft.search.limits import AGGREGATE_ROWS_MAX, CURSOR_IDLE_MS_MAX
+from redraft.search.search_command import RESP3_HEAD, RESP3_TAIL
+from redraft.search.selection import Found, Hit, Selection
+
+PROBE_ROWS: Final = 1000
+
+
+def aggregate(plan: Plan, select: Callable[[Selection], Found], cursors: Cursors, budget: Budget) -> Page:
+    """Return the result of a plan, or its first page if it asks for a cursor."""
+    match plan.steps:
+        case [Group([], reducers), *steps] if set(reducers.values()) == {count_rows}:
+            count = select(replace(plan.selection, limit=0, scorer=None)).total
+            rows: list[Row] = [dict.fromkeys(reducers, float(count))] if count else []
+            total = len(rows)
+        case steps:
+            found = _select_all(_narrowed(plan), select)
+            rows, total = [_row(plan, hit, budget) for hit in budget.drain(found.hits)], found.total
+    for step in steps:
+        rows = step.run(rows, budget)
+        total = total if isinstance(step, Apply | Arrange) else len(rows)
+    packed = [budget.charge(msgpack.encode(row)) for row in budget.drain(rows)]
+    if plan.cursor is None:
+        return Page(total, packed)
+    size_bytes = sum(map(len, packed)) + len(packed) * VALUE_OVERHEAD_BYTES
+    idle_ms = min(plan.cursor[b"MAXIDLE"], CURSOR_IDLE_MS_MAX)
+    return cursors.add(
+        Cursor(plan.definition.id, total, packed[::-1], size_bytes, plan.cursor[b"COUNT"], idle_ms)
+    )
+
+
+def _narrowed(plan: Plan) -> Selection:
+    """Return a selection of only the rows that the first SORTBY or LIMIT keeps, if the index knows them."""
+    applied, orders = set(), plan.index_orders()
+    for step in plan.steps:
+        match step:
+            case Apply(_, name):
+                applied.add(name)
+            case Arrange(order, offset, count) if not (order and count):
+                return replace(plan.selection, limit=offset + count)
+            case Arrange([by], offset, count) if by in orders and by[0] not in applied:
+                is_descending = by[1] and orders[by] is not None
+                return replace(
+                    plan.selection, limit=offset + count, sort_by=orders[by], is_descending=is_descending
+                )
+            case _:
+                break
+    return plan.selection
+
+
+def _select_all(selection: Selection, select: Callable[[Selection], Found]) -> Found:
+    """Return all hits of a selection.  A small one comes first, so that too many are refused unread."""
+    if selection.limit > AGGREGATE_ROWS_MAX:
+        found = select(replace(selection, limit=PROBE_ROWS))
+        check_rows(found.total)
+        if len(found.hits) == found.total:
+            return found
+    found = select(replace(selection, limit=min(selection.limit, AGGREGATE_ROWS_MAX)))
+    check_rows(min(found.total, selection.limit))
+    return found
+
+
+def _row(plan: Plan, hit: Hit, budget: Budget) -> Row:
+    given: Row = {**hit.distances, SCORE: hit.score} if plan.selection.scorer else {**hit.distances}
+    row = dict(given)
+    if plan.selection.loads_all:
+        row |= {b"$": hit.values[b"$"]} if plan.definition.on_json else hit.values | given
+    for name, load in plan.loads.items():
+        if (text := hit.key if load.source == KEY else hit.values.get(load.source)) is not None:
+            row[name] = load.convert(text)
+    for value in row.values():
+        budget.charge(value)
+    return row
+
+
+def encode_page(page: Page, proto: int, pause: Callable[[], None]) -> bytes:
+    """Return the reply that carries a page."""
+    first, *rest = pieces_of(_reply_parts(page, proto, Budget(pause, set())))
+    return LongReply.of(first, rest) if rest else bytes(first)
+
+
+def _reply_parts(page: Page, proto: int, budget: Budget) -> Iterator[bytes]:
+    def encode(value: Any) -> bytes:
+        budget.pause()
+        if isinstance(value, list):
+            return reply.array(list(map(encode, value)))
+        return reply.NIL[proto] if value is None else reply.bulk(as_text(value))
+
+    yield b"" if page.cursor_id is None else reply.array_head(2)
+    count = len(page.rows)
+    yield RESP3_HEAD % count if proto == 3 else reply.array_head(count + 1) + reply.integer(page.total)
+    for row in map(msgpack.decode, budget.drain(page.rows)):
+        fields = reply.mapping(proto, ((reply.bulk(name), encode(value)) for name, value in row.items()))
+        yield b"%%2\r\n+extra_attributes\r\n%b+values\r\n*0\r\n" % fields if proto == 3 else fields
+    yield RESP3_TAIL % page.total if proto == 3 else b""
+    yield b"" if page.cursor_id is None else reply.integer(page.cursor_id)

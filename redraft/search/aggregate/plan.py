@@ -1,0 +1,175 @@
+"""Turns the words of FT.AGGREGATE into a selection and a list of steps."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from redraft.base.resp import CommandError
+from redraft.search.aggregate.expressions import Compiler
+from redraft.search.aggregate.reducers import make_reducer
+from redraft.search.aggregate.steps import Apply, Arrange, Filter, Group, Step
+from redraft.search.aggregate.values import Value, as_number
+from redraft.search.arguments import QUOTED_BYTES, Arguments, unsupported
+from redraft.search.limits import CURSOR_IDLE_MS_MAX, FIELDS_MAX, GROUP_PROPERTIES_MAX
+from redraft.search.query import distance_aliases
+from redraft.search.query_options import QueryOptions
+from redraft.search.schema import Definition, NumericField
+from redraft.search.selection import Selection
+from redraft.search.words import decode, encode, fold
+
+KEY: Final = b"__key"
+SCORE: Final = b"__score"
+
+
+class Load(NamedTuple):
+    """A load makes a property from a hash field, a JSON path or the key."""
+
+    source: bytes
+    convert: Callable[[bytes], Value] = bytes
+
+
+def _number_or_text(text: bytes) -> Value:
+    return text if (number := as_number(text)) is None else number
+
+
+class Plan:
+    """Holds one parsed FT.AGGREGATE.  Everything is loaded before the first step."""
+
+    def __init__(self, definition: Definition, words: list[bytes], pause: Callable[[], None]) -> None:
+        self.definition, self.options = definition, QueryOptions()
+        self.steps: list[Step] = []
+        self.loads: dict[bytes, Load] = {}
+        self.cursor: dict[bytes, int] | None = None
+        self._loads_all = self._adds_scores = self._is_grouped = False
+        self._computed: set[bytes] = set()
+        self._needed: dict[bytes, None] = {}
+        """The steps use these properties without having computed them."""
+        self._arrange: Arrange | None = None
+        self._compile, self._pause = Compiler(self._require, pause).compile, pause
+        arguments = Arguments(words[3:])
+        while arguments:
+            self._read_option(arguments.keyword(), arguments)
+            pause()
+        self.selection = self._select(words[2])
+
+    def _read_option(self, keyword: bytes, arguments: Arguments) -> None:
+        match keyword:
+            case b"LOAD":
+                self._read_loads(arguments)
+            case b"APPLY":
+                text = arguments.word()
+                name = arguments.name() if arguments.accept(b"AS") else text
+                self.steps.append(Apply(self._compile(text), name))
+                self._computed.add(name)
+            case b"FILTER":
+                self.steps.append(Filter(self._compile(arguments.word())))
+            case b"GROUPBY":
+                self._read_group(arguments)
+            case b"SORTBY":
+                self._read_order(arguments)
+            case b"LIMIT":
+                arrange = self._arrange or self._add_arrange()
+                arrange.offset, arrange.count = arguments.integer(), arguments.integer()
+            case b"ADDSCORES":
+                self._adds_scores = True
+            case b"WITHCURSOR":
+                self.cursor = {b"COUNT": 1000, b"MAXIDLE": CURSOR_IDLE_MS_MAX}
+                while option := arguments.accept(*self.cursor):
+                    self.cursor[option] = arguments.integer(1)
+            case _:
+                self.options.read(keyword, arguments)
+
+    def _read_loads(self, arguments: Arguments) -> None:
+        if self._is_grouped:
+            raise unsupported(b"LOAD after GROUPBY")
+        if arguments.accept(b"*"):
+            self._loads_all = True
+            return
+        section = arguments.section()
+        while section:
+            name = section.name().removeprefix(b"@")
+            self._load(name, section.name() if section.accept(b"AS") else name)
+
+    def _load(self, name: bytes, label: bytes, *, is_implicit: bool = False) -> None:
+        """Add a load.  As in Redis, a sortable string that LOAD does not name is in lower case."""
+        self._pause()
+        field = self.definition.field(name)
+        if isinstance(field, NumericField):
+            load = Load(field.source, _number_or_text)
+        elif field and is_implicit and field.is_sortable and not field.is_unnormalized:
+            load = Load(field.source, lambda text: encode(fold(decode(text))))
+        else:
+            load = Load(field.source if field else name)
+        self.loads.setdefault(label, load)
+        if len(self.loads) > FIELDS_MAX:
+            raise CommandError(f"ERR An aggregation may load at most {FIELDS_MAX} fields")
+
+    def _read_group(self, arguments: Arguments) -> None:
+        count = arguments.integer(0, GROUP_PROPERTIES_MAX)
+        group = Group([self._require(arguments.name()) for _ in range(count)])
+        while arguments.accept(b"REDUCE"):
+            function, words = arguments.name(), [arguments.name() for _ in range(arguments.integer())]
+            generated = b"__generated_alias" + function + b",".join(word.lstrip(b"@") for word in words)
+            name = arguments.name() if arguments.accept(b"AS") else generated.lower()
+            if name in group.reducers or name in group.names:
+                raise CommandError(b"Property `%b` specified more than once" % name[:QUOTED_BYTES])
+            group.reducers[name] = make_reducer(function, words, self._require)
+        self.steps.append(group)
+        self._computed, self._is_grouped, self._arrange = {*group.names, *group.reducers}, True, None
+
+    def _add_arrange(self) -> Arrange:
+        self._arrange = Arrange()
+        self.steps.append(self._arrange)
+        return self._arrange
+
+    def _read_order(self, arguments: Arguments) -> None:
+        arrange, section = self._arrange, arguments.section()
+        if arrange is None or arrange.order or arrange is not self.steps[-1]:
+            arrange = self._add_arrange()
+        while section:
+            arrange.order.append((self._require(section.name()), section.accept(b"ASC", b"DESC") == b"DESC"))
+        if arguments.accept(b"MAX"):
+            arrange.count = arguments.integer() or arrange.count
+
+    def _require(self, word: bytes) -> bytes:
+        """Note that the next step uses a property, and return its name."""
+        if (name := word.removeprefix(b"@")) not in self._computed:
+            if self._is_grouped:
+                raise CommandError(b"Property `%b` not loaded nor in pipeline" % name[:QUOTED_BYTES])
+            self._needed[name] = None
+        return name
+
+    def _select(self, text: bytes) -> Selection:
+        query = self.options.parse(text, self.definition)
+        given = {*distance_aliases(query), *([SCORE] if self._adds_scores else [])}
+        for name in self._needed:
+            if name in given or name in self.loads:
+                continue
+            if not (self._loads_all or name == KEY or self.definition.field(name)):
+                raise CommandError(b"Property `%b` not loaded nor in schema" % name[:QUOTED_BYTES])
+            self._load(name, name, is_implicit=not self._loads_all)
+        self.loads = {name: load for name, load in self.loads.items() if name not in given}
+        return Selection(
+            query,
+            limit=sys.maxsize,
+            sort_by=query.nearest.alias if query.nearest else None,
+            scorer=self.options.scorer if self._adds_scores else None,
+            loads=tuple(load.source for load in self.loads.values() if load.source != KEY),
+            loads_all=self._loads_all,
+        )
+
+    def index_orders(self) -> dict[tuple[bytes, bool], bytes | None]:
+        """Return the `sort_by` for each property and direction that the index sorts as SORTBY would."""
+        numbers = {
+            Load(field.source, _number_or_text): field.name
+            for field in self.definition.fields
+            if isinstance(field, NumericField) and (field.is_indexed or field.is_sortable)
+        }
+        names = {name: numbers[load] for name, load in self.loads.items() if load in numbers}
+        names |= {alias: alias for alias in distance_aliases(self.selection.query)}
+        by_key = [(name, False) for name, load in self.loads.items() if load.source == KEY]
+        return dict.fromkeys([(SCORE, True)] if self._adds_scores else by_key) | {
+            (name, is_descending): names[name] for name in names for is_descending in (False, True)
+        }

@@ -1,0 +1,76 @@
+"""The steps of an aggregation's pipeline.  Each one consumes a list of rows and returns the next."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import product
+
+from msgspec import Struct
+
+from redraft.search.aggregate.expressions import Expression
+from redraft.search.aggregate.reducers import Reducer
+from redraft.search.aggregate.values import Budget, Row, Value, check_rows, elements, sort_key
+
+
+class Apply(Struct):
+    """APPLY stores the value of an expression in each row."""
+
+    expression: Expression
+    name: bytes
+
+    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+        """Return the same rows with the new property."""
+        for row in rows:
+            row[self.name] = budget.charge(self.expression(row))
+        return rows
+
+
+class Filter(Struct):
+    """FILTER drops the rows for which an expression is false."""
+
+    expression: Expression
+
+    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+        """Return the remaining rows."""
+        return list(filter(self.expression, budget.drain(rows)))
+
+
+class Arrange(Struct):
+    """As in Redis, a SORTBY and a LIMIT form one step, which sorts first."""
+
+    order: list[tuple[bytes, bool]] = []
+    """Each pair is a property and whether it is sorted in descending order."""
+    offset: int = 0
+    count: int = 10
+
+    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+        """Return the rows within the limit, in order."""
+        for name, is_descending in reversed(self.order):
+            rows[:] = budget.sorted(rows, partial(sort_key, name, is_descending), reverse=is_descending)
+        return [row for at, row in enumerate(budget.drain(rows), -self.offset) if 0 <= at < self.count]
+
+
+class Group(Struct):
+    """GROUPBY combines rows with equal properties.  A row with a list belongs to each element's group."""
+
+    names: list[bytes]
+    reducers: dict[bytes, Reducer] = {}
+
+    def run(self, rows: list[Row], budget: Budget) -> list[Row]:
+        """Return one row for each group."""
+        groups: dict[tuple[Value, ...], list[Row]] = {}
+        for row in budget.drain(rows):
+            for key in product(*(elements(row.get(name)) or (None,) for name in self.names)):
+                budget.charge(None)
+                groups.setdefault(key, []).append(row)
+                check_rows(len(groups))
+        return [self._reduce(key, groups.pop(key), budget) for key in budget.drain(list(groups))]
+
+    def _reduce(self, key: tuple[Value, ...], rows: list[Row], budget: Budget) -> Row:
+        result = dict(zip(self.names, map(budget.charge, key), strict=True))
+        result |= {name: budget.charge(reduce(rows, budget)) for name, reduce in self.reducers.items()}
+        budget.discard(rows)
+        return result
+
+
+Step = Apply | Filter | Arrange | Group
