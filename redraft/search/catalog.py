@@ -5,13 +5,16 @@ Every node has a catalog, so this file imports none of the libraries that indexe
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
 from msgspec import msgpack
 
-from redraft.base.resp import CommandError
+from redraft.base.errors import CorruptionError
+from redraft.base.resp import CommandError, error
+from redraft.commands.errors import INTERNAL_ERROR
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Task
 from redraft.replica.stored_scripts import INDEXES
@@ -48,13 +51,22 @@ class IndexCatalog(VersionedHash[Definition]):
         """
         asked = self.ask_version()
         assumed = None if self.is_behind() else find(self.cached, name)
-        try:
-            reply = reply_for(assumed) if assumed else None
-        except CommandError as failure:
-            reply = failure.reply
+        reply = _reply_or_error(reply_for, assumed) if assumed else None
         if (definition := find(self.current(asked), name)) == assumed:
             return reply
-        return reply_for(definition) if definition else None
+        return _reply_or_error(reply_for, definition) if definition else None
+
+
+def _reply_or_error(reply_for: Callable[[Definition], bytes], definition: Definition) -> bytes:
+    try:
+        return reply_for(definition)
+    except CommandError as failure:
+        return failure.reply
+    except (CorruptionError, OSError):
+        raise
+    except Exception:  # A query changes nothing, so the node can go on.
+        logging.getLogger("redraft.search").exception("internal error in a query:")
+        return error(INTERNAL_ERROR)
 
 
 def find(definitions: Mapping[bytes, Definition], name: bytes) -> Definition | None:

@@ -10,8 +10,10 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from redraft.base.resp import CommandError, encode_request
+from redraft.commands.arguments import INT64_MAX
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import Work
+from redraft.commands.reply import bulk, set_head
 from redraft.node.runtime.scheduler import Event
 from redraft.search.aggregate.cursors import Cursors, Page
 from redraft.search.aggregate.execution import aggregate, encode_page
@@ -23,10 +25,10 @@ from redraft.search.groups import Groups
 from redraft.search.info import info_reply
 from redraft.search.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX
 from redraft.search.query import And, Query
-from redraft.search.schema import Definition
+from redraft.search.schema import Definition, TagField
 from redraft.search.schema_parser import parse_alter, parse_create
 from redraft.search.search_command import SearchCommand
-from redraft.search.selection import Selection
+from redraft.search.selection import Selection, blocks
 from redraft.topology.users import READ, WRITE
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.outcomes import Outcome
@@ -50,6 +52,14 @@ class Search:
         self._budgets: set[Budget] = set()
 
     # ---- queries ----
+
+    def tag_values(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
+        """Return the reply to FT.TAGVALS."""
+        if not isinstance(field := definition.field(words[2]), TagField):
+            raise CommandError("Not a tag field" if field else "No such field")
+        found = self.groups.select(definition, Selection(Query(And(())), INT64_MAX, tags_of=field.name))
+        tags = dict.fromkeys(bulk(hit.key) for hits in blocks(found.hits, self.groups.pause) for hit in hits)
+        return b"".join([set_head(proto, len(tags)), *tags])
 
     def search(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
         """Return the reply to FT.SEARCH."""

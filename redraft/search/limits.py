@@ -22,6 +22,7 @@ FIELD_WEIGHT_MAX: Final = 1e9
 ARGUMENTS_MAX: Final = 16_384  # of one command
 FILTERS_MAX: Final = 64  # FILTER options of one FT.SEARCH
 RESULTS_MAX: Final = 1_000_000  # for the offset and the count of LIMIT
+LISTED_TAGS_MAX: Final = 100_000  # by FT.TAGVALS in one group
 REPLY_BYTES_MAX: Final = 256 << 20  # of FT.SEARCH
 QUERY_TIMEOUT_MS_MAX: Final = 600_000  # also for TIMEOUT 0
 

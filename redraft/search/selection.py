@@ -52,6 +52,8 @@ class Selection(Struct, frozen=True, omit_defaults=True):
     """These hash fields or JSON paths are read from each hit."""
     loads_all: bool = False
     """All fields of a hash are read, or a whole JSON document under the name `$`."""
+    tags_of: bytes | None = None
+    """The keys of the hits are all tags of this field, instead of the documents that match."""
 
 
 class Hit(Struct, array_like=True, gc=False):

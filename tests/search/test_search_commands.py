@@ -92,6 +92,20 @@ def test_json_is_returned_whole_or_by_path(client):
     assert "DIALECT 3 with an index ON JSON is not supported" in call(client, "FT.SEARCH j * DIALECT 3")
 
 
+def test_each_tag_is_listed_once(filled):
+    call(filled, "FT.ALTER i SCHEMA ADD g TAG")
+    for key, tags in ((A, "x,Y"), (B, "gone"), (B, "y,z")):
+        filled.call("HSET", key, "g", tags)
+    assert call(filled, "FT.TAGVALS i g") == ["x", "y", "z"]
+    assert call(filled, "FT.TAGVALS i n") == "Not a tag field"
+
+
+def test_a_bug_in_a_query_does_not_end_the_node(filled, monkeypatch):
+    monkeypatch.setattr(commands, "info_reply", None)
+    assert "internal error" in call(filled, "FT.INFO i").lower()
+    assert call(filled, "PING") == "PONG"
+
+
 def test_a_long_reply_arrives_whole_or_is_refused(filled, monkeypatch):
     filled.call("HSET", B, "long", "x" * 50_000)
     line = "FT.SEARCH i dog RETURN 90 " + " ".join(f"long AS l{number}" for number in range(30))
@@ -241,7 +255,7 @@ def test_every_command_checks_the_prefixes(filled, shared_site):
     for line in (
         "SEARCH alias *", "AGGREGATE i *", "INFO alias", "DROPINDEX i", "ALTER i SCHEMA ADD x TAG",
         "CREATE all SCHEMA n TAG", "ALIASADD x i", "ALIASUPDATE alias own", "ALIASDEL alias",
-        f"CURSOR READ i {cursor}", f"CURSOR DEL i {cursor}",
+        "TAGVALS i n", f"CURSOR READ i {cursor}", f"CURSOR DEL i {cursor}",
     ):  # fmt: skip
         assert call(user, f"FT.{line}") == NOPERM, line
     assert isinstance(user.call("FT.CURSOR", "READ", "own", cursor), Exception)

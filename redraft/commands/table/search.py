@@ -48,4 +48,6 @@ SEARCH: tuple[Command, ...] = (
     _read("ft.search", -3, summary="Returns the documents that match a query", complexity="O(N)",
           usage="index-name query [NOCONTENT] [WITHSCORES] [WITHSORTKEYS] [RETURN count field [field ...]] "
                 f"[SORTBY field [ASC|DESC]] [LIMIT offset count] {_QUERY}"),
+    _read("ft.tagvals", 3, summary="Returns the distinct tags of a field", complexity="O(N)",
+          usage="index-name field", categories="search read slow dangerous"),
 )  # fmt: skip

@@ -18,7 +18,6 @@ UNSUPPORTED: Final = (
     ),
     ("ft.explain ft.explaincli ft.profile", "search does not show query plans"),
     ("ft.hybrid", "rankings are not fused; `FT.SEARCH` can filter a vector query by text"),
-    ("ft.tagvals", "`FT.AGGREGATE` with `GROUPBY` lists the values of a field"),
     ("ft.add ft.del ft.get ft.mget", "documents are written and read as hashes or JSON"),
     ("ft.config|set", "search has no settings; a query can give `DIALECT` and `TIMEOUT`"),
     (

@@ -17,9 +17,11 @@ from typing import Any, Final
 import numpy as np
 from pyroaring import BitMap
 
+from redraft.base.resp import CommandError
 from redraft.search.index import scoring
 from redraft.search.index.index import Index
 from redraft.search.index.sorted_rows import SortedRows
+from redraft.search.limits import ANSWER_BYTES_MAX, LISTED_TAGS_MAX
 from redraft.search.query import And, Clause, Maybe, Missing, Nearest, Not, Or, Range, Tags, Term, VectorRange
 from redraft.search.schema import NumericField, VectorField
 from redraft.search.selection import Found, Hit, Selection, blocks, rank
@@ -43,6 +45,8 @@ class Evaluation:
     def run(self) -> Found:
         """Return the first matches.  Those of a KNN query are the nearest, in the order of their distance."""
         index, selection, rows = self._index, self._selection, self._index.rows
+        if selection.tags_of is not None:
+            return self._tags(selection.tags_of)
         if selection.keys is not None:
             found = (
                 row for keys in blocks(selection.keys, self._pause) for row in map(index.by_key.row_of, keys)
@@ -62,6 +66,15 @@ class Evaluation:
         first = self._first(rows, name, limit, is_descending) if rows and limit else ()
         hits = [hit for block in blocks(first, self._pause) for hit in self._hits(block, name)]
         return Found(total, hits, self._statistics)
+
+    def _tags(self, field: bytes) -> Found:
+        hits, size = [], 0
+        for tag in self._index.columns[field].sorted.irange(""):
+            hits.append(Hit(tag.encode(errors="surrogateescape")))
+            if (size := size + len(hits[-1].key)) > ANSWER_BYTES_MAX or len(hits) > LISTED_TAGS_MAX:
+                raise CommandError("ERR The field has too many tags to list them")
+            self._pause()
+        return Found(len(hits), hits)
 
     def _match(self, clause: Clause, within: BitMap) -> BitMap:
         """Return the rows of `within` that match a clause."""

@@ -125,6 +125,7 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     b"ft.dropindex": _change(lambda search: partial(search.drop, deletes=False)),
     b"ft.info": _query(lambda search: search.info, UNKNOWN_INDEX),
     b"ft.search": _query(lambda search: search.search),
+    b"ft.tagvals": _query(lambda search: search.tag_values, b"Unknown Index name"),
 }
 SUBCOMMANDS: Final[dict[bytes, dict[bytes, Handler]]] = {
     b"ft.config": {b"get": _config_get},
