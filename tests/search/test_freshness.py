@@ -97,7 +97,9 @@ def test_every_kind_of_change_is_seen_on_every_engine(tmp_path):
         clients = [site.client(node) for node in (1, 2, 3)]
         clients[0].call(*CREATE)
         for words, expected in steps:
-            assert not isinstance(clients[1].call(*words), Exception)
+            # Outside MULTI, a flush would drop the index.
+            for each in (["MULTI"], words, ["EXEC"]) if "FLUSH" in words[0] else (words,):
+                assert not isinstance(clients[1].call(*each), Exception)
             assert [search(client) for client in clients] == [expected] * 3, words
         site.restart(3)
         assert search(site.client(3)) == {C: 7}
