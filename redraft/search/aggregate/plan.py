@@ -15,7 +15,7 @@ from redraft.search.arguments import QUOTED_BYTES, Arguments, unsupported
 from redraft.search.limits import CURSOR_IDLE_MS_MAX, FIELDS_MAX, GROUP_PROPERTIES_MAX
 from redraft.search.query import distance_aliases
 from redraft.search.query_options import QueryOptions
-from redraft.search.schema import Definition, NumericField
+from redraft.search.schema import Definition, Field, NumericField
 from redraft.search.selection import Selection
 from redraft.search.words import decode, encode, fold
 
@@ -32,6 +32,19 @@ class Load(NamedTuple):
 
 def _number_or_text(text: bytes) -> Value:
     return text if (number := as_number(text)) is None else number
+
+
+def _folded(text: bytes) -> Value:
+    return encode(fold(decode(text)))
+
+
+def _load_of(field: Field, *, is_implicit: bool) -> Load:
+    """As in Redis, a sortable string that LOAD does not name is in lower case."""
+    if isinstance(field, NumericField):
+        return Load(field.source, _number_or_text)
+    return Load(
+        field.source, _folded if is_implicit and field.is_sortable and not field.is_unnormalized else bytes
+    )
 
 
 class Plan:
@@ -93,16 +106,9 @@ class Plan:
             self._load(name, section.name() if section.accept(b"AS") else name)
 
     def _load(self, name: bytes, label: bytes, *, is_implicit: bool = False) -> None:
-        """Add a load.  As in Redis, a sortable string that LOAD does not name is in lower case."""
         self._pause()
         field = self.definition.field(name)
-        if isinstance(field, NumericField):
-            load = Load(field.source, _number_or_text)
-        elif field and is_implicit and field.is_sortable and not field.is_unnormalized:
-            load = Load(field.source, lambda text: encode(fold(decode(text))))
-        else:
-            load = Load(field.source if field else name)
-        self.loads.setdefault(label, load)
+        self.loads.setdefault(label, _load_of(field, is_implicit=is_implicit) if field else Load(name))
         if len(self.loads) > FIELDS_MAX:
             raise CommandError(f"ERR An aggregation may load at most {FIELDS_MAX} fields")
 
@@ -162,12 +168,12 @@ class Plan:
 
     def index_orders(self) -> dict[tuple[bytes, bool], bytes | None]:
         """Return the `sort_by` for each property and direction that the index sorts as SORTBY would."""
-        numbers = {
-            Load(field.source, _number_or_text): field.name
+        columns = {
+            _load_of(field, is_implicit=True): field.name
             for field in self.definition.fields
-            if isinstance(field, NumericField) and (field.is_indexed or field.is_sortable)
+            if isinstance(field, NumericField) or (field.is_sortable and not self.definition.on_json)
         }
-        names = {name: numbers[load] for name, load in self.loads.items() if load in numbers}
+        names = {name: columns[load] for name, load in self.loads.items() if load in columns}
         names |= {alias: alias for alias in distance_aliases(self.selection.query)}
         by_key = [(name, False) for name, load in self.loads.items() if load.source == KEY]
         return dict.fromkeys([(SCORE, True)] if self._adds_scores else by_key) | {
