@@ -12,7 +12,7 @@ import statistics
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from multiprocessing import get_context
@@ -80,12 +80,16 @@ def write(port: int, batches: Iterator[list[bytes]]) -> None:
 
 
 def wait_for_index(ports: Sequence[int], documents: int) -> None:
-    """Wait until every node has indexed all documents."""
-    for port in ports:
+    """Wait until every node has indexed all documents.  A node hurries only while a query waits."""
+
+    def wait_at(port: int) -> None:
         with connect(port, timeout_s=TIMEOUT_S, protocol=2) as client:
             found = client.execute_command(f"FT.SEARCH docs * LIMIT 0 0 TIMEOUT {TIMEOUT_S * 1000:.0f}")
         if found != [documents]:
             raise LoadError(f"port {port} found {found} of {documents} documents")
+
+    with ThreadPoolExecutor(len(ports) or 1) as pool:
+        list(pool.map(wait_at, ports))
 
 
 def write_rate(port: int, size: int, rounds: int, indexed_at: Sequence[int] = ()) -> float:

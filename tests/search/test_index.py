@@ -20,6 +20,7 @@ from redraft.base.resp import CommandError
 from redraft.search.documents import Document
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
+from redraft.search.index.sorted_rows import SortedRows
 from redraft.search.index.vectors import vector_from_json
 from redraft.search.query import And, Clause, Missing, Nearest, Not, Or, Query, Range, Tags, VectorRange, Word
 from redraft.search.schema import Definition, NumericField, TagField, VectorField
@@ -252,6 +253,26 @@ def test_memory_bytes_follows_the_allocations(dimensions: int) -> None:
     finally:
         tracemalloc.stop()
     assert filled(1, dimensions).memory_bytes < 20_000
+
+
+def test_scattered_rows_count_for_more_memory_until_they_are_removed() -> None:
+    sizes = []
+    for step in (1, 100_000):
+        rows = SortedRows()
+        for row in range(0, 10 * step, step):
+            rows.add("tag", row)
+        sizes.append(rows.memory_bytes)
+        for row in range(0, 10 * step, step):
+            rows.remove("tag", row)
+        assert rows.memory_bytes == 0
+    assert sizes[1] > 3 * sizes[0]
+
+
+def test_scores_of_documents_order_them_with_ties_by_key() -> None:
+    index = Index(Definition(b"i", (NUMBER,), score_field=b"s"))
+    index.update({b"%d" % at: Document([()], at % 3 / 2) for at in range(9, -1, -1)}, go_on)
+    hits = select(Selection(Query(And(())), 4, scorer="DOCSCORE"), index).hits
+    assert [(hit.key, hit.score) for hit in hits] == [(b"2", 1), (b"5", 1), (b"8", 1), (b"1", 0.5)]
 
 
 def test_search_starts_no_threads() -> None:

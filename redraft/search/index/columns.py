@@ -101,11 +101,12 @@ class Column:
             pause()
         return found
 
-    def sort_value(self, row: int) -> float | bytes | None:
+    def sort_value(self, row: int, pause: Callable[[], None]) -> float | bytes | None:
         """Return the first value of a row.  Only a SORTABLE string has its case folded."""
         value: float | str | None = next(iter(self.values(row)), None)
         if not isinstance(value, str):
             return value
+        pause()
         is_folded = self.field.is_sortable and not self.field.is_unnormalized
         return encode(fold(value) if is_folded else value)
 

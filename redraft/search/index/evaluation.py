@@ -19,6 +19,7 @@ from pyroaring import BitMap
 
 from redraft.base.resp import CommandError
 from redraft.search.index import scoring
+from redraft.search.index.columns import Column
 from redraft.search.index.index import Index
 from redraft.search.index.sorted_rows import SortedRows
 from redraft.search.limits import ANSWER_BYTES_MAX, LISTED_TAGS_MAX
@@ -123,7 +124,7 @@ class Evaluation:
                 for row, value in zip(block, self._values(name, block), strict=True)
                 if bound is None or (value is not None and reaches(value, bound))
             )
-            runs.append(run[:limit])
+            runs.append(tuple(run[:limit]))
             if len(run) >= limit:
                 bound = run[limit - 1][-1]
         return iter(runs[0]) if len(runs) == 1 else islice(heapq.merge(*runs), limit)
@@ -134,13 +135,14 @@ class Evaluation:
             return self._leading(self._index.by_key, rows, limit)
         if name is None:
             numbers, scores = np.asarray(rows.to_array()), self._scores(rows)
+            self._pause()
             bound = np.partition(scores, -limit)[-limit]
             self._pause()
             better, tied = (
                 BitMap(array("I", numbers[each].tobytes())) for each in (scores > bound, scores == bound)
             )
             return better | self._leading(self._index.by_key, tied, limit)
-        column = self._index.columns.get(name)
+        column: Column | None = self._index.columns.get(name)
         if name in self._aliases or not column or not isinstance(column.field, NumericField):
             return rows
         return (
@@ -173,7 +175,8 @@ class Evaluation:
             lambda clause: self._match(clause, rows),
             self._pause,
         )
-        return scores * np.frombuffer(index.scores)[numbers]
+        self._pause()
+        return scores * np.frombuffer(index.scores)[numbers] if index.has_scores else scores
 
     def _values(self, name: bytes | None, rows: list[int]) -> Any:
         if name is None:
@@ -184,7 +187,7 @@ class Evaluation:
             return self._index.columns[clause.field].distances(clause, rows, self._pause)
         if (column := self._index.columns.get(name)) is None or isinstance(column.field, VectorField):
             return [None] * len(rows)
-        return list(map(column.sort_value, rows))
+        return [column.sort_value(row, self._pause) for row in rows]
 
     def _hits(self, block: list[Any], ordered_by: bytes | None) -> Iterator[Hit]:
         _, keys, rows, known = zip(*block, strict=True)

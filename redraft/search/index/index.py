@@ -32,6 +32,7 @@ class Index:
         self.keys = untracked([])
         self.by_key = SortedRows()
         self.scores = array("d")
+        self.has_scores = definition.score != 1 or definition.score_field is not None
         self.rows = BitMap()
         """These rows are searched.  Each other row is free, or has a key that could not be indexed."""
         self._free = BitMap()

@@ -19,8 +19,7 @@ PAGE_VALUES: Final = 1024
 VALUE_BYTES: Final = 32
 """A value takes this much memory in its page, including spare room and the rounding of its object."""
 BITMAP_BYTES: Final = 200
-SHARED_ROW_BYTES: Final = 8
-"""A row in a bitmap takes between one bit and 70 bytes, depending on how far away the other rows are."""
+CONTAINER_ROWS: Final = 1 << 16
 
 _untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 
@@ -29,6 +28,12 @@ def untracked(items: list[Any]) -> list[Any]:
     """Hide a list that can't be part of a cycle from the garbage collector, which would visit every item."""
     _untrack(items)
     return items
+
+
+def _bytes_to_add(bitmap: BitMap, row: int) -> int:
+    """Return the memory of one more row, which is much larger if the bitmap needs a new container for it."""
+    first = row - row % CONTAINER_ROWS
+    return 3 if bitmap.range_cardinality(first, first + CONTAINER_ROWS) else 80
 
 
 class _Page(NamedTuple):
@@ -70,8 +75,8 @@ class SortedRows:
             if (bitmap := shared[at]) is None:
                 bitmap = shared[at] = BitMap((rows[at],))
                 self.memory_bytes += BITMAP_BYTES
+            self.memory_bytes += _bytes_to_add(bitmap, row)
             bitmap.add(row)
-            self.memory_bytes += SHARED_ROW_BYTES
             return values[at]
         values.insert(at, value)
         rows.insert(at, row)
@@ -93,7 +98,7 @@ class SortedRows:
         if (bitmap := shared[at]) is not None:
             bitmap.remove(row)
             rows[at] = bitmap.min()
-            self.memory_bytes -= SHARED_ROW_BYTES
+            self.memory_bytes -= _bytes_to_add(bitmap, row)
             if len(bitmap) == 1:
                 shared[at] = None
                 self.memory_bytes -= BITMAP_BYTES
@@ -125,7 +130,7 @@ class SortedRows:
 
     def walk(self, pause: Callable[[], None], *, reverse: bool) -> Iterator[tuple[int, BitMap | None]]:
         """Yield a row of each value in their order, with all its rows if it has several."""
-        ordered: Callable[[Any], Iterator[Any]] = reversed if reverse else iter  # type: ignore[assignment]
+        ordered: Callable[[Any], Iterator[Any]] = reversed if reverse else iter
         for page in ordered(self.pages):
             yield from zip(ordered(page.rows), ordered(page.shared), strict=True)
             pause()

@@ -211,6 +211,7 @@ class Vectors:
         if not are_few and len(rows) < len(self.rows):
             wanted = np.zeros(len(self.cells), bool)
             wanted[np.asarray(rows.to_array())] = True
+            pause()
         for data, owners, lengths in self._gather(rows) if are_few else self._all_blocks():
             with np.errstate(all="ignore"):
                 distances, error = self._estimate(data, np.asarray(lengths), *query)
