@@ -20,10 +20,10 @@ from redraft.search.documents import load_values
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.limits import ANSWER_BYTES_MAX, SELECTIONS_MAX
 from redraft.search.live_index import BATCH_KEYS, REPLACED
-from redraft.search.messages import GroupReply, GroupRequest
+from redraft.search.messages import GroupReply, GroupRequest, decode_selection
 from redraft.search.replica_indexes import ReplicaIndexes
 from redraft.search.schema import Definition
-from redraft.search.selection import Found, Hit, Selection
+from redraft.search.selection import Found, Hit
 
 WAIT_MS: Final = 250.0
 """A query waits this long for its instant, which is less than a node waits for a forwarded read."""
@@ -39,7 +39,6 @@ _CROWDED: Final = b"TRYAGAIN Too many large queries are running"
 _TOO_LARGE: Final = b"ERR The results exceed %d bytes: use LIMIT, or load fewer fields"
 
 _decode_request = msgpack.Decoder(GroupRequest).decode
-_decode_selection = msgpack.Decoder(Selection).decode
 log = logging.getLogger("redraft.search")
 
 
@@ -90,7 +89,7 @@ class GroupQuery:
             if not len(self._live.index):
                 return GroupReply(self._applier.applied_index, Found(0, []))
             if changes is None:
-                self._selection = _decode_selection(self._request.selection)
+                self._selection = decode_selection(self._request.selection)
                 changes = KeyWatch(self._applier, self._live.definition.prefixes)
                 defer(partial(self._end, changes))
             elif not self._reload(changes):

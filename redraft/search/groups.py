@@ -21,7 +21,7 @@ from redraft.node.runtime.scheduler import sleep, wait
 from redraft.replica.request import SEARCH_HEAD
 from redraft.search.group_query import TOO_SLOW, WAIT_MS, answer
 from redraft.search.limits import QUERY_TIMEOUT_MS
-from redraft.search.messages import GroupReply, GroupRequest
+from redraft.search.messages import GroupReply, GroupRequest, encode_selection
 from redraft.search.replica_indexes import ReplicaIndexes
 from redraft.search.schema import Definition
 from redraft.search.selection import Figures, Found, Hit, Selection, add_statistics, merge
@@ -57,11 +57,11 @@ class Groups:
     def select(self, definition: Definition, selection: Selection, timeout_ms: float = 0) -> Found:
         """Return the merged answer of all groups, or raise CommandError.  A timeout of 0 is the default."""
         until_ms = self._node.now_ms() + (timeout_ms or QUERY_TIMEOUT_MS)
-        replies = self._ask(definition, msgpack.encode(selection), until_ms)
+        replies = self._ask(definition, encode_selection(selection), until_ms)
         statistics = [each.found.statistics for each in replies if each.found and each.found.statistics]
         if len(statistics) > 1 and any(each.documents_with for each in statistics):
             selection = replace(selection, statistics=add_statistics(statistics))
-            replies = self._ask(definition, msgpack.encode(selection), until_ms)
+            replies = self._ask(definition, encode_selection(selection), until_ms)
         return merge(selection, list(map(self._unpack, replies)), self.pause)
 
     def figures(self, definition: Definition) -> Figures:

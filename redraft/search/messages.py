@@ -6,9 +6,11 @@ are in MessagePack, and the order of their attributes is a wire format.
 
 from __future__ import annotations
 
-from msgspec import Raw, Struct
+import json
 
-from redraft.search.selection import Figures, Found
+from msgspec import Raw, Struct, convert, msgpack, to_builtins
+
+from redraft.search.selection import Figures, Found, Selection
 
 
 class GroupRequest(Struct, array_like=True, gc=False):
@@ -32,3 +34,16 @@ class GroupReply(Struct, array_like=True, gc=False):
     hits: list[Raw] = []
     """The hits of `found` travel in several lists, so that both nodes can pause between them."""
     figures: Figures | None = None
+
+
+def encode_selection(selection: Selection) -> bytes:
+    """Return MessagePack, or the slower JSON if a word is not UTF-8, which only JSON can escape."""
+    try:
+        return msgpack.encode(selection)
+    except UnicodeEncodeError:
+        return json.dumps(to_builtins(selection)).encode()
+
+
+def decode_selection(data: bytes) -> Selection:
+    """Read what `encode_selection` has returned."""
+    return convert(json.loads(data), Selection) if data[:1] == b"{" else msgpack.decode(data, type=Selection)

@@ -256,6 +256,13 @@ def test_scores_do_not_depend_on_the_groups(site):
     assert replies[0] == replies[1]
 
 
+def test_words_that_are_not_utf_8_reach_the_groups(site):
+    client = site.client()
+    for key, text in ((A, b"x\xff"), (B, b"x\xfe")):
+        client.call("HSET", key, "t", text, "n", 1)
+    assert client.call("FT.SEARCH", "i", b"@n:[-inf +inf] x\xff", "NOCONTENT") == [1, A]
+
+
 def test_rebuild_waits_for_no_disk_and_reports_its_progress():
     with Site() as site:
         client = site.client()

@@ -58,7 +58,7 @@ def statistics(texts: Texts, query: Query, documents: int, pause: Callable[[], N
         for term in texts.terms(clause, query.language, pause):
             counts[term] = len(texts.rows_of(term))
             pause()
-    return TextStatistics(documents, texts.total_length, counts)
+    return TextStatistics(documents, texts.total_length, {ascii(term): n for term, n in counts.items()})
 
 
 def scores(
@@ -77,7 +77,7 @@ def scores(
     mean_length = totals.words / max(1, totals.documents) or 1
 
     def add_term(term: str, found: BitMap, weight: float) -> None:
-        count = max(1, totals.documents_with.get(term, 0))
+        count = max(1, totals.documents_with.get(ascii(term), 0))
         idf = math.log1p((max(0, totals.documents - count) + 0.5) / (count + 0.5))
         coarse_idf = math.floor(math.log2(1 + (totals.documents + 1) / count))
         for start in range(0, len(found), SCORED_ROWS):
