@@ -94,6 +94,8 @@ def main() -> NoReturn:
         signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
     for name in service_variables(os.environ):  # options read the environment too
         del os.environ[name]
+    # A node uses one core, but numpy's BLAS would start a thread for each when search loads it.
+    os.environ.update(OPENBLAS_NUM_THREADS="1", MKL_NUM_THREADS="1", OMP_NUM_THREADS="1")
     arguments = with_implied_server(sys.argv[1:], os.environ)
     if arguments[:1] == ["server"]:  # a reload during the start waits until the node can take it
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])

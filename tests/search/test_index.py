@@ -275,10 +275,18 @@ def test_scores_of_documents_order_them_with_ties_by_key() -> None:
     assert [(hit.key, hit.score) for hit in hits] == [(b"2", 1), (b"5", 1), (b"8", 1), (b"1", 0.5)]
 
 
-def test_search_starts_no_threads() -> None:
-    code = (
-        "import os, redraft.search.groups, numpy; numpy.ones((999, 999)) @ numpy.ones(999);"
-        "print(len(os.listdir('/proc/self/task')))"
-    )
+def test_numpy_starts_no_threads_whichever_part_of_a_node_imports_it() -> None:
+    code = """
+import os
+from redraft.cli import main
+
+def run(arguments):
+    import numpy
+    numpy.ones((999, 999)) @ numpy.ones(999)
+    print(len(os.listdir("/proc/self/task")))
+
+main.run = run
+main.main()
+"""
     environment = os.environ | {"OPENBLAS_NUM_THREADS": "4"}
     assert subprocess.check_output([sys.executable, "-c", code], env=environment) == b"1\n"
