@@ -13,6 +13,7 @@ from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.errors import CorruptionError
 from redraft.base.resp import CommandError, error
 from redraft.commands.errors import INTERNAL_ERROR, SLOT_LOCKED, SLOT_MIGRATING
+from redraft.commands.reply import REFUSED
 from redraft.node.requests.read_executor import Read
 from redraft.node.runtime.scheduler import defer, wait
 from redraft.replica.key_watch import KeyWatch
@@ -49,7 +50,7 @@ def answer(indexes: ReplicaIndexes, read: Read) -> bytes:
         query = GroupQuery(indexes, read, request)
         return msgpack.encode(query.select() if request.selection else query.figures())
     except CommandError as refused:
-        return refused.reply
+        return REFUSED if refused.reply == error(SLOT_MIGRATING) else refused.reply
     except (CorruptionError, OSError):
         raise
     except Exception:
@@ -72,8 +73,7 @@ class GroupQuery:
     def figures(self) -> GroupReply:
         """Return exact figures, or the progress of an index that does not become fresh soon."""
         live = self._live
-        if self._wait_for_instant() == SLOT_MIGRATING:
-            raise CommandError(SLOT_MIGRATING)
+        self._wait_for_instant()
         figures = live.index.figures()
         figures.pending = 0 if live.is_fresh() else max(1, live.unscanned_keys + len(live.watch.keys))
         return GroupReply(self._applier.applied_index, figures=figures)
@@ -116,14 +116,10 @@ class GroupQuery:
 
     def _wait_for_instant(self) -> bytes | None:
         """Return None at an instant that the query may show, or else what has stood in its way."""
-        self._pause()
+        self._indexes.slices.pause()
         live, until_ms = self._live, min(self._until_ms, self._now_ms() + WAIT_MS)
         live.wanted.notify()
-        while (obstacle := self._obstacle()) not in {
-            None,
-            _CONFLICT,
-            SLOT_MIGRATING,
-        } and self._now_ms() < until_ms:
+        while (obstacle := self._obstacle()) and obstacle != _CONFLICT and self._now_ms() < until_ms:
             if obstacle == _EXPIRING:
                 self._remove_expired()
             else:
@@ -137,7 +133,7 @@ class GroupQuery:
         if not live.is_fresh():
             return _STALE % min(99, 100 * live.progress)
         if not live.covers(request.slots):
-            return SLOT_MIGRATING
+            raise CommandError(SLOT_MIGRATING)
         if request.selection and live.watch.is_marked_after(request.known_index):
             return _CONFLICT
         if live.watch.is_locked():

@@ -1,4 +1,4 @@
-"""Asks all groups for their part of a query, and tries again until every one has answered in the same round.
+"""Asks all groups for their part of a query, in rounds that are repeated after a conflict or a migration.
 
 A group answers only if its last transaction on the index was known before the round.  So a transaction that
 one group shows was prepared in all its groups by then, and these have waited for it.
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from redraft.base.resp import CommandError, error
 from redraft.commands.errors import KEYS_KEPT_CHANGING, SLOT_MIGRATING, SLOT_UNSERVED
 from redraft.commands.reply import REFUSED, bulk
-from redraft.node.runtime.questions import Question, Round
+from redraft.node.runtime.questions import Answer, Question, Round
 from redraft.node.runtime.scheduler import sleep, wait
 from redraft.replica.request import SEARCH_HEAD
 from redraft.search.group_query import TOO_SLOW, WAIT_MS, answer
@@ -86,8 +86,11 @@ class Groups:
                 answers = self._lulls.send(send, LULL_MS << conflicts - OPTIMISTIC_TRIES, until_ms)
             if answers is None or not wait(answers, until_ms + WAIT_MS - self._node.now_ms()):
                 break
-            if failure := self._passing_failure(answers.value):
-                conflicts, reason = 0, failure
+            for reply in answers.value.values():
+                if reply[:1] == b"-":
+                    raise CommandError.of(reply)
+            if REFUSED in answers.value.values():
+                reason = error(SLOT_MIGRATING)
                 sleep()
                 continue
             replies = {group: _decode_reply(reply) for group, reply in answers.value.items()}
@@ -107,21 +110,22 @@ class Groups:
         answers = Round(slots)
         for group, own in slots.items():
             index = max(node.applied_index(group), self._known.get(group, 0), known.get(group, 0))
-            request = GroupRequest(definition.id, encoded, selection, own, index, until_ms - node.now_ms())
-            data = SEARCH_HEAD + bulk(msgpack.encode(request))
-            node.submit(_SearchQuestion(group, data, partial(answers.take, group), write=False))
+            self._send_to(
+                group, GroupRequest(definition.id, encoded, selection, own, index), until_ms, answers
+            )
         return answers
 
-    def _passing_failure(self, replies: dict[int, bytes]) -> bytes | None:
-        """Return an error that another try may avoid, if there is one.  Any other error is raised."""
-        failure = None
-        for group, reply in replies.items():
-            if reply == REFUSED:
-                failure = error(SLOT_MIGRATING)
-            elif reply.startswith(b"-TRYAGAIN") or (
-                reply.startswith(b"-CLUSTERDOWN") and self._node.has_leader(group)
-            ):
-                failure = reply if reply.startswith(b"-TRYAGAIN") else error(TOO_SLOW)
-            elif reply.startswith(b"-"):
-                raise CommandError.of(reply)
-        return failure
+    def _send_to(self, group: int, request: GroupRequest, until_ms: float, answers: Round) -> None:
+        """Ask one group, and again while it is busy.  The answers of the other groups stay valid."""
+        node = self._node
+
+        def take(answered: Answer) -> None:
+            if answered.reply.startswith(b"-CLUSTERDOWN") and node.has_leader(group):
+                answered = Answer(error(TOO_SLOW))  # A forwarded read has timed out.
+            if answered.reply.startswith(b"-TRYAGAIN") and answers.waiters and node.now_ms() < until_ms:
+                node.scheduler.call_later(partial(self._send_to, group, request, until_ms, answers))
+            else:
+                answers.take(group, answered)
+
+        request.timeout_ms = until_ms - node.now_ms()
+        node.submit(_SearchQuestion(group, SEARCH_HEAD + bulk(msgpack.encode(request)), take, write=False))

@@ -38,6 +38,7 @@ PACED_KEY_BYTES: Final = 256
 """The pacer counts a scanned document like moving this many bytes."""
 BACKLOG_KEYS_MAX: Final = 10_000
 """With more stale keys, entries are applied only as fast as the index can follow."""
+IN_USE_MS: Final = 1000.0
 APPLY_DELAY_MS_MAX: Final = 250.0
 BROKEN: Final = "ERR This node has dropped the index after an internal error; see its log"
 REPLACED: Final = "TRYAGAIN The index is being rebuilt"
@@ -94,6 +95,10 @@ class LiveIndex:
         replica = self.replica
         return replica.applier is self._applier and self._node.replicas.get(replica.group.group_id) is replica
 
+    def is_in_use(self) -> bool:
+        """Whether a query has needed the index lately, so that it or another one is likely to come again."""
+        return self._node.now_ms() < self.used_ms + IN_USE_MS
+
     @property
     def progress(self) -> float:
         """The part of the replica's keys that need not be read again, from 0 to 1."""
@@ -131,6 +136,8 @@ class LiveIndex:
             self._slices.pause()
 
     def _on_stale(self) -> None:
+        if len(self.watch.keys) > 4 * BATCH_KEYS and self.wanted.waiters:  # The next tick is too far away.
+            self._node.timers.start_soon(self.wanted.notify)
         if not self._is_refreshing:
             self._is_refreshing = True
             self._node.scheduler.spawn(
@@ -180,7 +187,7 @@ class LiveIndex:
     def _scan(self, slot: int) -> None:
         position = 0
         while position != POSITION_END:
-            while not self.available.waiters and self._budget.available <= 0:
+            while not self.is_in_use() and self._budget.available <= 0:
                 wait(self.wanted, 0)
             keys, position = self.read(self._keyspace.engine.scan, slot, position, BATCH_KEYS)
             stale = self.watch.matching(keys)
@@ -228,7 +235,7 @@ class LiveIndex:
         if not self._slices.is_over():
             return
         backlog = len(self.watch.keys)
-        is_urgent = bool(self.available.waiters) or backlog > BACKLOG_KEYS_MAX
+        is_urgent = self.is_in_use() or backlog > BACKLOG_KEYS_MAX
         delays_apply = is_urgent and self._owed_keys > 0 and self._node.now_ms() < self._owed_until_ms
         self.replica.lagging_indexes += delays_apply
         try:

@@ -1,7 +1,7 @@
 """The request that takes a query to one group, and the group's reply.
 
-The request is `REDRAFT SEARCH` with a `GroupRequest`.  The reply is an error line or a `GroupReply`.  Both
-are in MessagePack, and the order of their attributes is a wire format.
+The request is `REDRAFT SEARCH` with a `GroupRequest`.  The reply is a `GroupReply`, an error line, or
+REFUSED if the group has other slots.  The order of the attributes is a wire format.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class GroupRequest(Struct, array_like=True, gc=False):
     slots: list[tuple[int, int]]
     known_index: int
     """The group had applied this entry before any group was asked."""
-    timeout_ms: float
+    timeout_ms: float = 0.0
 
 
 class GroupReply(Struct, array_like=True, gc=False):

@@ -14,8 +14,6 @@ from redraft.search.pause import TimeSlices
 from redraft.search.schema import Definition
 from redraft.topology.state import TOPOLOGY_GROUP
 
-UNUSED_MS: Final = 1000.0
-"""An index that only queries have asked for is kept this long after the last of them."""
 RETRY_MS: Final = 300_000.0
 """A dropped index is tried again after this time, even if it does not seem to fit."""
 ROOM_FACTOR: Final = 1.25
@@ -51,8 +49,9 @@ class ReplicaIndexes:
         self._keep_to_budget()
         for place, live in list(self.live.items()):
             is_wanted = live.definition.id in definitions and live.replica.is_voter
-            is_used = self.node.now_ms() < live.used_ms + UNUSED_MS
-            if not (live.is_current() and (is_wanted or is_used)) or (live.failure and self._may_retry(live)):
+            if not (live.is_current() and (is_wanted or live.is_in_use())) or (
+                live.failure and self._may_retry(live)
+            ):
                 self.live.pop(place).close()
         for index_id in definitions:
             for group, replica in self.node.replicas.items():

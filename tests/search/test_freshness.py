@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from itertools import count
 
 import pytest
 
-from redraft.base.resp import encode_request
+from redraft.base.resp import CommandError, encode_request
 from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.runtime.questions import ask, send
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
@@ -108,6 +109,18 @@ def test_every_kind_of_change_is_seen_on_every_engine(tmp_path):
         assert search(clients[0]) == {}
         for node in (1, 2, 3):
             site.cluster.crash(node)
+
+
+def test_edits_of_large_json_documents_are_seen():
+    with ServedCluster(size=1) as site:
+        client = site.client()
+        client.call("FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.a.n", "AS", "n", "NUMERIC")
+        client.call("JSON.SET", A, "$", json.dumps({"a": {"n": 1, "rest": ["x" * 50] * 1500}}))
+        assert search(client) == {A: 1}
+        client.call("JSON.NUMINCRBY", A, "$.a.n", 1)
+        assert client.call("FT.SEARCH", "i", "@n:[2 2]", "NOCONTENT") == [1, A]
+        client.call("EVAL", "return redis.call('JSON.DEL', KEYS[1], '$.a.n')", 1, A)
+        assert search(client) == {}
 
 
 @pytest.mark.parametrize("active_expire", [False, True])
@@ -243,6 +256,20 @@ def test_query_overtakes_writes_that_are_faster_than_indexing(site, monkeypatch)
     before(monkeypatch, group_query.GroupQuery, "select", start)
     assert len(search(client)) >= 60
     assert selected[0] < 15
+
+
+def test_groups_need_not_be_ready_at_the_same_time(site, monkeypatch):
+    client, tries, original = site.client(), [], group_query.GroupQuery.select
+    expected = fill(client, 10)
+
+    def select(query):
+        tries.append(group := query._read.group.group_id)
+        if tries.count(group) != group:
+            raise CommandError("TRYAGAIN")
+        return original(query)
+
+    monkeypatch.setattr(group_query.GroupQuery, "select", select)
+    assert search(client) == expected
 
 
 def test_scores_do_not_depend_on_the_groups(site):
