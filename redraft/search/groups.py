@@ -80,7 +80,7 @@ class Groups:
         conflicts, reason = 0, error(TOO_SLOW)
         while self._node.now_ms() < until_ms:
             if conflicts < OPTIMISTIC_TRIES:
-                answers = self._send(definition, selection, until_ms, {})
+                answers: Round | None = self._send(definition, selection, until_ms, {})
             else:
                 send = partial(self._send, definition, selection, until_ms)
                 answers = self._lulls.send(send, LULL_MS << conflicts - OPTIMISTIC_TRIES, until_ms)

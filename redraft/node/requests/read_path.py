@@ -226,7 +226,8 @@ class ReadPath:
         sibling = 0 if queue.from_peers or now_ms < self._bypass_until_ms else self._voting_sibling(leader)
         while queue.pending:
             pending, queue.pending = queue.pending, []
-            requests, pieces, count, proto = [], [], 0, pending[0].proto
+            requests: list[Request] = []
+            pieces, count, proto = [], 0, pending[0].proto
             for request in pending:
                 if request.proto == proto and not (requests and (request.is_search or requests[0].is_search)):
                     requests.append(request)
