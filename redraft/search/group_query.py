@@ -71,9 +71,13 @@ class GroupQuery:
         self._loaded_bytes = 0
 
     def figures(self) -> GroupReply:
-        """Return exact figures, or the progress of an index that does not become fresh soon."""
+        """Return exact figures, or the progress of a rebuild that does not end soon."""
         live = self._live
         self._wait_for_instant()
+        if not (
+            live.is_fresh() or live.unscanned_keys
+        ):  # Clients count the documents that they have written.
+            raise CommandError(TOO_SLOW)
         figures = live.index.figures()
         figures.pending = 0 if live.is_fresh() else max(1, live.unscanned_keys + len(live.watch.keys))
         return GroupReply(self._applier.applied_index, figures=figures)

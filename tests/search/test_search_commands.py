@@ -12,7 +12,7 @@ from redraft.commands.acl.rules import apply_rules, new_user
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table import version_gate
 from redraft.commands.table.search import SEARCH
-from redraft.search import commands, search_command
+from redraft.search import commands, group_query, pause, search_command
 from redraft.search.catalog import IndexCatalog
 from redraft.search.schema_parser import create_words, parse_create
 from redraft.topology.users import READ
@@ -69,6 +69,14 @@ def test_resp3_has_maps(filled, shared_site):
     assert (info["attributes"][0]["flags"], info["attributes"][2]["M"]) == (["SORTABLE", "UNF"], 4)
     assert call(filled, "FT.INFO i")[5][:4] == ["key_type", "HASH", "prefixes", ["d:"]]
     assert call(client, "FT.CONFIG GET timeout") == {"TIMEOUT": "30000"}
+
+
+def test_info_counts_writes_that_take_long_to_index(filled, monkeypatch):
+    monkeypatch.setattr(group_query, "WAIT_MS", 0)
+    monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 1)
+    call(filled, "FT.SEARCH i *")
+    filled.send(b"".join(b"HSET d:%d title a-b-c\r\n" % number for number in range(100)) + b"FT.INFO i\r\n")
+    assert [filled.next() for _ in range(101)][-1][8:10] == ["num_docs", 103]
 
 
 def test_neighbors_come_nearest_first(filled):
@@ -283,6 +291,7 @@ def test_queries_appear_in_diagnostics(filled, shared_site):
     assert monitor.next().endswith('"FT.SEARCH" "i" "dog"')
     assert call(filled, "SLOWLOG GET 1")[0][3] == ["FT.SEARCH", "i", "dog"]
     assert filled.info("cmdstat_ft.search").startswith("calls=1,")
+    assert filled.info("search_number_of_indexes") == "1"
 
 
 def test_no_command_runs_beside_nodes_of_release_0_3():

@@ -287,9 +287,10 @@ SECTIONS: dict[str, Callable[[Requester], Fields]] = {
     "Latencystats": _latencystats,
     "Cluster": _cluster,
     "Keyspace": _nothing,
+    "Search": lambda connection: {"search_number_of_indexes": len(connection.front.index_catalog.stored())},
     "Raft": _nothing,
 }
-_NOT_BY_DEFAULT = ("commandstats", "latencystats")
+_NOT_BY_DEFAULT = ("commandstats", "latencystats", "search")
 
 
 def info(connection: Session, args: list[bytes]) -> Value:
