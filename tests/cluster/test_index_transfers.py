@@ -12,8 +12,7 @@ from hiredis import ReplyError
 
 from redraft.cli.main import run
 from redraft.tools.client import Client
-from redraft.tools.transfer.index_info import create_command
-from redraft.tools.transfer.indexes import copy_indexes
+from redraft.tools.transfer.indexes import copy_indexes, create_command
 from tests.cluster.move_in import import_line
 from tests.cluster.test_import_append_only import commands
 from tests.cluster.test_import_export import at, node, send, source

@@ -77,11 +77,11 @@ def restore(
         for script in state.scripts():
             _call(client, "SCRIPT", "LOAD", script)
         for index in indexes:  # The drop makes the pipeline safe to repeat, and may find nothing.
-            aliases = [("FT.ALIASUPDATE", alias, index.name) for alias in index.aliases]
-            for reply in client.pipeline_in(0, [("FT.DROPINDEX", index.name), create_words(index), *aliases])[
-                1:
-            ]:
-                client.checked(reply, f"the index {quoted(index.name)}")
+            client.checked(
+                client.pipeline_in(0, [("FT.DROPINDEX", index.name), create_words(index)])[1],
+                f"the index {quoted(index.name)}",
+            )
+            client.call_in(0, [("FT.ALIASUPDATE", alias, index.name) for alias in index.aliases])
         _configure(client, settings, after_keys=True)
         if users:
             _set_users(client, users)

@@ -24,7 +24,6 @@ from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.tools.client import TransferError, encode_command
 from redraft.tools.transfer.append_only import CommandLog, Commands, is_part, listed_files
 from redraft.tools.transfer.follower import OWN_COMMANDS, Follower
-from redraft.tools.transfer.indexes import SEARCH_MODULES
 from redraft.tools.transfer.json_dialects import JsonModule, check_commands
 from redraft.tools.transfer.rdb_file import BLOCK_BYTES, COMMANDS_BEGIN, RdbFile, check_unconverted, mapped
 from redraft.tools.transfer.records import KeyRecord
@@ -43,6 +42,8 @@ from redraft.tools.transfer.target import (
 from redraft.transactions.scripting.programs import dumped_libraries, library_name
 
 _LOADING: Final = (Phase.FILE, Phase.BASE, Phase.REPLAY)
+_SEARCH_MODULES: Final = frozenset(("ft_index0", "Vk-Search"))
+"""RediSearch and valkey-search store their definitions in an RDB file under these names."""
 
 
 def import_file(path: Path, target: Target, reporter: Reporter, *, flush: bool, replace: bool) -> None:
@@ -82,7 +83,7 @@ def open_rdb(data: bytes | mmap.mmap, name: str, target: Target, reporter: Repor
     with reporter.phase("Checking", len(data), "bytes") as meter:
         file = RdbFile(data, name, meter.update)
     target.check_database(file.last_database)
-    if modules := file.modules - SEARCH_MODULES:
+    if modules := file.modules - _SEARCH_MODULES:
         reporter.say(f"{name} contains module data, which is left out: {', '.join(sorted(modules))}.")
     return file
 
@@ -110,7 +111,7 @@ def _open(
             )
         return None, files
     base = open_rdb(data, name, target, reporter)
-    if base.modules & SEARCH_MODULES:
+    if base.modules & _SEARCH_MODULES:
         reporter.say(
             f"{name} has data of a search module. Any indexes in it are left behind: create them again with "
             "FT.CREATE, or import from the running server."

@@ -319,7 +319,12 @@ class Follower:
         commands: list[Words] = []
         database = 0
         for step in steps:
-            self._change_indexes(step)
+            if words := index_command(step.words):
+                self._target.check_owner()
+                change_index(self._target.client, step.database, words, self._say)
+            elif step.words[0] == b"flushall" or (step.words[0] == b"flushdb" and not step.database):
+                self._target.check_owner()
+                drop_indexes(self._target.client)
             if step.commands and step.database != database:
                 database = step.database
                 self._target.check_database(database)
@@ -331,14 +336,6 @@ class Follower:
             position = replace(position, holds_fields=True)
         self._check_replies(commands, self._target.commit(position, commands))
         self.position, self._link.applied = position, last.end
-
-    def _change_indexes(self, step: Step) -> None:
-        if words := index_command(step.words):
-            self._target.check_owner()
-            change_index(self._target.client, step.database, words, self._say)
-        elif step.words[0] == b"flushall" or (step.words[0] == b"flushdb" and not step.database):
-            self._target.check_owner()
-            drop_indexes(self._target.client)
 
     def _check_replies(self, commands: list[Words], replies: list[Any]) -> None:
         for words, whole in zip(commands, replies, strict=False):

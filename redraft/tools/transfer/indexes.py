@@ -8,15 +8,13 @@ the replication stream.  A command may therefore meet its own result, which is n
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from typing import Any, Final
 
 from redraft.tools.client import Client
-from redraft.tools.transfer.index_info import create_command
 from redraft.tools.transfer.records import quoted
 
-SEARCH_MODULES: Final = frozenset(("ft_index0", "Vk-Search"))
-"""RediSearch and valkey-search store their definitions in an RDB file under these names."""
 _REPLICATED: Final = re.compile(
     rb"_?ft\._?(create|alter|dropindex|drop|alias(?:add|del|update)|synupdate|dict(?:add|del))(?:ifn?x)?"
 )
@@ -74,8 +72,9 @@ def _copy_index(source: Client, name: bytes, cluster: Client, say: Callable[[str
         0, [("FT.INFO", name), ("FT.ALIASLIST", name), ("FT.SYNDUMP", name)]
     )
     if (wanted := create_command(info)) is None:
-        reason = ascii(str(info)) if isinstance(info, Exception) else "it lacks a part of the definition"
-        say(f"Left behind: the index {quoted(name)}, because of the source's reply to FT.INFO: {reason}.")
+        say(
+            f"Left behind: the index {quoted(name)}, because FT.INFO gives no whole definition: {info!a:.100}"
+        )
         return
     if wanted != create_command(*cluster.pipeline_in(0, [("FT.INFO", name)])):
         drop_indexes(cluster, lambda each: each == name)
@@ -94,3 +93,74 @@ def _copy_index(source: Client, name: bytes, cluster: Client, say: Callable[[str
 def _names(client: Client, database: int) -> set[bytes]:
     [names] = client.pipeline_in(database, [("FT._LIST",)])
     return set(names) if isinstance(names, list) else set()
+
+
+# ---- reading FT.INFO ----
+
+_INDEX_OPTIONS: Final = {
+    b"KEY_TYPE": (b"ON", None),
+    b"PREFIXES": (b"PREFIX", [b""]),
+    **dict.fromkeys((b"DEFAULT_LANGUAGE", b"LANGUAGE"), (b"LANGUAGE", b"english")),
+    **dict.fromkeys((b"STOPWORDS_LIST", b"STOP_WORDS"), (b"STOPWORDS", None)),
+    b"SCORE_FIELD": (b"SCORE_FIELD", b""),
+    b"FILTER": (b"FILTER", b""),
+    b"LANGUAGE_FIELD": (b"LANGUAGE_FIELD", b"__language"),
+    b"PAYLOAD_FIELD": (b"PAYLOAD_FIELD", b"__payload"),
+    b"PUNCTUATION": (b"PUNCTUATION", rb""",.<>{}[]"':;!@#$%^&*()-+=~/\|?"""),
+    b"MIN_STEM_SIZE": (b"MINSTEMSIZE", 4),
+}
+"""Each entry of the reply has a keyword in FT.CREATE, and a default that needs no keyword."""
+_FIELD_FLAGS: Final = (
+    b"CASESENSITIVE NOSTEM NO_STEM WITHSUFFIXTRIE WITH_SUFFIX_TRIE INDEXEMPTY INDEXMISSING "
+    b"SORTABLE UNF NOINDEX"
+).split()
+_FIELD_OPTIONS: Final = {
+    b"DATA_TYPE": b"TYPE",
+    b"DIMENSIONS": b"DIM",
+    **{
+        name: name for name in (b"WEIGHT", b"SEPARATOR", b"DIM", b"DISTANCE_METRIC", b"M", b"EF_CONSTRUCTION")
+    },
+}
+
+
+def create_command(reply: Any) -> list[Any] | None:
+    """Return FT.CREATE for a reply of Redis, Valkey or redraft, or None if it lacks a whole definition.
+
+    Options that redraft lacks are included, so that the cluster rejects them by name.
+    """
+    try:
+        info = _entries(reply)
+        info |= _entries(info[b"INDEX_DEFINITION"])
+        words = [b"FT.CREATE", info[b"INDEX_NAME"], b"SCORE", float(info.get(b"DEFAULT_SCORE", 0))]
+        for name, (keyword, default) in _INDEX_OPTIONS.items():
+            if (value := info.get(name, default)) != default:
+                words += (keyword, len(value), *value) if isinstance(value, list) else (keyword, value)
+        return [
+            *words,
+            *info.get(b"INDEX_OPTIONS", ()),
+            b"SCHEMA",
+            *chain(*map(_field_words, map(_entries, info[b"ATTRIBUTES"]))),
+        ]
+    except (AttributeError, LookupError, TypeError, ValueError):
+        return None
+
+
+def _field_words(field: dict[bytes, Any]) -> Iterator[Any]:
+    yield from (field[b"IDENTIFIER"], b"AS", field[b"ATTRIBUTE"], field[b"TYPE"])
+    if b"INDEX" in field:  # Valkey nests the parameters of a vector.
+        field |= _entries(field[b"INDEX"])
+        field |= _entries(field[b"ALGORITHM"])
+    options = [(keyword, field[name]) for name, keyword in _FIELD_OPTIONS.items() if field.get(name)]
+    if field[b"TYPE"] == b"VECTOR":
+        yield from (field.get(b"NAME") or field[b"ALGORITHM"], 2 * len(options))
+    yield from chain.from_iterable(each for each in options if each != (b"WEIGHT", b"1"))
+    yield from (flag.replace(b"_", b"") for flag in _FIELD_FLAGS if field.get(flag) == b"1")
+
+
+def _entries(reply: list[Any]) -> dict[bytes, Any]:
+    """Return the values by upper-case name.  Valkey gives a flag the value 0 or 1, and Redis does not."""
+    entries, rest = {}, reply[::-1]
+    while rest:
+        name = rest.pop().upper()
+        entries[name] = b"1" if name in _FIELD_FLAGS and rest[-1:] not in ([b"0"], [b"1"]) else rest.pop()
+    return entries
