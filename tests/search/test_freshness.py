@@ -234,28 +234,32 @@ def test_document_that_changes_during_every_selection_takes_two_passes(site, mon
     assert len(passes) == 2
 
 
-def test_query_overtakes_writes_that_are_faster_than_indexing(site, monkeypatch):
-    monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 2)
-    client, api, selected, batches = site.client(), site.cluster.nodes[1].api, [], []
-    before(monkeypatch, Evaluation, "run", lambda *_: selected.append(len(batches)))
+def test_query_overtakes_writes_that_are_faster_than_indexing(monkeypatch):
+    """The client's pipelines follow each other until the query has found its instant."""
+    monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 1)
+    selected, pipelines = [], []
 
     def write():
-        while not selected and len(batches) < 30:
-            batches.append(1)
-            keys = [f"{B}{len(batches)}.{n}" for n in range(30)]
-            requests = [encode_request([b"HSET", key.encode(), b"n", b"1"]) for key in keys]
-            for data in requests[1:]:
-                send(api.submit, 1, data, write=True)
-            ask(api.submit, 1, requests[0], write=True)
+        while not selected and len(pipelines) < 20:
+            pipelines.append(
+                [encode_request([b"HSET", b"d:%d.%d" % (len(pipelines), n), b"n", b"1"]) for n in range(40)]
+            )
+            answers = [send(api.submit, 1, data, write=True) for data in pipelines[-1]]
+            answers[-1].result()
 
     def start(query):
-        if query._read.group.group_id == 1 and not batches:
+        if not pipelines:
             api.scheduler.spawn(write)
-            wait_until(lambda: len(batches) > 2, changed=query._read.expiry.applied)
+            wait_until(lambda: len(pipelines) > 2, changed=query._read.expiry.applied)
 
+    before(monkeypatch, Evaluation, "run", lambda *_: selected.append(True))
     before(monkeypatch, group_query.GroupQuery, "select", start)
-    assert len(search(client)) >= 60
-    assert selected[0] < 15
+    with ServedCluster(size=1, groups=1) as site:
+        client, api = site.client(), site.cluster.nodes[1].api
+        client.call(*CREATE)
+        site.run(500)
+        assert len(search(client)) >= 80
+    assert len(pipelines) < 10
 
 
 def test_groups_need_not_be_ready_at_the_same_time(site, monkeypatch):
