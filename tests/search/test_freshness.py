@@ -10,6 +10,7 @@ import pytest
 
 from redraft.base.resp import CommandError, encode_request
 from redraft.node.memory.memory_budget import MemoryBudget
+from redraft.node.requests.batch_delay import BatchDelay
 from redraft.node.runtime.questions import ask, send
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.replica import key_watch
@@ -237,6 +238,7 @@ def test_document_that_changes_during_every_selection_takes_two_passes(site, mon
 def test_query_overtakes_writes_that_are_faster_than_indexing(monkeypatch):
     """The client's pipelines follow each other until the query has found its instant."""
     monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 1)
+    monkeypatch.setattr(BatchDelay, "is_over", lambda *_, **__: True)  # The clock stands still.
     selected, pipelines = [], []
 
     def write():
