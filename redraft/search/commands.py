@@ -63,7 +63,7 @@ class Search:
 
     def search(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
         """Return the reply to FT.SEARCH."""
-        command = SearchCommand(definition, words)
+        command = SearchCommand(definition, words, self.groups.pause)
         found = self.groups.select(definition, command.selection(), command.options.timeout_ms)
         return command.reply(found, proto, self.groups.pause)
 

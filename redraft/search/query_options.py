@@ -63,9 +63,9 @@ class QueryOptions:
         elif keyword not in {b"WITHCOUNT", b"WITHOUTCOUNT"}:  # The count is always exact.
             raise arguments.unknown(_UNSUPPORTED)
 
-    def parse(self, text: bytes, definition: Definition) -> Query:
+    def parse(self, text: bytes, definition: Definition, pause: Callable[[], None]) -> Query:
         """Parse a query.  Dialects after 2 differ only in how they return the values of JSON paths."""
         dialect = self.parsing["dialect"]
         if dialect > 2 and definition.on_json:
             raise unsupported(b"DIALECT %d with an index ON JSON" % dialect)
-        return parse_query(text, definition, **self.parsing | {"dialect": min(dialect, 2)})
+        return parse_query(text, definition, pause=pause, **self.parsing | {"dialect": min(dialect, 2)})

@@ -9,14 +9,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import cache, lru_cache
-from itertools import islice
 from typing import Any, Final
 
 from lark import Lark, Token, UnexpectedToken
 
 from redraft.base.resp import CommandError
 from redraft.search.limits import QUERY_PARTS_MAX
-from redraft.search.selection import blocks
 from redraft.search.words import LETTER, WORD
 
 CACHED_TREES: Final = 256
@@ -94,11 +92,15 @@ def error_at(token: re.Match[str], problem: str = "Syntax error", near: str = ""
 
 def parse_tree(text: str, dialect: int, pause: Callable[[], None]) -> tuple[list[re.Match[str]], Any]:
     """Return the tokens of a query and its tree, if it has any tokens.  A leaf's value is a token's index."""
-    matches = _TOKEN.finditer(text)
-    parts = blocks(islice(matches, QUERY_PARTS_MAX + 1), pause)
-    tokens = [token for part in parts for token in part if token.lastgroup != "IGNORED"]
-    if next(matches, None):
-        raise CommandError(TOO_MANY_PARTS)
+    tokens = []
+    for count, token in enumerate(_TOKEN.finditer(text)):
+        if token.lastgroup == "INVALID":
+            raise error_at(token)
+        if count > QUERY_PARTS_MAX:
+            raise CommandError(TOO_MANY_PARTS)
+        if token.lastgroup != "IGNORED":
+            tokens.append(token)
+        pause()
     if not (kinds := tuple([token.lastgroup for token in tokens])):
         return tokens, None
     try:

@@ -26,7 +26,7 @@ RESP3_TAIL: Final = b"+total_results\r\n:%d\r\n+warning\r\n*0\r\n"
 class SearchCommand:
     """Holds one parsed FT.SEARCH."""
 
-    def __init__(self, definition: Definition, words: list[bytes]) -> None:
+    def __init__(self, definition: Definition, words: list[bytes], pause: Callable[[], None]) -> None:
         self._definition, self.options = definition, QueryOptions()
         self._flags: set[bytes] = set()
         self._offset, self._count = 0, 10
@@ -39,7 +39,7 @@ class SearchCommand:
         arguments = Arguments(words[3:])
         while arguments:
             self._read_option(arguments.keyword(), arguments)
-        self._query = self.options.parse(words[2], definition)
+        self._query = self.options.parse(words[2], definition, pause)
         self._returns_all = not self._returned
         if self._returns_all and self._sort_by is not None:
             self._returned[self._sort_by] = self._source_of(self._sort_by)

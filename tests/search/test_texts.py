@@ -11,7 +11,7 @@ from redraft.search.index import scoring
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
 from redraft.search.query_parser import parse_query
-from redraft.search.schema import Definition, TextField
+from redraft.search.schema import Definition, TagField, TextField
 from redraft.search.selection import Selection
 from redraft.search.words import LANGUAGES, decode, encode, split, stem
 
@@ -35,15 +35,15 @@ def no_pause():
     pass
 
 
-def filled(texts=TEXTS):
-    index = Index(DEFINITION)
+def filled(texts=TEXTS, definition=DEFINITION):
+    index = Index(definition)
     for number, values in enumerate(texts):
         index.update({b"%d" % number: Document(list(map(tuple, values)))}, no_pause)
     return index
 
 
-def search(index, text, scorer="BM25STD"):
-    selection = Selection(parse_query(encode(text), DEFINITION, dialect=2), 10_000, scorer=scorer)
+def search(index, text, scorer="BM25STD", definition=DEFINITION):
+    selection = Selection(parse_query(encode(text), definition, dialect=2), 10_000, scorer=scorer)
     return {int(hit.key): hit.score for hit in Evaluation(index, selection, no_pause).run().hits}
 
 
@@ -97,12 +97,20 @@ def test_bm25_counts_weighted_words(monkeypatch):
 
     assert search(index, "cat") == pytest.approx({0: bm25(6, 7), 1: bm25(1, 1)})
     assert search(index, "~cat=>{$weight: 2}") == pytest.approx({0: 2 * bm25(6, 7), 1: 2 * bm25(1, 1), 2: 0})
-    assert search(index, "cat | (dog fox)") == search(index, "cat")
+    assert search(index, "cat | (dog fox)") == search(index, "ca*") == search(index, "cat")
+
+
+def test_tag_beside_a_word_scores_like_a_word():
+    definition = Definition(b"i", (DEFINITION.fields[0], TagField(name=b"t", source=b"t")))
+    index = filled([(["cat"], ["b"]), (["cat dog"], []), ([], ["b"])], definition)
+    alone, both = (search(index, text, definition=definition) for text in ("cat", "cat | @t:{b}"))
+    assert both == pytest.approx({0: 2 * alone[0], 1: alone[1], 2: alone[0] * 2.2 / 1.3})
 
 
 @pytest.mark.parametrize("scorer", scoring.SCORERS)
 def test_replaced_texts_leave_no_trace(scorer):
     index = filled(TEXTS[::-1])
+    search(index, "re*")
     for number, values in enumerate(TEXTS):
         index.update({b"%d" % number: Document(list(map(tuple, values)))}, no_pause)
     assert search(index, "cat | runs | re*", scorer) == search(filled(), "cat | runs | re*", scorer)

@@ -148,7 +148,7 @@ class Plan:
         return name
 
     def _select(self, text: bytes) -> Selection:
-        query = self.options.parse(text, self.definition)
+        query = self.options.parse(text, self.definition, self._pause)
         given = {*distance_aliases(query), *([SCORE] if self._adds_scores else [])}
         for name in self._needed:
             if name in given or name in self.loads:

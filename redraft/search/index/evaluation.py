@@ -55,7 +55,9 @@ class Evaluation:
             rows = rows & BitMap([row for row in found if row is not None])
         rows = self._match(self._query.filter, rows)
         if self._scorer and selection.limit and self._statistics is None:
-            self._statistics = scoring.statistics(index.texts, self._query, len(index), self._pause)
+            self._statistics = scoring.statistics(
+                index.texts, self._query, lambda clause: self._match(clause, index.rows), self._pause
+            )
         total, limit, name = len(rows), selection.limit, selection.sort_by
         is_descending = selection.is_descending or name is None
         if nearest := self._query.nearest:

@@ -1,18 +1,21 @@
-"""Scores matches by adding up what each of their terms contributes, for many rows at a time."""
+"""Scores matches by adding up what each of their terms contributes, for many rows at a time.
+
+A pattern counts as one term, so the statistics stay small however many words it matches.
+"""
 
 from __future__ import annotations
 
 import math
 from array import array
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
 
-from redraft.search.index.texts import Texts
-from redraft.search.query import And, Clause, Maybe, Or, Query, Term
+from redraft.search.index.texts import Texts, terms_of
+from redraft.search.query import And, Clause, Maybe, Or, Query, Tags, Term, Word
 from redraft.search.selection import TextStatistics
 
 SCORED_ROWS: Final = 1 << 15
@@ -43,22 +46,47 @@ SCORERS: Final[dict[str, Callable[[_Counts], Any]]] = {
 }
 
 
-def _terms(clause: Clause) -> Iterator[Term]:
-    if isinstance(clause, Term):
-        yield clause
-    elif isinstance(clause, And | Or | Maybe):
-        for part in (clause.clause,) if isinstance(clause, Maybe) else clause.clauses:
-            yield from _terms(part)
+def _parts(clause: Clause) -> Iterable[Clause]:
+    """Return the parts of a clause that add to its score."""
+    if isinstance(clause, Maybe):
+        return (clause.clause,)
+    return clause.clauses if isinstance(clause, And | Or) else ()
 
 
-def statistics(texts: Texts, query: Query, documents: int, pause: Callable[[], None]) -> TextStatistics:
-    """Return this index's share of the totals that a query's scores depend on."""
-    counts = {}
-    for clause in _terms(query.filter):
-        for term in texts.terms(clause, query.language, pause):
-            counts[term] = len(texts.rows_of(term))
+def _terms(clause: Clause, language: str) -> Iterable[str | Word | Tags]:
+    """Return the terms, patterns or single tags of a clause that has no parts."""
+    if isinstance(clause, Tags):
+        return (Tags(clause.field, (tag,)) for tag in clause.tags)
+    return terms_of(clause.word, language) if isinstance(clause, Term) else ()
+
+
+def _name(term: str | Word | Tags) -> str:
+    """Return the name of a term in the statistics, which must be the same in every release."""
+    if isinstance(term, Tags):
+        return f"{term.field!a} {_name(term.tags[0])}"
+    return ascii(term if isinstance(term, str) else (term.text, term.kind, term.edits))
+
+
+def statistics(
+    texts: Texts, query: Query, match: Callable[[Clause], BitMap], pause: Callable[[], None]
+) -> TextStatistics:
+    """Return this index's share of the totals that scores depend on.  `match` searches all rows."""
+    counts, clauses = {}, [query.filter]
+    while clauses:
+        clauses += _parts(clause := clauses.pop())
+        for term in _terms(clause, query.language):
+            counts[_name(term)] = len(
+                match(term) if isinstance(term, Tags) else texts.rows_of(term, None, pause)
+            )
             pause()
-    return TextStatistics(documents, texts.total_length, {ascii(term): n for term, n in counts.items()})
+    return TextStatistics(len(match(And(()))), texts.total_length, counts)
+
+
+def _at(values: array[float], rows: NDArray[Any]) -> NDArray[Any]:
+    """Return the values of some ascending rows.  Those after the last row with a text have 0."""
+    result, known = np.zeros(len(rows)), rows[rows < len(values)]
+    result[: len(known)] = np.asarray(values)[known]
+    return result
 
 
 def scores(
@@ -76,31 +104,29 @@ def scores(
     result = np.zeros(len(rows))
     mean_length = totals.words / max(1, totals.documents) or 1
 
-    def add_term(term: str, found: BitMap, weight: float) -> None:
-        count = max(1, totals.documents_with.get(ascii(term), 0))
+    def add_term(term: str | Word | Tags, found: BitMap, weight: float) -> None:
+        count = max(1, totals.documents_with.get(_name(term), 0))
         idf = math.log1p((max(0, totals.documents - count) + 0.5) / (count + 0.5))
         coarse_idf = math.floor(math.log2(1 + (totals.documents + 1) / count))
         for start in range(0, len(found), SCORED_ROWS):
             block = found[start : start + SCORED_ROWS]
             numbers, frequency = np.asarray(block.to_array()), np.ones(len(block))
             for bit, postings in texts.frequency_bits.items():
-                if repeated := postings.rows_of(term) & block:
+                if not isinstance(term, Tags) and (repeated := texts.rows_in(postings, term, pause) & block):
                     frequency[numbers.searchsorted(repeated.to_array())] += 1 << bit
-            length, top = (
-                np.asarray(each)[numbers].astype(float) for each in (texts.lengths, texts.top_frequencies)
-            )
+            length, top = _at(texts.lengths, numbers), _at(texts.top_frequencies, numbers)
             counts = _Counts(frequency, length, top, mean_length, idf, coarse_idf)
             result[rows.searchsorted(numbers)] += weight * SCORERS[scorer](counts)
             pause()
 
     def add(clause: Clause, within: BitMap, weight: float) -> None:
         weight = min(weight * clause.weight, 1e100)
-        if isinstance(clause, Term):
-            for term in texts.terms(clause, query.language, pause):
-                add_term(term, texts.rows_of(term, clause.fields) & within, weight)
-        elif isinstance(clause, And | Or | Maybe):
-            for part in (clause.clause,) if isinstance(clause, Maybe) else clause.clauses:
-                add(part, within & match(part) if isinstance(part, And) else within, weight)
+        fields = clause.fields if isinstance(clause, Term) else None
+        for term in _terms(clause, query.language):
+            found = match(term) if isinstance(term, Tags) else texts.rows_of(term, fields, pause)
+            add_term(term, found & within, weight)
+        for part in _parts(clause):
+            add(part, within & match(part) if isinstance(part, And) else within, weight)
         pause()
 
     add(query.filter, BitMap(array("I", rows.tobytes())), 1)

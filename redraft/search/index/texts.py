@@ -13,13 +13,13 @@ from array import array
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby, repeat
+from itertools import repeat
 from typing import Final
 
 from pyroaring import BitMap
 
 from redraft.search.index.sorted_rows import SortedRows, untracked
-from redraft.search.query import And, Clause, Maybe, Or, Term
+from redraft.search.query import And, Clause, Maybe, Or, Term, Word
 from redraft.search.schema import Definition, TextField
 from redraft.search.selection import BLOCK_ROWS, blocks
 from redraft.search.words import expand, matcher, split, stem, stop_word_set
@@ -29,8 +29,16 @@ STEM_MARK: Final = "S"
 STEMMED_CHARACTERS_MIN: Final = 4
 STEM_WEIGHT: Final = 0.2
 WEIGHT_MAX: Final = 1 << 20
+CACHED_EXPANSIONS: Final = 32
 VALUE_GAP: Final = 99
 """The strings of a JSON array count as separated by this many words."""
+
+
+def terms_of(word: Word, language: str) -> tuple[str | Word, ...]:
+    """Return the distinct terms that a query's word looks for.  A pattern stands for itself."""
+    if word.kind == "stemmed":
+        return tuple(dict.fromkeys((word.text, root := stem(word.text, language), STEM_MARK + root)))
+    return (word.text if word.kind == "exact" else word,)
 
 
 class Texts:
@@ -46,6 +54,8 @@ class Texts:
         """Each row has its number of words here.  A word counts as often as its field's weight says."""
         self.top_frequencies = array("f")
         self.total_length = 0.0
+        self._expansions: dict[tuple[SortedRows, Word], BitMap] = {}
+        """A query needs the rows of a pattern several times, so they are kept until the next change."""
 
     def _maps(self) -> list[SortedRows]:
         return [*self._postings.values(), *self.frequency_bits.values()]
@@ -89,6 +99,7 @@ class Texts:
         self, row: int, change: Callable[[SortedRows, str, int], object], pause: Callable[[], None]
     ) -> tuple[int, int]:
         """Add or remove the postings of a row.  Return its length and its highest frequency."""
+        self._expansions.clear()
         frequencies: dict[str, int] = {}
         last_fields: dict[str, bytes] = {}
         length = top = 0
@@ -126,27 +137,30 @@ class Texts:
             return None
         return STEM_MARK + root
 
-    def terms(self, clause: Term, language: str, pause: Callable[[], None]) -> Iterable[str]:
-        """Return the distinct terms that a clause looks for."""
-        word = clause.word
-        if word.kind == "exact":
-            return (word.text,)
-        if word.kind == "stemmed":
-            return dict.fromkeys((word.text, root := stem(word.text, language), STEM_MARK + root))
-        found = heapq.merge(*[expand(word, self._postings[name], pause) for name in clause.fields])
-        return (term for term, _ in groupby(found) if not term.startswith(STEM_MARK))
+    def rows_in(self, postings: SortedRows, term: str | Word, pause: Callable[[], None]) -> BitMap:
+        """Return the rows of a term or a pattern in one map.  The caller must not change the result."""
+        if isinstance(term, str):
+            return postings.rows_of(term)
+        if (found := self._expansions.get((postings, term))) is None:
+            found = BitMap()
+            for each in expand(term, postings, pause):
+                if not each.startswith(STEM_MARK):
+                    found |= postings.rows_of(each)
+            if len(self._expansions) >= CACHED_EXPANSIONS:
+                self._expansions.clear()
+            self._expansions[postings, term] = found
+        return found
 
-    def rows_of(self, term: str, fields: Iterable[bytes] | None = None) -> BitMap:
-        """Return the rows that have a term in some fields, or in any field."""
+    def rows_of(self, term: str | Word, fields: Iterable[bytes] | None, pause: Callable[[], None]) -> BitMap:
+        """Return the rows of a term or a pattern in some fields, or in all if `fields` is None."""
         names = self._postings if fields is None else fields
-        return BitMap.union(BitMap(), *[self._postings[name].rows_of(term) for name in names])
+        return BitMap.union(BitMap(), *[self.rows_in(self._postings[name], term, pause) for name in names])
 
     def match(self, clause: Term, language: str, pause: Callable[[], None]) -> BitMap:
         """Return the rows that match a clause."""
-        found = BitMap()
-        for term in self.terms(clause, language, pause):
-            found |= self.rows_of(term, clause.fields)
-        return found
+        return BitMap.union(
+            *[self.rows_of(term, clause.fields, pause) for term in terms_of(clause.word, language)]
+        )
 
     def near(self, clause: And, rows: BitMap, language: str, pause: Callable[[], None]) -> BitMap:
         """Return those of a clause's matches in which its words are close enough, and in order if need be."""
@@ -178,9 +192,8 @@ class Texts:
             return [at for block in merged for at in block] or (None if None in parts else [])
         if not isinstance(clause, Term):
             return None
-        is_pattern = clause.word.kind not in {"exact", "stemmed"}
-        terms = set(() if is_pattern else self.terms(clause, language, pause))
-        matches, places = matcher(clause.word) if is_pattern else terms.__contains__, []
+        terms, places = terms_of(clause.word, language), []
+        matches = matcher(clause.word) if clause.word in terms else terms.__contains__
         for field, start, words in text:
             by_stem = field.is_stemmed and clause.word.kind == "stemmed"
             places += [
