@@ -82,6 +82,13 @@ class Arguments:
             raise self.bad(_NOT_CONVERTED if number is None else _OUT_OF_BOUNDS)
         return number
 
+    def limit(self) -> tuple[int, int]:
+        """Take the offset and the count of LIMIT."""
+        offset, count = self.integer(), self.integer()
+        if offset and not count:
+            raise self.bad(b"The offset must be 0 when the count is 0")
+        return offset, count
+
     def counted(self) -> list[bytes]:
         """Take a count and that many words."""
         return [self.word() for _ in range(self.integer())]

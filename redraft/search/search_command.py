@@ -48,7 +48,7 @@ class SearchCommand:
         if keyword in _FLAGS:
             self._flags.add(keyword)
         elif keyword == b"LIMIT":
-            self._offset, self._count = arguments.integer(), arguments.integer()
+            self._offset, self._count = arguments.limit()
             if max(self._offset, self._count) > RESULTS_MAX:
                 raise CommandError(f"LIMIT exceeds maximum of {RESULTS_MAX}")
         elif keyword == b"SORTBY":

@@ -140,6 +140,7 @@ def test_errors_name_what_is_wrong(filled):
         "FT.SEARCH i * SORTBY x": "Property `x` not loaded nor in schema",
         "FT.SEARCH i * LIMIT 0 1000001": "LIMIT exceeds maximum",
         "FT.SEARCH i * RETURN 99999999999 n": "Bad arguments for RETURN",
+        "FT.AGGREGATE i * LIMIT 5 0": "The offset must be 0",
         "FT.SUGGET a b": "suggestions",
         "FT.CONFIG SET TIMEOUT 1": "search has no settings",
         "EVAL return(redis.call('FT.INFO','i')) 0": "not allowed from script",

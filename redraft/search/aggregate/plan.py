@@ -84,7 +84,7 @@ class Plan:
                 self._read_order(arguments)
             case b"LIMIT":
                 arrange = self._arrange or self._add_arrange()
-                arrange.offset, arrange.count = arguments.integer(), arguments.integer()
+                arrange.offset, arrange.count = arguments.limit()
             case b"ADDSCORES":
                 self._adds_scores = True
             case b"WITHCURSOR":
