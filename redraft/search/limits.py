@@ -28,6 +28,7 @@ QUERY_TIMEOUT_MS_MAX: Final = 600_000  # also for TIMEOUT 0
 
 QUERY_BYTES_MAX: Final = 1 << 20  # with the parameters filled in
 QUERY_PARTS_MAX: Final = 20_000  # words, tags and operators
+WORD_PIECES_MAX: Final = 4096  # escapes and the stretches between them, in a word or an unquoted tag
 QUERY_DEPTH_MAX: Final = 128
 QUERY_WEIGHT_MAX: Final = 10**9
 PATTERN_CHARACTERS_MAX: Final = 256  # of a wildcard or fuzzy pattern

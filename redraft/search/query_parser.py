@@ -38,12 +38,11 @@ _F = TypeVar("_F", bound=Field)
 _NOTHING: Final = Or(())
 _TAG: Final = re.compile(TAG, re.DOTALL | re.ASCII)
 _NUMBER: Final = re.compile(rf"[-+]?(?:{NUMBER}|inf(?:inity)?)", re.IGNORECASE | re.ASCII)
-_AFFIXED: Final = re.compile(r"(\*?)((?:[^*\\]++|\\.|\*(?!\Z))*)(\*?)", re.DOTALL)
-_AFFIXES: Final[dict[tuple[str, str], Any]] = {
-    ("", ""): "exact",
-    ("", "*"): "prefix",
-    ("*", ""): "suffix",
-    ("*", "*"): "infix",
+_AFFIXES: Final = {
+    (False, False): "exact",
+    (False, True): "prefix",
+    (True, False): "suffix",
+    (True, True): "infix",
 }
 _COMPARISONS: Final = {
     "==": "{}",
@@ -175,13 +174,13 @@ class QueryParser(Struct):
 
     def _word(self, text: str, *, is_quoted: bool, keeps_case: bool = False) -> Word:
         """Read a tag or a pattern.  The value of a parameter is taken literally, except in `w'$name'`."""
-        kind: Any = "exact"
+        kind: Any
         if is_quoted and text[0] == "w":
             kind, text = "wildcard", _checked(self._value(text[2:-1]) if text[2] == "$" else text[2:-1])
             text = re.sub(r"\\?(\[)|\\([*?])|\\(.)", lambda each: each[3] or f"[{each[1] or each[2]}]", text)
         else:
-            if "*" in text and (affixed := _AFFIXED.fullmatch(text)):
-                kind, text = _AFFIXES[affixed[1], affixed[3]], affixed[2]
+            leads, trails = text[0] == "*", text[-1] == "*" and not text.replace(r"\\", "").endswith(r"\*")
+            kind, text = _AFFIXES[leads, trails], text[leads : len(text) - trails]
             text = unescape(text[1:-1]) if is_quoted else self._value(text)
         if not text and kind != "exact":
             raise CommandError("Syntax error: a pattern is empty")

@@ -14,7 +14,7 @@ from typing import Any, Final
 from lark import Lark, Token, UnexpectedToken
 
 from redraft.base.resp import CommandError
-from redraft.search.limits import QUERY_PARTS_MAX
+from redraft.search.limits import QUERY_PARTS_MAX, WORD_PIECES_MAX
 from redraft.search.words import LETTER, WORD
 
 CACHED_TREES: Final = 256
@@ -26,7 +26,7 @@ _SINGLE_QUOTED: Final = r"'(?:[^'\\]++|\\.)*+'"
 _QUOTED: Final = rf'(?:"(?:[^"\\]++|\\.)*+"|{_SINGLE_QUOTED})'
 TAG: Final = (
     rf"\s*+(?:(?P<quoted>w{_SINGLE_QUOTED}|\*?{_QUOTED}\*?)(?=\s*+[|}}])"
-    r"|(?P<plain>(?>(?:\s*+(?:[^\s|{}\\]++|\\.))+)))\s*+[|}]"
+    rf"|(?P<plain>(?>(?:\s*+(?:[^\s|{{}}\\]++|\\.)){{1,{WORD_PIECES_MAX}}})))\s*+[|}}]"
 )
 """This matches a tag and the bar or brace after it."""
 _TOKENS: Final = {

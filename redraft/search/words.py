@@ -6,12 +6,12 @@ import fnmatch
 import re
 from collections.abc import Callable, Iterator
 from functools import cache, lru_cache
-from itertools import takewhile
+from itertools import groupby, takewhile
 from os.path import commonprefix
 from typing import Any, Final
 
+from redraft.search.limits import WORD_PIECES_MAX
 from redraft.search.query import Word
-from redraft.search.selection import blocks
 
 LANGUAGES: Final = (
     *("arabic", "armenian", "basque", "catalan", "danish", "dutch", "english", "finnish", "french"),
@@ -25,8 +25,8 @@ STOP_WORDS: Final = (
 ).split()
 LETTER: Final = r"[^\x00-/:-@\[-^`{-\x7f]"
 """Words consist of ASCII letters and digits, underscores, and all characters outside ASCII."""
-WORD: Final = rf"(?:{LETTER}++|\\.)++"
-SHORT_TEXT_CHARACTERS: Final = 8192
+WORD: Final = rf"(?:{LETTER}++|\\.){{1,{WORD_PIECES_MAX}}}+"
+STEP_CHARACTERS: Final = 4096
 STEMMED_CHARACTERS_MAX: Final = 64
 _WORD: Final = re.compile(WORD, re.DOTALL)
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
@@ -60,12 +60,13 @@ def stop_word_set(words: tuple[bytes, ...] | None) -> frozenset[str]:
 
 def split(text: str, stop_words: frozenset[str], pause: Callable[[], None]) -> Iterator[list[str]]:
     """Yield the folded words of a text in short lists, without stop words."""
-    if len(text) <= SHORT_TEXT_CHARACTERS and "\\" not in text:
+    if len(text) <= STEP_CHARACTERS and "\\" not in text:
         yield [word for word in _WORD.findall(fold(text)) if word not in stop_words]
         pause()
         return
-    for matches in blocks(_WORD.finditer(text), pause):
+    for _, matches in groupby(_WORD.finditer(text), lambda each: each.start() // STEP_CHARACTERS):
         yield [word for each in matches if (word := fold(unescape(each[0]))) not in stop_words]
+        pause()
 
 
 @cache

@@ -55,6 +55,7 @@ CLAUSES = {
     ),
     '@t:{"a@b|}*" | "" | it\'s | $p}': tags("a@b|}*", "", "it's", "a|b*}"),
     '@t:{ab* | "c-d"* | $k*}': tags("ab", "c-d", "3", kind="prefix"),
+    r"@t:{b\\*}": tags("b\\", kind="prefix"),
     "@t:{*ab}": tags("ab", kind="suffix"),
     "@t:{*ab*}": tags("ab", kind="infix"),
     r"@t:{w'A?[\**'}": tags("a?[[][*]*", kind="wildcard"),

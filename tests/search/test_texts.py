@@ -86,6 +86,7 @@ def test_long_text_is_split_in_short_steps():
     parts = list(split("The Cat " * 5000, frozenset({"the"}), no_pause))
     assert [word for part in parts for word in part] == ["cat"] * 5000
     assert max(map(len, parts)) <= 1024
+    assert len(list(split(r"\-" * 50_000, frozenset(), no_pause))) > 10
 
 
 def test_bm25_counts_weighted_words(monkeypatch):

@@ -19,7 +19,7 @@ from redraft.search.query import And, Clause, Maybe, Or, Query, Tags, Term, Word
 from redraft.search.selection import TextStatistics
 
 SCORED_ROWS: Final = 1 << 15
-K1: Final = 1.2
+K1: Final = float(np.float32(1.2))  # Redis has this constant in single precision.
 B: Final = 0.75
 
 
