@@ -124,6 +124,7 @@ nav:
           - internals/data-types.md
           - internals/scripts.md
           - internals/messaging.md
+          - internals/search.md
       - Storage:
           - internals/engines.md
           - internals/log.md
