@@ -107,6 +107,7 @@ nav:
       - reference/metrics.md
       - reference/data-directory.md
       - reference/json-paths.md
+      - reference/search-queries.md
       - reference/performance.md
   - Internals:
       - internals/architecture.md
