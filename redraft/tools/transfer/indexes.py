@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from itertools import chain
 from typing import Any, Final
 
+from redraft.base.resp import CommandError
+from redraft.search.schema_parser import parse_create
 from redraft.tools.client import Client
 from redraft.tools.transfer.records import quoted
 
@@ -59,6 +62,8 @@ def copy_indexes(
         if not str(names).startswith("ERR unknown command"):
             say(f"Left behind: any search indexes, because the source rejects FT._LIST: {str(names)!a}.")
         return
+    for name in sorted(_names(cluster, 0).difference(names)):
+        say(f"Dropping the index {quoted(name)}, because the source does not have it.")
     drop_indexes(cluster, lambda name: name not in names)
     for name in sorted(names):
         _copy_index(source, name, cluster, say)
@@ -77,7 +82,9 @@ def _copy_index(source: Client, name: bytes, cluster: Client, say: Callable[[str
         )
         return
     if wanted != create_command(*cluster.pipeline_in(0, [("FT.INFO", name)])):
-        drop_indexes(cluster, lambda each: each == name)
+        with suppress(CommandError):  # An index that the cluster will reject leaves its substitute in place.
+            parse_create([word if isinstance(word, bytes) else str(word).encode() for word in wanted])
+            drop_indexes(cluster, lambda each: each == name)
         change_index(cluster, 0, wanted, say)
     if isinstance(aliases, list):
         for alias in aliases:
