@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from tests.cluster.harness import Cluster, redraft_command
 from tests.cluster.jobs import Jobs
 from tests.cluster.parameters import KILLS, SEED, report
@@ -20,6 +22,7 @@ from tests.cluster.test_slot_migration import MOVES, begin_move, until_no_moves
 from tests.cluster.wait import wait_until
 from tests.commands.oracle import Oracle
 
+STALLS_MAX = 10
 POLLS = (
     ("LPOP", "b"),
     ("LLEN", "b"),
@@ -77,37 +80,56 @@ def test_blocked_client_is_served_by_any_node(cluster: Cluster, waits_at: int) -
         assert got == [(b"waited:b", b"x", 1.5)]
 
 
-def seen_by_pollers(host: str, ports: list[int], wait: tuple[object, ...], pushes: int) -> list[object]:
-    """Return what clients that poll at all ports find of the elements for one blocked client."""
-    seen: list[object] = []
-    connect = partial(redis.Redis, host, socket_timeout=20)
+def push_among_pollers(connect, ports: list[int], wait: tuple[object, ...], number: int) -> list[tuple]:
+    """Push an element for a blocked client.  Return what pollers see of it, and after how long a wait."""
+    seen, stop = [], threading.Event()
 
-    def poll(port: int, words: tuple[object, ...], stop: threading.Event) -> None:
+    def poll(port: int, words: tuple[object, ...]) -> None:
         with connect(port) as client:
             while not stop.is_set():
+                asked = time.monotonic()
                 if reply := client.execute_command(*words):
-                    seen.append((words[0], reply))
+                    seen.append((words[0], reply, 1000 * (time.monotonic() - min(asked, pushed))))
 
-    with ThreadPoolExecutor(len(ports) * len(POLLS)) as pool:
-        for number in range(pushes):
-            port, stop = ports[number % len(ports)], threading.Event()
-            with connect(port) as client, connect(ports[number // len(ports) % len(ports)]) as pusher:
-                waiter = client.connection_pool.get_connection()
-                waiter.send_command(*wait)
-                wait_until(lambda: client.info("clients")["blocked_clients"], timeout_s=10, what="it waits")
-                client.set("{b}behind its registration", 1)
-                pollers = [pool.submit(poll, each, words, stop) for each in ports for words in POLLS]
-                for _ in range(5):
-                    pusher.incr("{b}while the pollers begin")
-                pusher.rpush("b", "job")
-                wait_until(lambda: seen or waiter.can_read(), timeout_s=10, what="it is taken")  # noqa: B023
-                stop.set()
-                for poller in pollers:
-                    poller.result()
-                if seen:
-                    break
-                assert b"job" in repr(waiter.read_response()).encode()
+    with (
+        ThreadPoolExecutor(len(ports) * len(POLLS)) as pool,
+        connect(ports[number % len(ports)]) as client,
+        connect(ports[number // len(ports) % len(ports)]) as pusher,
+    ):
+        waiter = client.connection_pool.get_connection()
+        waiter.send_command(*wait)
+        wait_until(lambda: client.info("clients")["blocked_clients"], timeout_s=10, what="it waits")
+        client.set("{b}behind its registration", 1)
+        pollers = [pool.submit(poll, each, words) for each in ports for words in POLLS]
+        try:
+            for _ in range(5):
+                pusher.incr("{b}while the pollers begin")
+            pushed = time.monotonic()
+            pusher.rpush("b", "job")
+            wait_until(lambda: seen or waiter.can_read(), timeout_s=10, what="it is taken")
+        finally:
+            stop.set()
+        for poller in pollers:
+            poller.result()
+        if any(name != "LLEN" for name, *_ in seen):
+            pusher.rpush("b", "job")
+        assert b"job" in repr(waiter.read_response()).encode()
     return seen
+
+
+def seen_by_pollers(host: str, ports: list[int], wait: tuple[object, ...], pushes: int) -> list[tuple]:
+    """Return what clients that poll at all ports find of the elements for one blocked client.
+
+    A reservation ends after RESERVED_MS_MAX, so a push is repeated if the machine has stalled for that long.
+    """
+    for number in range(pushes):
+        for _ in range(STALLS_MAX):
+            seen = push_among_pollers(partial(redis.Redis, host, socket_timeout=20), ports, wait, number)
+            if not seen or any(waited_ms < RESERVED_MS_MAX for *_, waited_ms in seen):
+                break
+        if seen:
+            return seen
+    return []
 
 
 @pytest.mark.parametrize(
