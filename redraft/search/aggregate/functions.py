@@ -64,7 +64,7 @@ def _change_case(change: Callable[[bytes], bytes], text: Value) -> Value:
 def _substring(value: Value, offset: Value, count: Value) -> bytes:
     text = _string(value)
     start, length = (int(max(-len(text), min(len(text), _number(each)))) for each in (offset, count))
-    return text[start:][:length]
+    return text[start:][:length] if _number(offset) >= -len(text) else b""
 
 
 def _format(template: Value, *values: Value) -> bytes:
@@ -131,7 +131,7 @@ OPERATORS: Final[dict[str, Callable[[Value, Value], Value]]] = {
     "*": partial(_arithmetic, operator.mul),
     "/": partial(_arithmetic, partial(_quietly, np.divide)),
     "%": partial(_arithmetic, partial(_quietly, np.fmod)),
-    "^": partial(_arithmetic, partial(_quietly, np.power)),
+    "^": partial(_arithmetic, partial(_quietly, np.float_power)),
     "<": partial(_ordered, operator.lt),
     "<=": partial(_ordered, operator.le),
     ">": partial(_ordered, operator.gt),

@@ -24,10 +24,10 @@ _Item = TypeVar("_Item")
 
 
 def as_number(value: Value) -> float | None:
-    """Return a number, or the number that a string spells, or else None."""
+    """Return a number, or the number that a string spells, or else None.  The empty string is 0."""
     if isinstance(value, bytes) and len(value) <= _NUMBER_BYTES_MAX and b"_" not in value:
         try:
-            return float(value)
+            return float(value or 0)
         except ValueError:
             return None
     return value if isinstance(value, float) else None
