@@ -108,6 +108,7 @@ nav:
       - reference/data-directory.md
       - reference/json-paths.md
       - reference/search-queries.md
+      - reference/search-aggregation.md
       - reference/performance.md
   - Internals:
       - internals/architecture.md

@@ -195,7 +195,14 @@ def test_langchain_caches_equal_and_similar_prompts(url, embeddings):
 @pytest.mark.parametrize("storage", ["hash", "json"])
 def test_redisvl_answers_each_kind_of_query(url, vectorizer, storage):
     from redisvl.index import SearchIndex
-    from redisvl.query import CountQuery, FilterQuery, TextQuery, VectorQuery, VectorRangeQuery
+    from redisvl.query import (
+        AggregateHybridQuery,
+        CountQuery,
+        FilterQuery,
+        TextQuery,
+        VectorQuery,
+        VectorRangeQuery,
+    )
     from redisvl.query.filter import Num, Tag, Text
 
     def ages(query_type, *arguments, **options):
@@ -221,6 +228,15 @@ def test_redisvl_answers_each_kind_of_query(url, vectorizer, storage):
     assert ages(FilterQuery, (Text("text") % "mic*") | (Num("age") > 5), sort_by="age") == [3, 12]
     assert ages(TextQuery, "sleeping dog", "text", stopwords=None) == [12, 5]
     assert index.query(CountQuery(Tag("kind") == "dog")) == 2
+    assert ages(AggregateHybridQuery, "mice", "text", embed("chase mice"), "vector", stopwords=None) == [
+        3,
+        5,
+        12,
+    ]
+    index.update_by_filter(Tag("kind") == "dog", {"age": 7}, batch_size=1)
+    assert index.query(CountQuery(Num("age") == 7)) == 2
+    index.drop_by_filter(Num("age") == 7, batch_size=1)
+    assert ages(FilterQuery, "*") == [3]
     index.delete()
     assert not index.exists()
     assert not index.client.exists(*keys)

@@ -56,7 +56,7 @@ class ChangedSettings(msgspec.Struct, array_like=True, tag=18):
     values: list[tuple[str, str, tuple[int, int]]]
 
 
-class ReadCursor(msgspec.Struct, array_like=True, tag=19):
+class ReadCursor(msgspec.Struct, array_like=True, tag=5):
     """A client of the sender reads or deletes a search cursor of the receiver, since release 0.4.
 
     The fields and the result are those of `Cursors.read`.
