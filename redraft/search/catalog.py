@@ -5,16 +5,13 @@ Every node has a catalog, so this file imports none of the libraries that indexe
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
 from msgspec import msgpack
 
-from redraft.base.errors import CorruptionError
-from redraft.base.resp import CommandError, error
-from redraft.commands.errors import INTERNAL_ERROR
+from redraft.base.resp import CommandError
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Task
 from redraft.replica.stored_scripts import INDEXES
@@ -62,11 +59,6 @@ def _reply_or_error(reply_for: Callable[[Definition], bytes], definition: Defini
         return reply_for(definition)
     except CommandError as failure:
         return failure.reply
-    except (CorruptionError, OSError):
-        raise
-    except Exception:  # A query changes nothing, so the node can go on.
-        logging.getLogger("redraft.search").exception("internal error in a query:")
-        return error(INTERNAL_ERROR)
 
 
 def find(definitions: Mapping[bytes, Definition], name: bytes) -> Definition | None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
+from redraft.base.resp import CommandError
 from redraft.search.arguments import Arguments, unsupported
 from redraft.search.index.scoring import SCORERS
 from redraft.search.limits import QUERY_TIMEOUT_MS_MAX
@@ -27,7 +29,7 @@ def _read_params(arguments: Arguments) -> dict[bytes, bytes]:
 
 _PARSER_OPTIONS: Final[dict[bytes, tuple[str, Callable[[Arguments], object]]]] = {
     b"DIALECT": ("dialect", lambda arguments: arguments.integer(1, 4)),
-    b"INFIELDS": ("in_fields", lambda arguments: tuple(arguments.counted()) or None),
+    b"INFIELDS": ("in_fields", lambda arguments: frozenset(arguments.counted()) or None),
     b"INORDER": ("in_order", lambda _arguments: True),
     b"LANGUAGE": ("language", lambda arguments: arguments.choice(LANGUAGES)),
     b"NOSTOPWORDS": ("uses_stop_words", lambda _arguments: False),
@@ -39,6 +41,8 @@ _PARSER_OPTIONS: Final[dict[bytes, tuple[str, Callable[[Arguments], object]]]] =
 _UNSUPPORTED: Final = (
     b"BM25STD_TANH_FACTOR EXPANDER EXPLAINSCORE GEOFILTER HIGHLIGHT PAYLOAD SUMMARIZE".split()
 )
+_WITHOUT_EFFECT: Final = b"ALLSHARDS CONSISTENT INCONSISTENT SOMESHARDS WITHCOUNT WITHOUTCOUNT".split()
+"""These options of Redis and Valkey say whether a result may be inexact, which it never is here."""
 
 
 class QueryOptions:
@@ -47,7 +51,7 @@ class QueryOptions:
     def __init__(self) -> None:
         self.scorer = "BM25STD"
         self.timeout_ms = 0
-        self.parsing: dict[str, Any] = {"dialect": 1, "params": {}}
+        self.parsing: dict[str, Any] = {}
 
     def read(self, keyword: bytes, arguments: Arguments) -> None:
         """Read the option whose keyword was just taken.  Raises CommandError if there is no such option."""
@@ -60,12 +64,15 @@ class QueryOptions:
             self.timeout_ms = min(arguments.integer() or QUERY_TIMEOUT_MS_MAX, QUERY_TIMEOUT_MS_MAX)
         elif keyword == b"FORMAT":
             arguments.choice(["STRING"])
-        elif keyword not in {b"WITHCOUNT", b"WITHOUTCOUNT"}:  # The count is always exact.
+        elif keyword not in _WITHOUT_EFFECT:
             raise arguments.unknown(_UNSUPPORTED)
 
     def parse(self, text: bytes, definition: Definition, pause: Callable[[], None]) -> Query:
         """Parse a query.  Dialects after 2 differ only in how they return the values of JSON paths."""
-        dialect = self.parsing["dialect"]
+        if "dialect" not in self.parsing:  # The default is 1 in Redis and 2 in Valkey.
+            with suppress(CommandError):
+                return parse_query(text, definition, pause=pause, **self.parsing)
+        dialect = self.parsing.get("dialect", 2)
         if dialect > 2 and definition.on_json:
             raise unsupported(b"DIALECT %d with an index ON JSON" % dialect)
         return parse_query(text, definition, pause=pause, **self.parsing | {"dialect": min(dialect, 2)})

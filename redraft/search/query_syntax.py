@@ -53,10 +53,11 @@ _TOKENS: Final = {
     "INVALID": rf'[][{{}}:;%"]|=>|@{WORD}',
     "IGNORED": r".|\Z",
 }
-_TOKEN: Final = re.compile(
-    r"\s*+(?:{})".format("|".join(f"(?P<{kind}>{pattern})" for kind, pattern in _TOKENS.items())),
-    re.DOTALL | re.ASCII,
-)
+_TOKEN: Final = "|".join(f"(?P<{kind}>{pattern})" for kind, pattern in _TOKENS.items())
+_LEXERS: Final = {
+    dialect: re.compile(f"{skipped}*+(?:{_TOKEN})", re.DOTALL | re.ASCII)
+    for dialect, skipped in ((1, r"[\s']"), (2, r"\s"))
+}
 _GRAMMARS: Final = {
     # Adjacent words bind most tightly, then `|`, then a field, and then AND.  A negation extends to the next
     # `-`, `~` or phrase, and an optional clause to the next `~`.  Lark resolves the conflicts by shifting.
@@ -93,7 +94,7 @@ def error_at(token: re.Match[str], problem: str = "Syntax error", near: str = ""
 def parse_tree(text: str, dialect: int, pause: Callable[[], None]) -> tuple[list[re.Match[str]], Any]:
     """Return the tokens of a query and its tree, if it has any tokens.  A leaf's value is a token's index."""
     tokens = []
-    for count, token in enumerate(_TOKEN.finditer(text)):
+    for count, token in enumerate(_LEXERS[dialect].finditer(text)):
         if token.lastgroup == "INVALID":
             raise error_at(token)
         if count > QUERY_PARTS_MAX:

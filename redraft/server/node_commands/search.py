@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from redraft.base.errors import CorruptionError
 from redraft.base.resp import CommandError
 from redraft.commands.acl.permissions import command_of
-from redraft.commands.errors import OVER_MEMORY, READ_ONLY
+from redraft.commands.errors import INTERNAL_ERROR, OVER_MEMORY, READ_ONLY
 from redraft.node.transport.client_messages import ReadCursor
 from redraft.search.arguments import Arguments
 from redraft.search.catalog import UNKNOWN_INDEX, find
@@ -31,6 +33,21 @@ _SETTINGS: Final = {
     b"ON_TIMEOUT": "fail",
     b"TIMEOUT": f"{QUERY_TIMEOUT_MS:.0f}",
 }
+
+
+def _guarded(handler: Callable[[Session, list[bytes]], Value]) -> Handler:
+    """Run a handler as a task.  It changes data only through the log, so a bug need not end the node."""
+
+    def handle(connection: Session, args: list[bytes]) -> Value:
+        try:
+            return handler(connection, args)
+        except (CommandError, CorruptionError, OSError):
+            raise
+        except Exception:
+            logging.getLogger("redraft.search").exception("internal error in a search command:")
+            raise CommandError(INTERNAL_ERROR) from None
+
+    return in_task(handle)
 
 
 def _authorize(connection: Session, args: list[bytes], definition: Definition, access: int) -> None:
@@ -60,7 +77,7 @@ def _query(
             raise CommandError(missing or b"No such index " + args[1][:NAME_BYTES_MAX])
         return Encoded(reply)
 
-    return in_task(handle)
+    return _guarded(handle)
 
 
 def _change(method: Callable[[Search], Callable[[list[bytes], Authorize], None]]) -> Handler:
@@ -74,7 +91,7 @@ def _change(method: Callable[[Search], Callable[[list[bytes], Authorize], None]]
         method(connection.front.search)(args, partial(_authorize, connection, args))
         return OK
 
-    return in_task(handle)
+    return _guarded(handle)
 
 
 def _config_get(connection: Session, args: list[bytes]) -> Value:
@@ -114,7 +131,9 @@ def _read_cursor(connection: Session, index_id: int, cursor_id: int, count: int 
 
 
 HANDLERS: Final[dict[bytes, Handler]] = {
-    b"ft._list": in_task(lambda connection, _args: Members(sorted(connection.front.index_catalog.current()))),
+    b"ft._list": _guarded(
+        lambda connection, _args: Members(sorted(connection.front.index_catalog.current()))
+    ),
     b"ft.aggregate": _query(lambda search: search.aggregate),
     b"ft.aliasadd": _change(lambda search: partial(search.change_alias, may_exist=False)),
     b"ft.aliasdel": _change(lambda search: partial(search.change_alias, may_exist=True)),
@@ -129,5 +148,5 @@ HANDLERS: Final[dict[bytes, Handler]] = {
 }
 SUBCOMMANDS: Final[dict[bytes, dict[bytes, Handler]]] = {
     b"ft.config": {b"get": _config_get},
-    b"ft.cursor": {b"del": in_task(partial(_cursor, deletes=True)), b"read": in_task(_cursor)},
+    b"ft.cursor": {b"del": _guarded(partial(_cursor, deletes=True)), b"read": _guarded(_cursor)},
 }
