@@ -43,11 +43,16 @@ PROPERTY: /@(\\.|[\w\x80-\xff])+/s
 NAME: /[a-z_][a-z0-9_]*/i
 %ignore /\s+/
 """
+_LOGIC: Final[dict[str, Callable[..., bool]]] = {
+    "any": any,
+    "all": all,
+    "not": lambda values: not any(values),
+}
 _ESCAPE: Final = re.compile(rb"\\([ -/:-@\[-`{-~])")
 
 
 @cache
-def _parser() -> Lark:
+def _parser() -> Any:
     return Lark(_GRAMMAR, start="any", parser="lalr")
 
 
@@ -91,8 +96,8 @@ class Compiler(Struct):
             return self._token(node)
         if node.data == "call":
             return self._call(node.children[0].lower(), node.children[1:], depth)
-        if node.data in ("any", "all", "not"):
-            combine = {"any": any, "all": all, "not": lambda values: not any(values)}[node.data]
+        if node.data in _LOGIC:
+            combine = _LOGIC[node.data]
             conditions = [self._node(child, depth + 1) for child in node.children]
             return lambda row: float(combine(condition(row) for condition in conditions))
         first, *others = (self._node(child, depth + 1) for child in node.children[::2])
