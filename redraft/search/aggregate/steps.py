@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 from functools import partial
-from itertools import product
+from itertools import compress, product
 
 from msgspec import Struct
 
+from redraft.base.resp import CommandError
 from redraft.search.aggregate.expressions import Expression
 from redraft.search.aggregate.reducers import Reducer
 from redraft.search.aggregate.values import Budget, Row, Value, check_rows, elements, sort_key
+from redraft.search.index.sorted_rows import untracked
+
+
+def _evaluate(expression: Expression, row: Row, rows: list[Row], budget: Budget) -> Value:
+    """Evaluate an expression for one of some rows.  After an error, the rows are freed with pauses."""
+    try:
+        return expression(row)
+    except CommandError:
+        budget.discard(rows)
+        raise
 
 
 class Apply(Struct):
@@ -21,7 +32,7 @@ class Apply(Struct):
     def run(self, rows: list[Row], budget: Budget) -> list[Row]:
         """Return the same rows with the new property."""
         for row in rows:
-            row[self.name] = budget.charge(self.expression(row))
+            row[self.name] = budget.charge(_evaluate(self.expression, row, rows, budget))
         return rows
 
 
@@ -32,7 +43,8 @@ class Filter(Struct):
 
     def run(self, rows: list[Row], budget: Budget) -> list[Row]:
         """Return the remaining rows."""
-        return list(filter(self.expression, budget.drain(rows)))
+        verdicts = [bool(_evaluate(self.expression, row, rows, budget)) for row in budget.each(rows)]
+        return list(compress(budget.drain(rows), verdicts))
 
 
 class Arrange(Struct):
@@ -62,8 +74,10 @@ class Group(Struct):
         for row in budget.drain(rows):
             for key in product(*(elements(row.get(name)) or (None,) for name in self.names)):
                 budget.charge(None)
-                groups.setdefault(key, []).append(row)
-                check_rows(len(groups))
+                if key not in groups:
+                    groups[key] = untracked([])
+                    check_rows(len(groups))
+                groups[key].append(row)
         return [self._reduce(key, groups.pop(key), budget) for key in budget.drain(list(groups))]
 
     def _reduce(self, key: tuple[Value, ...], rows: list[Row], budget: Budget) -> Row:
