@@ -61,6 +61,8 @@ MATCHES = {
     "%act%": [],
     '"red cat"': [0],
     '"chase red"': [0],
+    '"cat cat"': [1],
+    '"chase chase cat"': [],
     "(cat dog)=>{$slop: 2}": [0],
     "(cat dog)=>{$slop: 1}": [],
     "(cat dog)=>{$inorder: true}": [],

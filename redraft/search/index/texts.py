@@ -211,10 +211,11 @@ def _are_near(clause: And, parts: list[list[int] | None], pause: Callable[[], No
     if len(lists) < 2 or (clause.slop is None and not clause.in_order):
         return True
     width = len(lists) - 1 + (math.inf if clause.slop is None else clause.slop)
+    step = int(clause.in_order and clause.slop == 0)  # A word that a phrase repeats must occur again.
     for start in lists[0] if clause.in_order else heapq.merge(*lists):
-        end = start
+        end = start - step
         for places in lists:
-            if (at := bisect_left(places, end if clause.in_order else start)) == len(places):
+            if (at := bisect_left(places, end + step if clause.in_order else start)) == len(places):
                 return False
             end = max(end, places[at])
         if end - start <= width and (clause.in_order or end > start):
