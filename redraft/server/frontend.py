@@ -101,7 +101,7 @@ class FrontEnd(Services):
 
     def _review_indexes(self) -> None:
         """Keep the search indexes warm.  Search is loaded only once there is a definition."""
-        if "search" in vars(self) or self.index_catalog.stored():
+        if "_search" in vars(self) or (self.index_catalog.stored() and self.load_search()):
             self.search.groups.indexes.review()
 
     # ---- connections ----
@@ -272,7 +272,7 @@ class FrontEnd(Services):
             case ChangedSettings():
                 return take_changes(self, subject)
             case ReadCursor(index_id, cursor_id, count):
-                return self.search.cursors.read(index_id, cursor_id, count)
+                return self.search.cursors.read(index_id, cursor_id, count) if self.load_search() else b""
             case Metrics() | Readiness():  # answered later by others: the HTTP port, if any, and `siblings`
                 return None
             case Invalidate(number, invalidations):

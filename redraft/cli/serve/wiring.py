@@ -52,6 +52,7 @@ from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.resolver import Resolver
 from redraft.node.transport.security import Security
+from redraft.search.loading import load_in_background
 from redraft.server.clients.blocked_clients import LAST_REPORTS_MS
 from redraft.server.frontend import FrontEnd
 from redraft.server.monitoring.observer import Observer
@@ -393,6 +394,7 @@ async def _run(
     front = FrontEnd(node.api, reactor, security)
     security.watch(lambda: front.reconfigure(security.applied_to(front.config)))
     front.stop_node = stop.set
+    front.load_search = load_in_background
     front.rdb_sync.command = _sync_command(front.config)
     peers.on_tls_ports = front.leaders.set_tls_ports
     driver.add_tick(front.tick)

@@ -12,6 +12,7 @@ from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.commands.acl.permissions import User
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.semantics import RELEASE_0_2
+from redraft.node.runtime.scheduler import wait_until
 from redraft.node.transport.node_messages import Published
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
@@ -336,6 +337,8 @@ class Services:
         self.pause = ClientPause(clients, self._update_restrictions)
         self.scripts = ScriptRunner(coordinator, self._update_restrictions)
         self.index_catalog = IndexCatalog(node)
+        self.load_search: Callable[[], bool] = lambda: True
+        """Returns whether `search` can be used at once.  A real server begins to load it in a thread."""
         self.blocked_clients = BlockedClients(coordinator)
         self.rdb_sync = RdbSync(lambda sock: adopt(sock, "127.0.0.1:0", self.client_port))
 
@@ -345,9 +348,15 @@ class Services:
         self.overview: Callable[[Session, list[bytes]], Any] = lambda _connection, _args: None
         """The handler of REDRAFT OVERVIEW, which `redraft.server.monitoring` sets."""
 
-    @cached_property
+    @property
     def search(self) -> Search:
-        """The search commands are loaded at their first use."""
+        """The search commands are loaded at their first use, for which the calling task may have to wait."""
+        if not self.load_search():
+            wait_until(self.load_search)
+        return self._search
+
+    @cached_property
+    def _search(self) -> Search:
         from redraft.search.commands import Search  # noqa: PLC0415
 
         return Search(

@@ -1,0 +1,27 @@
+"""Loads the libraries and grammars of search in a thread, because that can outlast an election timeout."""
+
+from __future__ import annotations
+
+from functools import cache
+from importlib import import_module
+from threading import Thread
+
+
+def load_in_background() -> bool:
+    """Begin to load search unless that has begun, and return whether it has ended."""
+    return not _started_thread().is_alive()
+
+
+@cache
+def _started_thread() -> Thread:
+    thread = Thread(target=_load, name="search-loader")
+    thread.start()
+    return thread
+
+
+def _load() -> None:
+    from redraft.search import commands, query_syntax  # noqa: F401, PLC0415
+
+    import_module("Stemmer")
+    for dialect in (1, 2):
+        query_syntax.parse_tree("*", dialect, lambda: None)
