@@ -73,6 +73,9 @@ LARGE_NODES, LARGE_GROUPS = 100, 4000
 @click.option(
     "--queues", is_flag=True, help="Run scenarios with blocking commands and transactions on their keys."
 )
+@click.option(
+    "--search", is_flag=True, help="Run scenarios with search indexes, queries and changing documents."
+)
 @click.option("--caches", is_flag=True, help="Run scenarios with tracking clients, eviction and databases.")
 @click.option(
     "--long",
@@ -117,6 +120,7 @@ def simulate(
     transactions: bool,
     scripts: bool,
     queues: bool,
+    search: bool,
     caches: bool,
     long_operations: bool,
     scenario: str | None,
@@ -139,6 +143,7 @@ def simulate(
         Kind.SCRIPTS: scripts,
         Kind.TRANSACTIONS: transactions,
         Kind.QUEUES: queues,
+        Kind.SEARCH: search,
         Kind.CACHES: caches,
         Kind.LONG: long_operations,
     }

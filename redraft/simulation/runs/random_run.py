@@ -42,6 +42,8 @@ ADAPTIVE_SHARE = 0.4
 """Of the runs in which several groups are on all nodes: the controller gathers and spreads their slots."""
 USERS_SHARE = 0.3
 """This share of the runs with front ends has a restricted user whose password changes."""
+SEARCH_SHARE = 0.2
+"""This share of the seeds that draw a plain run get a run with search instead."""
 SKEW_SHARE = 0.5
 """This share of the runs with front ends begins with the clock of one group ahead."""
 
@@ -56,6 +58,7 @@ class Kind(Enum):
     SCRIPTS = "scripts"
     CACHES = "caches"
     LONG = "long"
+    SEARCH = "search"
 
 
 SHARES = {
@@ -68,7 +71,13 @@ SHARES = {
     Kind.LONG: 2,
 }
 """Of a hundred runs whose kind is drawn."""
-ON_DISK_SHARES = {Kind.PLAIN: 0.4, Kind.QUEUES: 0.2, Kind.TRANSACTIONS: 0.2, Kind.SCRIPTS: 0.2}
+ON_DISK_SHARES = {
+    Kind.PLAIN: 0.4,
+    Kind.QUEUES: 0.2,
+    Kind.TRANSACTIONS: 0.2,
+    Kind.SCRIPTS: 0.2,
+    Kind.SEARCH: 0.4,
+}
 """Of the runs of a kind: most machines have an engine on disk."""
 
 
@@ -89,6 +98,8 @@ class RandomRun(Run):
         rng = self._rng = random.Random(seed)
         shares = {kind: share for kind, share in SHARES.items() if _fits(kind, options)}
         (drawn,) = rng.choices(list(shares), list(shares.values()))
+        if drawn is Kind.PLAIN and random.Random(f"{seed} search").random() < SEARCH_SHARE:
+            drawn = Kind.SEARCH
         self.kind = options.kind or drawn
         self._steps = options.steps
         shape = _shape(rng, self.kind, options)
@@ -145,6 +156,10 @@ class RandomRun(Run):
             self.users.start(mean_ms=10)
         if self.rng_of("skew").random() < SKEW_SHARE:
             self.faults.machines.skew_groups()
+        if self.kind is Kind.SEARCH:
+            self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
+            self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
+            return
         if self.kind is Kind.SCRIPTS:
             self.transactions.scripts_share = SCRIPTS_SHARE
         if not is_for_queues:
@@ -194,19 +209,19 @@ class RandomRun(Run):
             faults.mean_us *= rng.choice(RARER_FAULTS if has_transactions else RARER_FAULTS[:2])
         if not self.shape.old_nodes:  # older releases say nothing again
             cluster.network.conditions.soft_loss_probability = rng.choice((0.0, 0.02, 0.2))
-        if has_transactions:
+        if has_transactions or self.shape.search:
             at_steps = TransactionFaults(
                 faults.context, self.administration, rng, fills_memory=self.shape.all_slots
             )
             if rng.random() < 0.15:
                 at_steps.focus_on_late_steps()
-            self.transactions.on_begin = at_steps.begins
+            self.transactions.on_begin = self.searches.writers.on_begin = at_steps.begins
             cluster.on_turn.append(at_steps.turned)
             self._counts.append(at_steps.counts)
         if self.shape.groups > 1 and not self.shape.only_busy and rng.random() < 0.7:
             keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
             keys += self.queues.names if self.shape.front_ends else self.caches.names
-            keys += self.fields.names
+            keys += self.searches.writers.tags if self.shape.search else self.fields.names
             rarer = RARER_MIGRATIONS if self.shape.front_ends else 1
             migrations = SlotMigrations(
                 faults.context, self.administration, faults.machines, rng, keys, self._write_everywhere, rarer
@@ -224,7 +239,7 @@ class RandomRun(Run):
             return
         keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
         keys += self.queues.names if self.shape.front_ends else self.caches.names
-        keys += self.fields.names
+        keys += self.searches.writers.tags if self.shape.search else self.fields.names
         rarer = 2 if self.shape.front_ends else 1
         splits = Splits(faults.context, self.administration, faults.machines, rng, keys, rarer)
         splits.start()
@@ -250,7 +265,7 @@ def _fits(kind: Kind, options: RunOptions) -> bool:
 
 def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
     has_transactions = kind in {Kind.TRANSACTIONS, Kind.SCRIPTS}
-    front_ends = has_transactions or kind is Kind.QUEUES
+    front_ends = has_transactions or kind in {Kind.QUEUES, Kind.SEARCH}
     nodes = options.nodes or rng.choice((3, 3, 3, 3, 4, 5, 5, 5 if front_ends else 7))
     groups = options.groups or rng.choice(
         (2, 2, 3) if has_transactions else (1, 2, 2, 3) if front_ends else (1, 1, 2, 3)
@@ -273,6 +288,7 @@ def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
         busy_max_s=rng.choice((BUSY_MAX_S, 3.0)) if kind is Kind.BUSY else BUSY_MAX_S,
         disk_engines=0.7 if kind is Kind.LONG else 0.0,
         long_operations=kind is Kind.LONG,
+        search=kind is Kind.SEARCH,
     )
 
 

@@ -34,6 +34,7 @@ from redraft.simulation.workloads.caches import Caches
 from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.queues import LIST, Queues
+from redraft.simulation.workloads.searches import Searches, small_slices
 from redraft.simulation.workloads.transactions import Transactions
 from redraft.simulation.workloads.users import Users
 from redraft.simulation.world.cluster import Cluster
@@ -81,6 +82,8 @@ class Shape:
     """Whether migrations take many imports (`redraft.simulation.faults.slot_migrations`)."""
     adaptive: bool = False
     """Whether the controller gathers and spreads slots (`redraft.simulation.workloads.layouts`)."""
+    search: bool = False
+    """Whether search works in tiny slices (`redraft.simulation.workloads.searches`)."""
 
 
 @dataclass
@@ -133,7 +136,16 @@ class Run(ABC):
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
         self.users = Users(cluster, self.rng_of("users"))
-        self._workloads = (self.queues, self.transactions, self.backups, self.caches, self.fields, self.users)
+        self.searches = Searches(cluster, self.rng_of("searches"))
+        self._workloads = (
+            self.queues,
+            self.transactions,
+            self.backups,
+            self.caches,
+            self.fields,
+            self.users,
+            self.searches,
+        )
         self.layouts = layouts.Layouts(cluster, self.rng_of("layouts"))
         self.administration = Administration(cluster, self.rng_of("operator"))
         self.faults = Faults(
@@ -195,6 +207,8 @@ class Run(ABC):
                 stack.enter_context(small_imports(self.rng_of("imports")))
             if self.shape.adaptive:
                 stack.enter_context(layouts.quick_controller())
+            if self.shape.search:
+                stack.enter_context(small_slices(self.rng_of("slices")))
             stack.callback(random.setstate, random.getstate())
             random.seed(self.seed)  # front ends draw the seeds of scripts from it
             stack.callback(self.cluster.close)
@@ -213,13 +227,22 @@ class Run(ABC):
             self._converge()
         self.queues.drain()
         self.caches.settle()
+        self.searches.settle()
         self.clients.read_all()
         self.transactions.read_all()
         self.fields.read_all()
         self._converge()
 
     def _converge(self) -> None:
-        workloads = (self.clients, self.queues, self.transactions, self.backups, self.fields, self.users)
+        workloads = (
+            self.clients,
+            self.queues,
+            self.transactions,
+            self.backups,
+            self.fields,
+            self.users,
+            self.searches,
+        )
         progress.converge(
             self.cluster, lambda: sum(each.unanswered for each in workloads), lambda: self.administration.done
         )

@@ -29,6 +29,7 @@ class Checker(Enum):
     QUEUES = "queues"
     CACHES = "caches"
     FIELD_EXPIRY = "field expiry"
+    SEARCH = "search"
     BACKUPS = "backups"
 
     # ---- progress ----

@@ -1,0 +1,168 @@
+"""Scenarios of search.  Node 1 leads group 1 and node 2 group 2, and the documents are hashes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from redraft.node.transport.node_messages import ForwardBatch
+from redraft.raft.messages import AppendEntries
+from redraft.replica import key_watch
+from redraft.search import pause
+from redraft.simulation.checkers.search_history import Shelf
+from redraft.simulation.runs.run import Shape
+from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
+from redraft.simulation.scenarios.splits import SHORT_LOGS, begin_split
+from redraft.simulation.scenarios.stage import Match, Stage, scenario
+from redraft.simulation.scenarios.transactions import lists_of, step
+from redraft.simulation.world.patching import replaced
+
+ONE_GROUP = Shape(front_ends=True, search=True, settings={"request_timeout_ms": 1500})
+TWO_GROUPS = replace(ONE_GROUP, groups=2)
+
+
+def _indexed_shelf(stage: Stage) -> Shelf:
+    """Return a full shelf with slots in the first and the last group, once all nodes have indexed it."""
+    writers = stage.searches.writers
+    writers.json_share = 0
+    shelf = writers.new_shelf((writers.tags[0], writers.tags[-1]))
+    stage.searches.change_index(stage.process(1))
+    _rewrite(stage, shelf)
+    _query(stage, 1, 2, 3)
+    return shelf
+
+
+def _rewrite(stage: Stage, shelf: Shelf) -> None:
+    stage.searches.writers.write(shelf, stage.searches.writers.put_all, stage.process(1))
+    stage.until(lambda: shelf.writes[-1].done_us < stage.cluster.events.now_us, "a write")
+
+
+def _query(stage: Stage, *nodes: int) -> None:
+    stage.until(lambda: not stage.searches.unanswered, "the earlier requests")
+    for number in nodes:
+        stage.searches.query(stage.process(number), must_succeed=True)
+    stage.until(lambda: not stage.searches.unanswered, "the queries")
+
+
+@scenario(ONE_GROUP)
+def queries_under_writes(stage: Stage) -> None:
+    """Documents change while they are being indexed, selected and loaded."""
+    _indexed_shelf(stage)
+    stage.searches.writers.start(3, think_ms=0)
+    stage.searches.start(mean_ms=1)
+    with replaced(pause, PAUSES_PER_SLICE=2):
+        stage.wait(150)
+
+
+@scenario(TWO_GROUPS)
+def queries_under_transactions(stage: Stage) -> None:
+    """Transactions on documents in both groups overlap without end."""
+    writers, shelf = stage.searches.writers, _indexed_shelf(stage)
+    writers.edits = [writers.put_all]
+    writers.start(6, think_ms=0, tags=shelf.tags)
+    stage.wait(20)
+    stage.searches.query(stage.process(3), "count", must_succeed=True)
+    stage.until(lambda: stage.searches.counts["query_count"], "the query")
+
+
+@scenario(TWO_GROUPS)
+def query_before_late_commit(stage: Stage) -> None:
+    """One group has executed a transaction on documents, and the other one has not."""
+    writers, shelf = stage.searches.writers, _indexed_shelf(stage)
+    writers.write(shelf, writers.put_all, stage.process(3))
+    stage.stall_at(step(b"COMMIT"))
+    stage.wait(20)
+    stage.searches.query(stage.process(1))
+    stage.wait(100)
+
+
+@scenario(TWO_GROUPS)
+def transaction_during_query(stage: Stage) -> None:
+    """A transaction is executed when one group has answered a query, and the other one has not."""
+    shelf = _indexed_shelf(stage)
+    stage.network.block([(3, 2)])
+    stage.searches.query(stage.process(3))
+    stage.wait(30)
+    _rewrite(stage, shelf)
+    stage.wait(30)
+    stage.reconnect()
+
+
+@scenario(TWO_GROUPS)
+def documents_expire_beside_lock(stage: Stage) -> None:
+    """Expired documents stay stored, because another key of their slot is locked."""
+    writers, shelf = stage.searches.writers, _indexed_shelf(stage)
+    stage.hold(Match(ForwardBatch, sender=3, word=b"COMMIT"))
+    stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
+    stage.await_held()
+    writers.edits = [writers.put_all, writers.expire, writers.expire]
+    writers.start(3, think_ms=5, tags=shelf.tags)
+    stage.searches.start(mean_ms=5)
+    stage.wait(200)
+    stage.release()
+
+
+@scenario(TWO_GROUPS)
+def query_with_old_topology(stage: Stage) -> None:
+    """A node has not heard that documents have moved to a new group."""
+    _indexed_shelf(stage)
+    stage.hold(Match(AppendEntries, receiver=3, group=0))
+    begin_split(stage)
+    stage.leader((1, 2), 3)
+    stage.wait(100)
+    stage.searches.query(stage.process(3))
+    stage.wait(50)
+    stage.release()
+
+
+@scenario(TWO_GROUPS)
+def documents_migrate(stage: Stage) -> None:
+    """Documents move to the other group, and then too many of them change to be noted one by one."""
+    shelf = _indexed_shelf(stage)
+    begin_migration(stage)
+    await_migrations(stage)
+    _query(stage, 1, 2, 3)
+    with replaced(key_watch, STALE_KEYS_MAX=0):
+        _rewrite(stage, shelf)
+        _query(stage, 1)
+
+
+@scenario(replace(ONE_GROUP, all_slots=True))
+def documents_are_flushed(stage: Stage) -> None:
+    """Documents disappear without a command that names them."""
+    shelf = _indexed_shelf(stage)
+    for words in ([b"FLUSHALL"], [b"SWAPDB", b"0", b"1"], [b"FLUSHDB"]):
+        write = shelf.begin({}, stage.cluster.events.now_us)
+        stage.call(1, [b"MULTI"], words, [b"EXEC"])
+        write.done_us = write.sent_us
+        _query(stage, 2)
+        _rewrite(stage, shelf)
+        _query(stage, 2)
+
+
+@scenario(replace(ONE_GROUP, settings=SHORT_LOGS))
+def snapshot_replaces_documents(stage: Stage) -> None:
+    """A follower with an index gets newer documents in a snapshot."""
+    shelf, before = _indexed_shelf(stage), stage.replica(3).applier
+    stage.hold(Match(receiver=3))
+    _rewrite(stage, shelf)
+    stage.wait(500)
+    stage.send_large(1, 3)
+    stage.write(1)
+    stage.snapshot(1)
+    stage.wait(200)
+    stage.release(lose=True)
+    stage.link(1, 3)
+    stage.until(lambda: stage.replica(3).applier is not before, "the snapshot")
+    _query(stage, 3)
+
+
+@scenario(ONE_GROUP)
+def index_changes_behind_node(stage: Stage) -> None:
+    """A node is asked for a field whose definition it has not received yet."""
+    _indexed_shelf(stage)
+    stage.hold(Match(AppendEntries, receiver=3, group=0))
+    stage.searches.change_index(stage.process(1))
+    _query(stage, 1)
+    stage.searches.query(stage.process(3), wanted=(b"@body:text", lambda _document: True))
+    stage.wait(30)
+    stage.release()

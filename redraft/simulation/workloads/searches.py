@@ -1,0 +1,240 @@
+"""Clients query changing documents through any node, while an operator creates, alters and drops indexes.
+
+`redraft.simulation.checkers.search_history` checks the answers.  A query must also find its index as the last
+acknowledged change has left it, and must succeed in the absence of faults, however busy the writers are.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+import struct
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+
+from redraft.accel.scan import key_slot
+from redraft.replica import key_watch
+from redraft.search import group_query, groups, live_index, pause
+from redraft.simulation.checkers.search_history import (
+    PREFIX,
+    RANKS,
+    WORDS,
+    Answer,
+    Document,
+    Hit,
+    check_answer,
+)
+from redraft.simulation.workloads.clients import outcome_of
+from redraft.simulation.workloads.documents import COLORS, Writers, group_of
+from redraft.simulation.world.cluster import Cluster
+from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.machine import Process
+from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.server import words_in
+from redraft.simulation.world.violations import Checker
+from redraft.tools.consistency.history import Outcome
+
+TIMEOUT_MS = 2000
+QUERIES_MAX = 6
+"""Clients wait while this many queries are unanswered."""
+ALL = 1000
+"""No run has this many documents."""
+FORMS = ("all", "all", "sorted", "count", "nearest", "aggregate")
+CREATED, ALTERED, DROPPED = 1, 2, 3
+_CHANGES = {
+    CREATED: b"FT.CREATE # ON ? PREFIX 1 %b SCHEMA $.version AS version NUMERIC $.rank AS rank NUMERIC"
+    b" $.color AS color TAG $.point AS point VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2" % PREFIX,
+    ALTERED: b"FT.ALTER # SCHEMA ADD $.body AS body TEXT",
+    DROPPED: b"FT.DROPINDEX #",
+}
+_SCHEMA_ERROR = re.compile(
+    rb"(?i)-.*(no such index|unknown (index|field)|not found|already exists|duplicate)"
+)
+
+Filter = tuple[bytes, Callable[[Document], bool]]
+EVERYTHING: Filter = (b"*", lambda _document: True)
+
+
+@contextmanager
+def small_slices(rng: random.Random) -> Iterator[None]:
+    """Lower the limits of search, so that work on a few documents interleaves with entries."""
+    with (
+        replaced(pause, PAUSES_PER_SLICE=rng.choice((2, 5, 20))),
+        replaced(key_watch, STALE_KEYS_MAX=rng.choice((3, ALL, ALL))),
+        replaced(live_index, BATCH_KEYS=rng.choice((2, 64)), BACKLOG_KEYS_MAX=rng.choice((2, ALL))),
+        replaced(group_query, BATCH_KEYS=rng.choice((2, 64))),
+        replaced(groups, SLOTS=0),  # Simulated groups own only a few slots.
+    ):
+        yield
+
+
+@dataclass
+class _Index:
+    """The operator has sent the changes up to `begun`, and those up to `done` are acknowledged."""
+
+    name: bytes
+    is_json: bool
+    begun: int = 0
+    done: int = 0
+
+
+class Searches:
+    """Holds the indexes of a run, the clients that query them, and the answers."""
+
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self._cluster, self._rng = cluster, rng
+        self.writers = Writers(cluster, rng)
+        self.counts, self.stop = self.writers.counts, self.writers.stop
+        self._indexes: list[_Index] = []
+        self._answers: list[Answer] = []
+        self._running = self._change_us = 0
+
+    @property
+    def unanswered(self) -> int:
+        """The number of requests that have no answer yet."""
+        return self.writers.unanswered
+
+    def start(self, *, mean_ms: int, change_ms: int = 0) -> None:
+        """Send queries for as long as the writers work, and change an index every `change_ms`."""
+
+        def act(process: Process) -> None:
+            self.writers.later(self._rng.randrange(2 * mean_ms * MS), act)
+            if self._indexes and self._running < QUERIES_MAX:
+                index = self._rng.choice(self._indexes[-3:] + self._indexes[-2:] * 3)
+                self.query(process, self._rng.choice(FORMS), self._filter(), index)
+
+        self.writers.later(0, act)
+        self._change_us = change_ms * MS
+        if change_ms:
+            self.writers.later(0, self.change_index)
+
+    def settle(self) -> None:
+        """Require an answer from every node while clients write hot documents and transactions."""
+        if self._change_us and self._indexes and self._cluster.is_upgraded():
+            self.writers.edits = [self.writers.put, self.writers.put_all]
+            self.writers.start(3, think_ms=0)
+            self._cluster.events.run(20 * MS)
+            for process in self._cluster.processes:
+                self.query(process, index=self._rng.choice(self._indexes[-2:]), must_succeed=True)
+            self._cluster.events.run(2 * TIMEOUT_MS * MS, lambda: not self._running)
+            self.stop()
+
+    def check(self) -> None:
+        """Raise ViolationError if an answer is wrong."""
+        for answer in self._answers:
+            check_answer(answer, self.writers.shelves)
+
+    def change_index(self, process: Process) -> None:
+        """Take the next step: create an index, add its text field, or drop the oldest of three."""
+        indexes = self._indexes
+        due = [each for each in indexes if each.done < (ALTERED if each in indexes[-2:] else DROPPED)]
+        if not due:
+            indexes.append(_Index(b"index%d" % len(indexes), is_json=len(indexes) % 2 == 1))
+        index = (due or indexes)[-1]
+        is_repeated, index.begun = index.begun > index.done, index.done + 1
+        line = _CHANGES[index.begun].replace(b"#", index.name)
+        line = (
+            line.replace(b"?", b"JSON") if index.is_json else line.replace(b"?", b"HASH").replace(b"$.", b"")
+        )
+
+        def then(reply: bytes) -> None:
+            if (is_repeated and _SCHEMA_ERROR.match(reply)) or outcome_of(reply) is Outcome.OK:
+                index.done = index.begun
+                self.counts["change_index"] += 1
+            self.writers.later(self._change_us if indexes[1:] else 5 * MS, self.change_index)
+
+        self.writers.send(process, [line.split()], then)
+
+    def _filter(self) -> Filter:
+        color, word, low = self._rng.choice(COLORS), self._rng.choice(WORDS), self._rng.randrange(RANKS // 2)
+        filters: list[Filter] = [
+            EVERYTHING,
+            (b"@color:{%b}" % color, lambda each: each.color == color),
+            (b"-@color:{%b}" % color, lambda each: each.color != color),
+            (b"@rank:[%d (%d]" % (low, low + 50), lambda each: low <= each.rank < low + 50),
+            (b"@body:" + word, lambda each: word in each.words),
+            (b"(@body:%b*)|@color:{red}" % word[:2], lambda each: word in each.words or each.color == b"red"),
+            (b"@body:text @rank:[%d inf]" % low, lambda each: each.rank >= low),
+        ]
+        return self._rng.choice(filters)
+
+    def _command(
+        self, form: str, name: bytes, text: bytes
+    ) -> tuple[list[bytes], int, Callable[[Document], int]]:
+        """Return a query's command, its limit and its order."""
+        limit = {"all": ALL, "count": 0}.get(form, self._rng.choice((1, 3, 8)))
+        center = self._rng.randrange(RANKS) if form == "nearest" else self._rng.choice((0, RANKS))
+        by_rank = b"rank DESC" if center else b"rank ASC"
+        words, options = [b"FT.SEARCH", name, text], b"RETURN 2 version color"
+        if form == "aggregate":
+            words[0] = b"FT.AGGREGATE"
+            options = b"LOAD 4 @__key @version @color @rank SORTBY 4 @%b @__key ASC" % by_rank
+        elif form == "nearest":
+            words[2] = b"(%b)=>[KNN %d @point $center AS distance]" % (text, limit)
+            words += [b"PARAMS", b"2", b"center", struct.pack("<f", center), b"SORTBY", b"distance"]
+        elif form == "sorted":
+            options += b" SORTBY " + by_rank
+        options += b" LIMIT 0 %d TIMEOUT %d DIALECT 2" % (limit, TIMEOUT_MS)
+        return words + options.split(), limit, lambda each: abs(each.rank - center)
+
+    def query(
+        self,
+        process: Process,
+        form: str = "all",
+        wanted: Filter = EVERYTHING,
+        index: _Index | None = None,
+        *,
+        must_succeed: bool = False,
+    ) -> None:
+        """Send a query, by default for all documents of the newest index."""
+        of, events, topology = index or self._indexes[-1], self._cluster.events, process.node.topology
+        command, limit, order = self._command(form, of.name, wanted[0])
+        sent_us, done, epoch = events.now_us, of.done, topology.current.epoch
+        needed = ALTERED if b"@body" in wanted[0] else CREATED
+
+        def then(reply: bytes) -> None:
+            self._running -= 1
+            is_refused = bool(_SCHEMA_ERROR.match(reply))
+            if not is_refused and outcome_of(reply) is not Outcome.OK:
+                Checker.ANSWERS.require(not must_succeed, f"without any fault, a query got {reply!r}")
+                self.counts["query_failed"] += 1
+                return
+            fits = any(is_refused != (needed <= step < DROPPED) for step in range(done, of.begun + 1))
+            Checker.SEARCH.require(fits, f"{command} was sent after change {done} of {of}, but got {reply!r}")
+            if not is_refused:
+                record(words_in(reply))
+
+        def record(words: list[bytes]) -> None:
+            total = int(words[words.index(b"total_results") + 1 if b"total_results" in words else 0])
+            place = partial(group_of, process) if topology.current.epoch == epoch else key_slot
+            answer = Answer(
+                command,
+                lambda each: each.is_json == of.is_json and wanted[1](each),
+                order,
+                limit,
+                _hits_in(words, is_json=of.is_json),
+                None if form in {"nearest", "aggregate"} else total,
+                sent_us,
+                events.now_us,
+                {tag: place(tag) for tag in self.writers.tags},
+            )
+            if form == "all":  # The model knows no scores.
+                answer.hits.sort(key=answer.position)
+            self._answers.append(answer)
+            self.counts[f"query_{form}"] += 1
+
+        self._running += 1
+        self.writers.send(process, [command], then)
+
+
+def _hits_in(words: list[bytes], *, is_json: bool) -> list[Hit]:
+    """Find the hits in the words of any reply: each key is followed by its fields."""
+    rows: list[tuple[bytes, dict[bytes, bytes]]] = []
+    for word, following in zip(words, [*words[1:], b""], strict=True):
+        if word.startswith(PREFIX):
+            rows.append((word, {}))
+        elif rows:
+            rows[-1][1][word] = following
+    return [(key, Document(is_json, int(row.get(b"version", 0)), row.get(b"color"))) for key, row in rows]
