@@ -14,6 +14,7 @@ from redraft.simulation.mutations import (
     migration_mutations,
     node_mutations,
     raft_mutations,
+    search_mutations,
     split_mutations,
     transaction_mutations,
 )
@@ -32,6 +33,7 @@ from redraft.simulation.scenarios import (
     raft,
     requests,
     resizing,
+    search,
     splits,
     transactions,
     transfers,
@@ -50,6 +52,7 @@ MODULES = (
     disk_mutations,
     field_mutations,
     migration_mutations,
+    search_mutations,
     split_mutations,
     transaction_mutations,
 )
@@ -207,6 +210,19 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "locks-kept-without-quorum": (blocking.quorum_is_lost_before_lock, Checker.UNLOCKING),
     "read-votes": (blocking.quorum_is_lost_after_lock, Checker.UNLOCKING),
     "backup-instant-unlocked": (transactions.backup_during_commit, Checker.BACKUPS),
+    "stale-index-answers": (search.queries_under_writes, Checker.SEARCH),
+    "index-changes-under-selection": (search.queries_under_writes, Checker.SEARCH),
+    "hits-loaded-late": (search.queries_under_writes, Checker.SEARCH),
+    "hits-not-reloaded": (search.queries_under_writes, Checker.SEARCH),
+    "flushed-slots-stay-indexed": (search.documents_are_flushed, Checker.SEARCH),
+    "surplus-stale-keys-forgotten": (search.documents_migrate, Checker.SEARCH),
+    "index-outlives-snapshot": (search.snapshot_replaces_documents, Checker.SEARCH),
+    "query-ignores-slots": (search.query_with_old_topology, Checker.SEARCH),
+    "query-ignores-locks": (search.query_before_late_commit, Checker.SEARCH),
+    "query-torn": (search.transaction_during_query, Checker.SEARCH),
+    "expired-documents-found": (search.documents_expire_beside_lock, Checker.SEARCH),
+    "transactions-starve-query": (search.queries_under_transactions, Checker.ANSWERS),
+    "outdated-definition-used": (search.index_changes_behind_node, Checker.SEARCH),
 }
 
 

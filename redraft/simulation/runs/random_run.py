@@ -274,6 +274,7 @@ def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
     if kind is Kind.LONG:  # a replica needs a node to move to
         nodes, groups, factor = max(options.nodes or 0, 4), options.groups or min(groups, 2), 3
     is_mixed = rng.random() < (0.5 if kind is Kind.PLAIN else 0.15 if front_ends else 0)
+    is_mixed &= kind is not Kind.SEARCH  # Search begins only after an upgrade.
     return Shape(
         nodes,
         groups,

@@ -11,10 +11,13 @@ from redraft.search import pause
 from redraft.simulation.checkers.search_history import Shelf
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
-from redraft.simulation.scenarios.splits import SHORT_LOGS, begin_split
+from redraft.simulation.scenarios.splits import SHORT_LOGS
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.scenarios.transactions import lists_of, step
+from redraft.simulation.workloads import searches
+from redraft.simulation.workloads.documents import LIVES_MS
 from redraft.simulation.world.patching import replaced
+from redraft.topology.group_changes import CreateGroup
 
 ONE_GROUP = Shape(front_ends=True, search=True, settings={"request_timeout_ms": 1500})
 TWO_GROUPS = replace(ONE_GROUP, groups=2)
@@ -58,9 +61,11 @@ def queries_under_transactions(stage: Stage) -> None:
     """Transactions on documents in both groups overlap without end."""
     writers, shelf = stage.searches.writers, _indexed_shelf(stage)
     writers.edits = [writers.put_all]
+    stage.network.conditions.latency_us = (1000, 4000)
     writers.start(6, think_ms=0, tags=shelf.tags)
     stage.wait(20)
-    stage.searches.query(stage.process(3), "count", must_succeed=True)
+    with replaced(searches, TIMEOUT_MS=600):
+        stage.searches.query(stage.process(3), "count", must_succeed=True)
     stage.until(lambda: stage.searches.counts["query_count"], "the query")
 
 
@@ -90,14 +95,18 @@ def transaction_during_query(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def documents_expire_beside_lock(stage: Stage) -> None:
     """Expired documents stay stored, because another key of their slot is locked."""
-    writers, shelf = stage.searches.writers, _indexed_shelf(stage)
+    _indexed_shelf(stage)
+    writers = stage.searches.writers
+    _rewrite(stage, shelf := writers.new_shelf(writers.tags[::2]))
     stage.hold(Match(ForwardBatch, sender=3, word=b"COMMIT"))
     stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
     stage.await_held()
-    writers.edits = [writers.put_all, writers.expire, writers.expire]
-    writers.start(3, think_ms=5, tags=shelf.tags)
-    stage.searches.start(mean_ms=5)
-    stage.wait(200)
+    for number in (1, 2):
+        writers.write(shelf, writers.expire, stage.process(1))
+        stage.until(lambda: not writers.unanswered, "the expiry time")
+        stage.wait(2 * max(LIVES_MS))
+        shelf.writes[-1].done_us = shelf.writes[-1].sent_us
+        _query(stage, number)
     stage.release()
 
 
@@ -106,9 +115,11 @@ def query_with_old_topology(stage: Stage) -> None:
     """A node has not heard that documents have moved to a new group."""
     _indexed_shelf(stage)
     stage.hold(Match(AppendEntries, receiver=3, group=0))
-    begin_split(stage)
+    stage.administration.submit(CreateGroup((1, 2)))
     stage.leader((1, 2), 3)
-    stage.wait(100)
+    begin_migration(stage, 1, 3)
+    stage.until(lambda: not stage.replica(3).key_count, "the migration")
+    stage.wait(50)
     stage.searches.query(stage.process(3))
     stage.wait(50)
     stage.release()
@@ -116,13 +127,13 @@ def query_with_old_topology(stage: Stage) -> None:
 
 @scenario(TWO_GROUPS)
 def documents_migrate(stage: Stage) -> None:
-    """Documents move to the other group, and then too many of them change to be noted one by one."""
-    shelf = _indexed_shelf(stage)
+    """Documents move to the other group, and then too many are added to be noted one by one."""
+    _indexed_shelf(stage)
     begin_migration(stage)
     await_migrations(stage)
     _query(stage, 1, 2, 3)
     with replaced(key_watch, STALE_KEYS_MAX=0):
-        _rewrite(stage, shelf)
+        _rewrite(stage, stage.searches.writers.new_shelf())
         _query(stage, 1)
 
 

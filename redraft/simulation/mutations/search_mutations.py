@@ -1,0 +1,98 @@
+"""Mutations of the rules that keep the answers of search fresh, whole and atomic."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from redraft.replica import key_watch
+from redraft.replica.key_watch import KeyWatch
+from redraft.search import groups
+from redraft.search.deadlines import Deadlines
+from redraft.search.group_query import GroupQuery
+from redraft.search.live_index import LiveIndex
+from redraft.simulation.mutations.registry import mutation
+from redraft.simulation.world.patching import replaced
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.transactions.versioned_hash import VersionedHash
+
+
+@mutation("a query waits until no key is stale")
+def stale_index_answers() -> Iterator[None]:
+    with replaced(LiveIndex, is_fresh=lambda _self: True):
+        yield
+
+
+@mutation("an index does not change during a selection")
+def index_changes_under_selection() -> Iterator[None]:
+    with replaced(LiveIndex, _wait_for_readers=lambda _self: None):
+        yield
+
+
+@mutation("hits are loaded as they were at the query's instant")
+def hits_loaded_late() -> Iterator[None]:
+    with replaced(GroupQuery, _has_changed=lambda *_: False):
+        yield
+
+
+@mutation("another pass reloads the documents that have changed")
+def hits_not_reloaded() -> Iterator[None]:
+    with replaced(GroupQuery, _reload=lambda _self, changes: not changes.keys.clear()):
+        yield
+
+
+@mutation("a slot that is emptied or changes its owner becomes stale")
+def flushed_slots_stay_indexed() -> Iterator[None]:
+    with replaced(Keyspace, _notify_slots=lambda *_: None):
+        yield
+
+
+@mutation("beyond the limit of stale keys, their slots become stale")
+def surplus_stale_keys_forgotten() -> Iterator[None]:
+    with replaced(key_watch, slots_of_keys=lambda _keys: []):
+        yield
+
+
+@mutation("an index is rebuilt when a snapshot replaces its keys")
+def index_outlives_snapshot() -> Iterator[None]:
+    with replaced(LiveIndex, is_current=lambda _self: True):
+        yield
+
+
+@mutation("a group answers a query only for exactly the slots that it serves")
+def query_ignores_slots() -> Iterator[None]:
+    with replaced(LiveIndex, covers=lambda *_: True):
+        yield
+
+
+@mutation("a query waits for prepared transactions on its documents")
+def query_ignores_locks() -> Iterator[None]:
+    with replaced(KeyWatch, is_locked=lambda _self: False):
+        yield
+
+
+@mutation("a query is sent again if a transaction was executed meanwhile")
+def query_torn() -> Iterator[None]:
+    with replaced(KeyWatch, on_transaction=lambda *_: None):
+        yield
+
+
+@mutation("a query has expired documents and fields removed first")
+def expired_documents_found() -> Iterator[None]:
+    with replaced(Deadlines, may_be_due=lambda *_: False):
+        yield
+
+
+@mutation("a query that keeps meeting transactions holds them back")
+def transactions_starve_query() -> Iterator[None]:
+    with replaced(groups, OPTIMISTIC_TRIES=1_000_000):
+        yield
+
+
+@mutation("a query confirms that its definition is current")
+def outdated_definition_used() -> Iterator[None]:
+    current = VersionedHash.current
+    with replaced(
+        VersionedHash,
+        current=lambda self, asked=None: self.cached if asked and self.cached else current(self),
+    ):
+        yield
