@@ -152,6 +152,14 @@ def test_simulation_of_scripts_holds() -> None:
     assert totals.counts["script"] > totals.seeds
 
 
+@pytest.mark.slow
+def test_simulation_of_search_holds() -> None:
+    """Answers agree with a scan of all documents, under all faults."""
+    totals = check(seeds(2, 60), RunOptions(kind=Kind.SEARCH, steps=SHORT))
+    for name in ("document_put_all", "query_all", "change_index"):
+        assert totals.counts[name] >= totals.seeds, name
+
+
 @pytest.mark.campaign
 @pytest.mark.parametrize("kind", [None, Kind.PLAIN, Kind.BUSY, Kind.QUEUES, Kind.TRANSACTIONS])
 def test_simulation_holds_for_fresh_seeds(kind: Kind | None) -> None:
@@ -167,7 +175,7 @@ def test_simulation_holds_for_any_number_of_nodes(nodes: int) -> None:
     check(seeds(1, 5), RunOptions(nodes=nodes, steps=SHORT))
 
 
-@pytest.mark.parametrize("kind", [Kind.QUEUES, Kind.SCRIPTS])
+@pytest.mark.parametrize("kind", [Kind.QUEUES, Kind.SCRIPTS, Kind.SEARCH])
 @pytest.mark.slow
 def test_simulation_replays_a_seed(kind: Kind) -> None:
     """A seed has the same trace in this process and in another one, with another PYTHONHASHSEED."""

@@ -9,6 +9,7 @@ shelf must have a cut that explains its part of the answer:
 - Within a group, no write is included that was sent after a missing one was acknowledged.
 
 An expiry counts as a write, which is acknowledged when a key with a later expiry time is found to be gone.
+The last rule does not apply to it, because a query keeps the clock of its read index, like any read.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ class Write:
     tags: set[bytes]
     sent_us: float
     done_us: float = inf
+    is_expiry: bool = False
 
 
 @dataclass
@@ -149,7 +151,8 @@ def _check_instant(answer: Answer, group: int, explained: dict[Shelf, dict[tuple
         for tag, ends in zip(shelf.tags, zip(*cuts, strict=True), strict=True):
             if answer.groups[tag] == group:
                 after_us += [each.sent_us for each in shelf.writes[: min(ends) + 1] if tag in each.tags]
-                before_us += [each.done_us for each in shelf.writes[max(ends) + 1 :] if tag in each.tags]
+                missing = shelf.writes[max(ends) + 1 :]
+                before_us += [each.done_us for each in missing if tag in each.tags and not each.is_expiry]
     answer.require(
         max(after_us) <= min(before_us),
         f"shows a write that was sent at {max(after_us)}, but not one that was done at {min(before_us)}",

@@ -50,10 +50,18 @@ def _query(stage: Stage, *nodes: int) -> None:
 def queries_under_writes(stage: Stage) -> None:
     """Documents change while they are being indexed, selected and loaded."""
     _indexed_shelf(stage)
-    stage.searches.writers.start(3, think_ms=0)
-    stage.searches.start(mean_ms=1)
-    with replaced(pause, PAUSES_PER_SLICE=2):
-        stage.wait(150)
+    writers = stage.searches.writers
+    writers.edits = [writers.put_all]
+    for machine in stage.cluster.machines.values():
+        machine.sync_latency_us, machine.turn_duration_us = (50, 100), 1000
+    writers.start(1, think_ms=10)
+    stage.searches.start(mean_ms=2)
+    with (
+        replaced(pause, PAUSES_PER_SLICE=3),
+        replaced(key_watch, STALE_KEYS_MAX=searches.ALL),
+        replaced(searches, FORMS=("sorted",)),
+    ):
+        stage.wait(500)
 
 
 @scenario(TWO_GROUPS)
@@ -103,7 +111,7 @@ def documents_expire_beside_lock(stage: Stage) -> None:
     stage.await_held()
     for number in (1, 2):
         writers.write(shelf, writers.expire, stage.process(1))
-        stage.until(lambda: not writers.unanswered, "the expiry time")
+        stage.until(lambda: not writers.pending, "the expiry time")
         stage.wait(2 * max(LIVES_MS))
         shelf.writes[-1].done_us = shelf.writes[-1].sent_us
         _query(stage, number)

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
+from math import inf
 
 from redraft.accel.scan import key_slot
 from redraft.commands.reply import ZERO
@@ -46,7 +47,8 @@ class Writers:
         self.tags = [tag for group in cluster.map.groups for tag in tags_of_group(cluster, group.group_id)]
         self.shelves: list[Shelf] = []
         self.counts = Counter[str]()
-        self.unanswered = 0
+        self.pending: list[int] = []
+        """The unanswered requests were sent at these times."""
         self.json_share = 0.4
         self.edits: list[Edit] = [self.put, self.put_all, self.recolor, self.move, self.remove, self.expire]
         self.on_begin: OnBegin = lambda _process, _groups: None
@@ -82,14 +84,14 @@ class Writers:
 
     def send(self, process: Process, commands: Commands, then: Callable[[bytes], None]) -> None:
         """Send a pipeline in either protocol, and pass on its last reply.  A lost reply is a timeout."""
-        session = process.server.session(self._rng.choice((2, 3)))
+        session, sent_us = process.server.session(self._rng.choice((2, 3))), self._cluster.events.now_us
 
         def answered(replies: list[bytes] | None) -> None:
-            self.unanswered -= 1
+            self.pending.remove(sent_us)
             session.release()
             then(replies[-1] if replies else b"-TIMEOUT")
 
-        self.unanswered += 1
+        self.pending.append(sent_us)
         session.send(commands, answered)
 
     def _go_on(self, shelf: Shelf) -> None:
@@ -102,7 +104,7 @@ class Writers:
         edit = edit if state.get(key) or edit == self.put_all else self.put
         commands = edit(shelf, state, key)
         write = shelf.begin(state, self._cluster.events.now_us)
-        timer = commands[-1][1] if edit == self.expire else None
+        write.is_expiry = edit == self.expire
         if self._rng.random() < SCRIPTS_SHARE:
             commands = [self._scripts.call(commands)]
 
@@ -111,8 +113,8 @@ class Writers:
             self.counts[f"document_{edit.__name__}"] += outcome is Outcome.OK
             if outcome is Outcome.FAILED:
                 shelf.writes.pop()
-            elif outcome is Outcome.OK and timer:
-                return self.later(0, partial(self._await_expiry, shelf, timer))
+            elif outcome is Outcome.OK and write.is_expiry:
+                return self.later(0, partial(self._await_expiry, shelf, b"timer" + key))
             elif outcome is Outcome.OK:
                 write.done_us = self._cluster.events.now_us
             return self._go_on(self.new_shelf() if outcome is Outcome.UNKNOWN else shelf)
@@ -122,11 +124,16 @@ class Writers:
         self.send(process, [[b"MULTI"], *commands, [b"EXEC"]] if commands[1:] else commands, then)
 
     def _await_expiry(self, shelf: Shelf, timer: bytes, process: Process) -> None:
-        """Poll a key that expires just after a document.  Reading the document itself would remove it."""
+        """Poll a key that expires just after a document.  Reading the document itself would remove it.
+
+        The client writes again after all older queries have ended, since these may still show the document.
+        """
+        expiry = shelf.writes[-1]
 
         def then(reply: bytes) -> None:
             if reply == ZERO:
-                shelf.writes[-1].done_us = self._cluster.events.now_us
+                expiry.done_us = min(expiry.done_us, self._cluster.events.now_us)
+            if expiry.done_us < min(self.pending, default=inf):
                 self._go_on(shelf)
             else:
                 self.later(RETRY_MS * MS, partial(self._await_expiry, shelf, timer))

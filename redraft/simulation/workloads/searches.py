@@ -61,7 +61,7 @@ EVERYTHING: Filter = (b"*", lambda _document: True)
 def small_slices(rng: random.Random) -> Iterator[None]:
     """Lower the limits of search, so that work on a few documents interleaves with entries."""
     with (
-        replaced(pause, PAUSES_PER_SLICE=rng.choice((2, 5, 20))),
+        replaced(pause, PAUSES_PER_SLICE=rng.choice((3, 10, 30))),
         replaced(key_watch, STALE_KEYS_MAX=rng.choice((3, ALL, ALL))),
         replaced(live_index, BATCH_KEYS=rng.choice((2, 64)), BACKLOG_KEYS_MAX=rng.choice((2, ALL))),
         replaced(group_query, BATCH_KEYS=rng.choice((2, 64))),
@@ -94,7 +94,7 @@ class Searches:
     @property
     def unanswered(self) -> int:
         """The number of requests that have no answer yet."""
-        return self.writers.unanswered
+        return len(self.writers.pending)
 
     def start(self, *, mean_ms: int, change_ms: int = 0) -> None:
         """Send queries for as long as the writers work, and change an index every `change_ms`."""
@@ -112,13 +112,14 @@ class Searches:
 
     def settle(self) -> None:
         """Require an answer from every node while clients write hot documents and transactions."""
-        if self._change_us and self._indexes and self._cluster.is_upgraded():
+        if self._change_us and self._indexes:
             self.writers.edits = [self.writers.put, self.writers.put_all]
             self.writers.start(3, think_ms=0)
             self._cluster.events.run(20 * MS)
             for process in self._cluster.processes:
                 self.query(process, index=self._rng.choice(self._indexes[-2:]), must_succeed=True)
-            self._cluster.events.run(2 * TIMEOUT_MS * MS, lambda: not self._running)
+            with replaced(key_watch, STALE_KEYS_MAX=ALL):  # A tiny limit would rescan slots for every write.
+                self._cluster.events.run(2 * TIMEOUT_MS * MS, lambda: not self._running)
             self.stop()
 
     def check(self) -> None:
