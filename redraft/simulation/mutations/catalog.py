@@ -211,7 +211,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "read-votes": (blocking.quorum_is_lost_after_lock, Checker.UNLOCKING),
     "backup-instant-unlocked": (transactions.backup_during_commit, Checker.BACKUPS),
     "stale-index-answers": (search.queries_under_writes, Checker.SEARCH),
-    "index-changes-under-selection": (search.queries_under_writes, Checker.SEARCH),
+    "index-changes-under-selection": (search.slow_selections, Checker.SEARCH),
     "hits-loaded-late": (search.queries_under_writes, Checker.SEARCH),
     "hits-not-reloaded": (search.queries_under_writes, Checker.SEARCH),
     "flushed-slots-stay-indexed": (search.documents_are_flushed, Checker.SEARCH),

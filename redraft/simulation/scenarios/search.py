@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from redraft.node.runtime.scheduler import sleep
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries
 from redraft.replica import key_watch
 from redraft.search import pause
+from redraft.search.group_query import GroupQuery
 from redraft.simulation.checkers.search_history import Shelf
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
@@ -62,6 +64,19 @@ def queries_under_writes(stage: Stage) -> None:
         replaced(searches, FORMS=("sorted",)),
     ):
         stage.wait(500)
+
+
+@scenario(ONE_GROUP)
+def slow_selections(stage: Stage) -> None:
+    """Each step of a query takes a tick.  It counts documents that are both red and not red, so none."""
+    _indexed_shelf(stage)
+    writers, nothing = stage.searches.writers, (b"@color:{red} -@color:{red}", lambda _document: False)
+    writers.edits = [writers.put_all]
+    writers.start(2, think_ms=10)
+    with replaced(GroupQuery, _pause=lambda _self: sleep()):
+        for number in (1, 2, 3) * 2:
+            stage.searches.query(stage.process(number), "count", nothing)
+            stage.wait(50)
 
 
 @scenario(TWO_GROUPS)
