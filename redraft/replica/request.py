@@ -49,6 +49,8 @@ class Request:
 
     is_search = False
     """Whether it is a search query, which is forwarded alone and answered by a task."""
+    works_until_ms = 0.0
+    """Until this time, a forwarded read does not time out while the node that executes it is alive."""
 
     author = 0
     """The number of its connection, if that has to tell its own changes from others (CLIENT TRACKING)."""

@@ -23,8 +23,9 @@ from redraft.search.arguments import Arguments
 from redraft.search.catalog import UNKNOWN_INDEX, IndexCatalog, find
 from redraft.search.groups import Groups
 from redraft.search.info import info_reply
-from redraft.search.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX
+from redraft.search.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX, RESULTS_BYTES_MAX
 from redraft.search.query import And, Query
+from redraft.search.query_memory import QueryMemory
 from redraft.search.schema import Definition, TagField
 from redraft.search.schema_parser import parse_alter, parse_create
 from redraft.search.search_command import SearchCommand
@@ -48,8 +49,8 @@ class Search:
     def __init__(self, coordinator: Coordinator, catalog: IndexCatalog, cursor_ids: Iterator[int]) -> None:
         self._coordinator, self._catalog = coordinator, catalog
         self.groups = Groups(coordinator, catalog.stored)
-        self.cursors = Cursors(coordinator.node.scheduler, cursor_ids)
-        self._budgets: set[Budget] = set()
+        self._memory = QueryMemory(coordinator.node, RESULTS_BYTES_MAX)
+        self.cursors = Cursors(coordinator.node.scheduler, cursor_ids, lambda: self._memory.bytes_max)
 
     # ---- queries ----
 
@@ -63,9 +64,14 @@ class Search:
 
     def search(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
         """Return the reply to FT.SEARCH."""
-        command = SearchCommand(definition, words, self.groups.pause)
-        found = self.groups.select(definition, command.selection(), command.options.timeout_ms)
-        return command.reply(found, proto, self.groups.pause)
+        command, now_ms = SearchCommand(definition, words, self.groups.pause), self._coordinator.node.now_ms
+        until_ms = now_ms() + (command.options.timeout_ms or QUERY_TIMEOUT_MS)
+
+        def run(need: Callable[[int], None]) -> bytes:
+            found = self.groups.select(definition, command.selection(), max(1, until_ms - now_ms()), need)
+            return command.reply(found, proto, self.groups.pause, need)
+
+        return self._memory.run(run, until_ms)
 
     def aggregate(self, definition: Definition, words: list[bytes], proto: int) -> bytes:
         """Return the reply to FT.AGGREGATE."""
@@ -77,17 +83,18 @@ class Search:
             if now_ms() > until_ms:
                 raise CommandError("Timeout limit was reached")
 
-        budget = Budget(pause, self._budgets)
-        try:
+        def run(need: Callable[[int], None]) -> bytes:
             page = aggregate(
                 plan,
-                lambda selection: self.groups.select(definition, selection, max(1, until_ms - now_ms())),
+                lambda selection: self.groups.select(
+                    definition, selection, max(1, until_ms - now_ms()), need
+                ),
                 self.cursors,
-                budget,
+                Budget(pause, need),
             )
             return encode_page(page, proto, self.groups.pause)
-        finally:
-            self._budgets.discard(budget)
+
+        return self._memory.run(run, until_ms)
 
     def cursor_reply(self, page: bytes, proto: int) -> bytes:
         """Return the reply to FT.CURSOR READ for a page that the cursor's node has handed out."""

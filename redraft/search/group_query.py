@@ -19,7 +19,7 @@ from redraft.node.runtime.scheduler import defer, wait
 from redraft.replica.key_watch import KeyWatch
 from redraft.search.documents import load_values
 from redraft.search.index.evaluation import Evaluation
-from redraft.search.limits import ANSWER_BYTES_MAX, SELECTIONS_MAX
+from redraft.search.limits import SELECTIONS_MAX
 from redraft.search.live_index import BATCH_KEYS, REPLACED
 from redraft.search.messages import GroupReply, GroupRequest, decode_selection
 from redraft.search.replica_indexes import ReplicaIndexes
@@ -31,13 +31,12 @@ WAIT_MS: Final = 250.0
 HOT_KEYS_MAX: Final = 16
 """Up to this many changed documents are reloaded without a pause, in which they might change again."""
 VALUE_BYTES: Final = 100
-"""A loaded value takes about this much memory besides its own bytes."""
+"""A hit or a loaded value takes about this much memory besides its own bytes."""
 TOO_SLOW: Final = b"TRYAGAIN The query did not finish within its timeout"
 _CONFLICT: Final = b"conflict"
 _STALE: Final = b"TRYAGAIN The index is being brought up to date (%d%% done)"
 _EXPIRING: Final = b"TRYAGAIN Expired documents are still being removed"
-_CROWDED: Final = b"TRYAGAIN Too many large queries are running"
-_TOO_LARGE: Final = b"ERR The results exceed %d bytes: use LIMIT, or load fewer fields"
+_BUSY: Final = b"TRYAGAIN Too many queries are using the index"
 
 _decode_request = msgpack.Decoder(GroupRequest).decode
 log = logging.getLogger("redraft.search")
@@ -47,8 +46,11 @@ def answer(indexes: ReplicaIndexes, read: Read) -> bytes:
     """Return the reply to a query whose read index is applied.  This runs in the task of the read."""
     try:
         request = _decode_request(split_request(read.requests[0].data)[2])
-        query = GroupQuery(indexes, read, request)
-        return msgpack.encode(query.select() if request.selection else query.figures())
+        until_ms = indexes.node.now_ms() + request.timeout_ms
+        method = GroupQuery.select if request.selection else GroupQuery.figures
+        return indexes.query_memory.run(
+            lambda need: msgpack.encode(method(GroupQuery(indexes, read, request, until_ms, need))), until_ms
+        )
     except CommandError as refused:
         return REFUSED if refused.reply == error(SLOT_MIGRATING) else refused.reply
     except (CorruptionError, OSError):
@@ -61,14 +63,21 @@ def answer(indexes: ReplicaIndexes, read: Read) -> bytes:
 class GroupQuery:
     """Holds the state of one query in one group."""
 
-    def __init__(self, indexes: ReplicaIndexes, read: Read, request: GroupRequest) -> None:
+    def __init__(
+        self,
+        indexes: ReplicaIndexes,
+        read: Read,
+        request: GroupRequest,
+        until_ms: float,
+        need: Callable[[int], None],
+    ) -> None:
         self._indexes, self._read, self._request = indexes, read, request
         self._now_ms, self._applier = indexes.node.now_ms, read.replica.applier
-        self._until_ms = self._now_ms() + request.timeout_ms
+        self._until_ms, self._need = until_ms, need
         define = partial(msgpack.decode, request.definition, type=Definition)
         self._live = indexes.open(read.replica, request.index_id, define)
         self._loaded: dict[bytes, dict[bytes, bytes]] = {}
-        self._loaded_bytes = 0
+        self._loaded_bytes = self._hits_bytes = 0
 
     def figures(self) -> GroupReply:
         """Return exact figures, or the progress of a rebuild that does not end soon."""
@@ -95,16 +104,21 @@ class GroupQuery:
             if changes is None:
                 self._selection = decode_selection(self._request.selection)
                 changes = KeyWatch(self._applier, self._live.definition.prefixes)
-                defer(partial(self._end, changes))
+                defer(changes.close)
             elif not self._reload(changes):
                 continue
             found = self._run_selection()
             if (hits := self._load_hits(found.hits, changes)) is not None:
-                return GroupReply(self._applier.applied_index, found, hits)
+                return GroupReply(
+                    self._applier.applied_index,
+                    found,
+                    hits,
+                    loaded_bytes=self._hits_bytes + self._loaded_bytes,
+                )
 
-    def _end(self, changes: KeyWatch) -> None:
-        changes.close()
-        self._indexes.loaded_bytes -= self._loaded_bytes
+    def _expect_hits(self, count: int) -> None:
+        self._hits_bytes = count * VALUE_BYTES
+        self._need(self._hits_bytes + self._loaded_bytes)
 
     def _pause(self) -> None:
         if self._indexes.slices.is_over():
@@ -144,7 +158,7 @@ class GroupQuery:
             return SLOT_LOCKED
         if live.deadlines.may_be_due(self._applier.begin_reads(self._read.clock_ms)):
             return _EXPIRING
-        return _CROWDED if live.readers >= SELECTIONS_MAX else None
+        return _BUSY if live.readers >= SELECTIONS_MAX else None
 
     def _remove_expired(self) -> None:
         read, clock_ms = self._read, self._applier.begin_reads(self._read.clock_ms)
@@ -158,7 +172,7 @@ class GroupQuery:
         live = self._live
         live.readers += 1
         try:
-            found = Evaluation(live.index, self._selection, self._pause).run()
+            found = Evaluation(live.index, self._selection, self._pause).run(self._expect_hits)
         finally:
             live.readers -= 1
         live.wanted.notify()
@@ -198,11 +212,7 @@ class GroupQuery:
             grown = _size_of(values) - (_size_of(self._loaded[key]) if key in self._loaded else 0)
             self._loaded[key] = values
             self._loaded_bytes += grown
-            self._indexes.loaded_bytes += grown
-            if self._loaded_bytes > ANSWER_BYTES_MAX:
-                raise CommandError(_TOO_LARGE % ANSWER_BYTES_MAX)
-            if self._indexes.loaded_bytes > 2 * ANSWER_BYTES_MAX:
-                raise CommandError(_CROWDED)
+            self._need(self._hits_bytes + self._loaded_bytes)
             pause()
 
     def _read_values(self, key: bytes) -> dict[bytes, bytes]:

@@ -41,6 +41,23 @@ class _SearchQuestion(Question):
     is_search = True
 
 
+class _Answers(Round):
+    """Ends early if the query has no room for the answers."""
+
+    def __init__(self, groups: Iterable[int], need: Callable[[int], None]) -> None:
+        super().__init__(groups)
+        self._need = need
+
+    def take(self, group: int, answer: Answer) -> None:
+        try:
+            if self.waiters:
+                self._need(len(answer.reply) + sum(map(len, self.value.values())))
+        except CommandError as failure:
+            self.set({group: failure.reply})
+        if not self.is_set:
+            super().take(group, answer)
+
+
 class Groups:
     """Runs the queries of a node's clients.  Its methods wait, so they are called in a task."""
 
@@ -54,19 +71,29 @@ class Groups:
         self._known: dict[int, int] = {}
         """Each group has reported that it has applied this entry."""
 
-    def select(self, definition: Definition, selection: Selection, timeout_ms: float = 0) -> Found:
-        """Return the merged answer of all groups, or raise CommandError.  A timeout of 0 is the default."""
+    def select(
+        self,
+        definition: Definition,
+        selection: Selection,
+        timeout_ms: float = 0,
+        need: Callable[[int], None] = lambda _size: None,
+    ) -> Found:
+        """Return the merged answer of all groups, or raise CommandError.  A timeout of 0 is the default.
+
+        `need` is told the size of the answers as they arrive (`QueryMemory.run`).
+        """
         until_ms = self._node.now_ms() + (timeout_ms or QUERY_TIMEOUT_MS)
-        replies = self._ask(definition, encode_selection(selection), until_ms)
+        replies = self._ask(definition, encode_selection(selection), until_ms, need)
         statistics = [each.found.statistics for each in replies if each.found and each.found.statistics]
         if len(statistics) > 1 and any(each.documents_with for each in statistics):
             selection = replace(selection, statistics=add_statistics(statistics))
-            replies = self._ask(definition, encode_selection(selection), until_ms)
+            replies = self._ask(definition, encode_selection(selection), until_ms, need)
+        need(sum(reply.loaded_bytes for reply in replies))
         return merge(selection, list(map(self._unpack, replies)), self.pause)
 
     def figures(self, definition: Definition) -> Figures:
         """Return the sums of all groups' figures."""
-        replies = self._ask(definition, b"", self._node.now_ms() + QUERY_TIMEOUT_MS)
+        replies = self._ask(definition, b"", self._node.now_ms() + QUERY_TIMEOUT_MS, lambda _size: None)
         return sum((reply.figures for reply in replies if reply.figures), Figures())
 
     def _unpack(self, reply: GroupReply) -> Found:
@@ -76,13 +103,15 @@ class Groups:
             self.pause()
         return reply.found
 
-    def _ask(self, definition: Definition, selection: bytes, until_ms: float) -> list[GroupReply]:
+    def _ask(
+        self, definition: Definition, selection: bytes, until_ms: float, need: Callable[[int], None]
+    ) -> list[GroupReply]:
         conflicts, reason = 0, error(TOO_SLOW)
         while self._node.now_ms() < until_ms:
             if conflicts < OPTIMISTIC_TRIES:
-                answers: Round | None = self._send(definition, selection, until_ms, {})
+                answers: Round | None = self._send(definition, selection, until_ms, need, {})
             else:
-                send = partial(self._send, definition, selection, until_ms)
+                send = partial(self._send, definition, selection, until_ms, need)
                 answers = self._lulls.send(send, LULL_MS << conflicts - OPTIMISTIC_TRIES, until_ms)
             if answers is None or not wait(answers, until_ms + WAIT_MS - self._node.now_ms()):
                 break
@@ -101,13 +130,18 @@ class Groups:
         raise CommandError.of(reason)
 
     def _send(
-        self, definition: Definition, selection: bytes, until_ms: float, known: dict[int, int]
+        self,
+        definition: Definition,
+        selection: bytes,
+        until_ms: float,
+        need: Callable[[int], None],
+        known: dict[int, int],
     ) -> Round:
         node, encoded = self._node, Raw(msgpack.encode(definition))
         slots = {group.group_id: list(group.slots) for group in node.groups if group.slots}
         if sum(map(slot_count, slots.values())) < SLOTS:
             raise CommandError(SLOT_UNSERVED)
-        answers = Round(slots)
+        answers = _Answers(slots, need)
         for group, own in slots.items():
             index = max(node.applied_index(group), self._known.get(group, 0), known.get(group, 0))
             self._send_to(
@@ -128,4 +162,6 @@ class Groups:
                 answers.take(group, answered)
 
         request.timeout_ms = until_ms - node.now_ms()
-        node.submit(_SearchQuestion(group, SEARCH_HEAD + bulk(msgpack.encode(request)), take, write=False))
+        question = _SearchQuestion(group, SEARCH_HEAD + bulk(msgpack.encode(request)), take, write=False)
+        question.works_until_ms = until_ms
+        node.submit(question)

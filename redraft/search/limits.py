@@ -8,7 +8,7 @@ DOCUMENT_STEPS_MAX: Final = 100_000  # for reading the indexed fields of a docum
 LOADED_FIELDS_MAX: Final = 50_000  # of a hash that a query returns as a whole
 
 QUERY_TIMEOUT_MS: Final = 30_000  # by default, which outlasts a failover and a modest rebuild
-ANSWER_BYTES_MAX: Final = 128 << 20  # loaded by a query in one group; twice that by all queries of a node
+ANSWER_BYTES_MAX: Final = 128 << 20  # loaded by a query in one group
 SELECTIONS_MAX: Final = 8  # under way in one index of a replica; further queries wait
 
 INDEXES_MAX: Final = 10_000  # in a cluster
@@ -23,7 +23,7 @@ ARGUMENTS_MAX: Final = 16_384  # of one command
 FILTERS_MAX: Final = 64  # FILTER options of one FT.SEARCH
 RESULTS_MAX: Final = 1_000_000  # for the offset and the count of LIMIT
 LISTED_TAGS_MAX: Final = 100_000  # by FT.TAGVALS in one group
-REPLY_BYTES_MAX: Final = 256 << 20  # of FT.SEARCH
+RESULTS_BYTES_MAX: Final = 256 << 20  # of the hits, the rows or the reply of a query
 QUERY_TIMEOUT_MS_MAX: Final = 600_000  # also for TIMEOUT 0
 
 QUERY_BYTES_MAX: Final = 1 << 20  # with the parameters filled in
@@ -34,7 +34,6 @@ QUERY_WEIGHT_MAX: Final = 10**9
 PATTERN_CHARACTERS_MAX: Final = 256  # of a wildcard or fuzzy pattern
 
 AGGREGATE_ROWS_MAX: Final = 250_000  # that an aggregation reads, and that a GROUPBY makes
-AGGREGATE_BYTES_MAX: Final = 256 << 20  # allocated for rows by the running aggregations of a node
 GROUP_PROPERTIES_MAX: Final = 64
 SAMPLE_VALUES_MAX: Final = 1000  # of RANDOM_SAMPLE
 EXPRESSION_BYTES_MAX: Final = 128 << 10

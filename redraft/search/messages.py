@@ -34,6 +34,8 @@ class GroupReply(Struct, array_like=True, gc=False):
     hits: list[Raw] = []
     """The hits of `found` travel in several lists, so that both nodes can pause between them."""
     figures: Figures | None = None
+    loaded_bytes: int = 0
+    """The hits take about this much memory when they are decoded."""
 
 
 def encode_selection(selection: Selection) -> bytes:

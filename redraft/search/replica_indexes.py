@@ -9,8 +9,10 @@ from typing import Final
 
 from redraft.node.node_api import NodeApi
 from redraft.replica.replica import Replica
+from redraft.search.limits import ANSWER_BYTES_MAX
 from redraft.search.live_index import LiveIndex
 from redraft.search.pause import TimeSlices
+from redraft.search.query_memory import QueryMemory
 from redraft.search.schema import Definition
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -31,8 +33,7 @@ class ReplicaIndexes:
         self.slices = TimeSlices(node)
         self.live: dict[tuple[int, int], LiveIndex] = {}
         """The key is the group and the id of the definition."""
-        self.loaded_bytes = 0
-        """The running queries have loaded this much."""
+        self.query_memory = QueryMemory(node, ANSWER_BYTES_MAX)
 
     def open(self, replica: Replica, index_id: int, define: Callable[[], Definition]) -> LiveIndex:
         """Return an index of a replica's present state, and begin to build it if it is new."""

@@ -12,7 +12,7 @@ from redraft.base.long_reply import LongReply, pieces_of
 from redraft.base.resp import CommandError
 from redraft.commands.reply import NIL, array_head, bulk, double, integer, mapping_head
 from redraft.search.arguments import Arguments
-from redraft.search.limits import FIELDS_MAX, FILTERS_MAX, REPLY_BYTES_MAX, RESULTS_MAX
+from redraft.search.limits import FIELDS_MAX, FILTERS_MAX, RESULTS_MAX
 from redraft.search.query import And, Range, distance_aliases
 from redraft.search.query_options import QueryOptions
 from redraft.search.schema import Definition, NumericField
@@ -111,12 +111,16 @@ class SearchCommand:
             loads_all=has_content and self._returns_all,
         )
 
-    def reply(self, found: Found, proto: int, pause: Callable[[], None]) -> bytes:
+    def reply(
+        self, found: Found, proto: int, pause: Callable[[], None], need: Callable[[int], None]
+    ) -> bytes:
         """Return the reply.  The hits are taken out of `found`, so that they are freed one by one."""
-        first, *rest = pieces_of(self._reply_parts(found, proto, pause))
+        first, *rest = pieces_of(self._reply_parts(found, proto, pause, need))
         return LongReply.of(first, rest) if rest else bytes(first)
 
-    def _reply_parts(self, found: Found, proto: int, pause: Callable[[], None]) -> Iterator[bytes]:
+    def _reply_parts(
+        self, found: Found, proto: int, pause: Callable[[], None], need: Callable[[int], None]
+    ) -> Iterator[bytes]:
         shown, size = max(0, len(found.hits) - self._offset), 0
         width = 1 + len(self._flags ^ {b"NOCONTENT"})  # Each flag adds an item to a hit, or takes one away.
         yield RESP3_HEAD % shown if proto == 3 else array_head(1 + width * shown) + integer(found.total)
@@ -124,8 +128,7 @@ class SearchCommand:
         while found.hits:
             hit = found.hits.pop()
             for part in self._hit_parts(hit, width, proto) if len(found.hits) < shown else [b""]:
-                if (size := size + len(part)) > REPLY_BYTES_MAX:
-                    raise CommandError(f"ERR The reply exceeds {REPLY_BYTES_MAX} bytes: use LIMIT or RETURN")
+                need(size := size + len(part))
                 yield part
                 pause()
         if proto == 3:

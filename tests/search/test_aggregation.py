@@ -7,7 +7,6 @@ import struct
 
 import pytest
 
-from redraft.base.resp import CommandError
 from redraft.search.aggregate import cursors, execution, values
 from redraft.search.groups import Groups
 from tests.server.served_cluster import ServedCluster
@@ -114,13 +113,10 @@ def test_too_many_rows_are_refused_before_they_are_loaded(reader, limits, monkey
     assert call(reader, "FT.AGGREGATE i y") == [3, [], [], []]
 
 
-def test_running_aggregations_share_one_memory_limit(monkeypatch):
-    monkeypatch.setattr(values, "AGGREGATE_BYTES_MAX", 3 << 20)
-    running = set()
-    first, second = (values.Budget(lambda: None, running) for _ in range(2))
-    first.charge(bytes(2 << 20))
-    with pytest.raises(CommandError, match="load fewer fields"):
-        second.charge((bytes(2 << 20),))
+def test_the_elements_of_lists_count_as_memory():
+    sizes = []
+    values.Budget(lambda: None, sizes.append).charge((bytes(2 << 20),))
+    assert sizes[-1] > 2 << 20
 
 
 def test_a_cursor_shows_its_first_state_on_any_node_and_in_any_protocol(shared_site, reader):

@@ -96,4 +96,4 @@ def test_no_argument_raises_anything_but_a_command_error():
 @pytest.mark.parametrize("reverse", [False, True])
 def test_sorting_in_blocks_is_stable(reverse):
     items, options = list(range(5000)), {"key": lambda item: item % 7, "reverse": reverse}
-    assert Budget(lambda: None, set()).sorted(items, **options) == sorted(items, **options)
+    assert Budget(lambda: None).sorted(items, **options) == sorted(items, **options)

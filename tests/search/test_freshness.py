@@ -278,6 +278,18 @@ def test_groups_need_not_be_ready_at_the_same_time(site, monkeypatch):
     assert search(client) == expected
 
 
+def test_node_without_a_replica_waits_for_a_long_selection(site, monkeypatch):
+    client, passes = site.client(), []
+    client.call("HSET", B, "n", 1)
+    client.call("REDRAFT", "MOVE-GROUP", 1, 2, 3)
+    site.run(2000)
+    assert 1 not in site.cluster.nodes[1].api.replicas
+    assert client.call("CONFIG", "SET", "leader-wait-ms", 400) == "OK"
+    before(monkeypatch, Evaluation, "run", lambda *_: (passes.append(1), sleep(1000)))
+    assert search(client) == {B: 1}
+    assert len(passes) == 1
+
+
 def test_scores_do_not_depend_on_the_groups(site):
     with ServedCluster(size=1, groups=1) as single:
         single.client().call(*CREATE)
@@ -330,8 +342,6 @@ def test_index_that_does_not_fit_is_dropped_until_there_is_room(monkeypatch, ind
         monkeypatch.setattr(MemoryBudget, "indexes_bytes_max", 2 * size)
         site.run(500)
         assert search(client) == expected | {A: 1}
-        monkeypatch.setattr(group_query, "ANSWER_BYTES_MAX", 1000)
-        assert "results exceed" in str(client.call(*SEARCH))
 
 
 def test_bugs_fail_queries_but_not_the_node(site, monkeypatch):

@@ -12,8 +12,9 @@ from redraft.commands.acl.rules import apply_rules, new_user
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table import version_gate
 from redraft.commands.table.search import SEARCH
-from redraft.search import commands, group_query, pause, search_command
+from redraft.search import commands, group_query, pause
 from redraft.search.catalog import IndexCatalog
+from redraft.search.query_memory import QueryMemory
 from redraft.search.schema_parser import create_words, parse_create
 from redraft.topology.users import READ
 
@@ -118,8 +119,8 @@ def test_a_long_reply_arrives_whole_or_is_refused(filled, monkeypatch):
     filled.call("HSET", B, "long", "x" * 50_000)
     line = "FT.SEARCH i dog RETURN 90 " + " ".join(f"long AS l{number}" for number in range(30))
     assert call(filled, line)[2][1::2] == ["x" * 50_000] * 30
-    monkeypatch.setattr(search_command, "REPLY_BYTES_MAX", 100_000)
-    assert "The reply exceeds" in call(filled, line)
+    monkeypatch.setattr(QueryMemory, "bytes_max", 100_000)
+    assert "The results exceed" in call(filled, line)
 
 
 def test_errors_name_what_is_wrong(filled):

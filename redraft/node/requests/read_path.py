@@ -29,6 +29,7 @@ from redraft.node.runtime.health import has_backlog
 from redraft.node.transport.node_messages import ForwardRead, ReadIndexReply, ReadIndexRequest, ReadReply
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.liveness import Liveness
+from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.read_index import ReadBatch
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, count_connections, deliver_any
@@ -268,7 +269,8 @@ class ReadPath:
         """Deliver the replies to reads that this node has forwarded."""
         batch = self.queue.forwarded.pop(message.request_id, None)
         if batch is not None:
-            if batch.sibling and message.replies[-1] == REFUSED:  # Only the leader tells when keys are free.
+            # Only the leader tells when keys are free, and the sibling may be unable to reach it.
+            if batch.sibling and message.replies[-1] in (REFUSED, CLUSTERDOWN):
                 self._bypass_until_ms = batch.since_ms + BYPASS_MS
             self.delay.answered(count_connections(batch.requests))
             if untouched := deliver_any(batch.requests, message.replies, self._node.context.refused):
@@ -302,6 +304,10 @@ class ReadPath:
     def time_out(self, now_ms: float) -> None:
         """Fail the reads that have waited too long for a leader, and ask again if an answer was lost."""
         config, queue = self._node.context.config, self.queue
+        for batch in queue.forwarded.values():
+            if now_ms < batch.requests[0].works_until_ms and (route := self._gateway.route):
+                batch.since_ms = max(batch.since_ms, self._node.liveness.heard_ms(batch.sibling or route[0]))
+                _restart_wait(batch.requests, batch.since_ms)
         if any(self._is_stuck_at_sibling(batch, now_ms) for batch in queue.forwarded.values()):
             self._bypass_until_ms = now_ms + BYPASS_MS
             queue.reset()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 
 from msgspec import Struct, msgpack
@@ -37,21 +37,18 @@ class Cursor(Struct):
 class Cursors:
     """Holds the open cursors of a node.  No other node or process may use any of the same `ids`."""
 
-    def __init__(self, scheduler: Scheduler, ids: Iterator[int]) -> None:
-        self._scheduler, self._ids = scheduler, ids
+    def __init__(self, scheduler: Scheduler, ids: Iterator[int], room: Callable[[], int]) -> None:
+        self._scheduler, self._ids, self._room = scheduler, ids, room
         self.open: dict[int, Cursor] = {}
 
     def add(self, cursor: Cursor) -> Page:
         """Return the first page of a result, and keep the rest."""
-        cursor_id = next(self._ids)
+        cursor_id, bytes_max = next(self._ids), min(CURSOR_BYTES_MAX, self._room())
         page = self._next_page(cursor_id, cursor)
-        if (
-            len(self.open) > CURSORS_MAX
-            or sum(each.size_bytes for each in self.open.values()) > CURSOR_BYTES_MAX
-        ):
+        if len(self.open) > CURSORS_MAX or sum(each.size_bytes for each in self.open.values()) > bytes_max:
             self._close(cursor_id)
             raise CommandError(
-                f"ERR Too many cursors: a node keeps {CURSORS_MAX}, with {CURSOR_BYTES_MAX} bytes in all"
+                f"ERR Too many cursors: a node keeps {CURSORS_MAX}, with {bytes_max} bytes in all"
             )
         return page
 

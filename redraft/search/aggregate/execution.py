@@ -94,7 +94,7 @@ def _row(plan: Plan, hit: Hit, budget: Budget) -> Row:
 
 def encode_page(page: Page, proto: int, pause: Callable[[], None]) -> bytes:
     """Return the reply that carries a page."""
-    first, *rest = pieces_of(_reply_parts(page, proto, Budget(pause, set())))
+    first, *rest = pieces_of(_reply_parts(page, proto, Budget(pause)))
     return LongReply.of(first, rest) if rest else bytes(first)
 
 

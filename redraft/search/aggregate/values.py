@@ -10,14 +10,13 @@ from itertools import islice
 from typing import Any, Final, TypeAlias, TypeVar
 
 from redraft.base.resp import CommandError
-from redraft.search.limits import AGGREGATE_BYTES_MAX, AGGREGATE_ROWS_MAX
+from redraft.search.limits import AGGREGATE_ROWS_MAX
 
 Value: TypeAlias = "float | bytes | tuple[Value, ...] | None"
 """A tuple is a list of values, and contains no other tuples."""
 Row: TypeAlias = dict[bytes, Value]
 
 VALUE_OVERHEAD_BYTES: Final = 64
-_ALLOWANCE_BYTES: Final = 1 << 20
 _SORT_BLOCK: Final = 2048
 _NUMBER_BYTES_MAX: Final = 1024
 _Item = TypeVar("_Item")
@@ -75,23 +74,15 @@ def check_rows(count: int) -> None:
 class Budget:
     """Counts the memory that one aggregation allocates, and lets the node do other work during its loops."""
 
-    def __init__(self, pause: Callable[[], None], running: set[Budget]) -> None:
-        """The budgets in `running` share one limit.  This one joins them when its first allowance is used."""
-        self.pause, self._running = pause, running
-        self.used_bytes, self._allowed_bytes = 0, _ALLOWANCE_BYTES
+    def __init__(self, pause: Callable[[], None], need: Callable[[int], None] = lambda _size: None) -> None:
+        self.pause, self._need = pause, need
+        self.used_bytes = 0
 
     def charge(self, value: _Item) -> _Item:
         """Count a value that the aggregation keeps, and return it."""
         self.pause()
         self.used_bytes += VALUE_OVERHEAD_BYTES + (len(value) if isinstance(value, bytes) else 0)
-        if self.used_bytes > self._allowed_bytes:
-            self._running.add(self)
-            if sum(each.used_bytes for each in self._running) > AGGREGATE_BYTES_MAX:
-                raise CommandError(
-                    f"ERR The running aggregations need more than {AGGREGATE_BYTES_MAX} bytes; "
-                    "narrow the query or load fewer fields"
-                )
-            self._allowed_bytes = self.used_bytes + _ALLOWANCE_BYTES
+        self._need(self.used_bytes)
         for element in value if isinstance(value, tuple) else ():
             self.charge(element)
         return value

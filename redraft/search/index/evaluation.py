@@ -43,7 +43,7 @@ class Evaluation:
         self._scorer = selection.scorer if selection.scorer == "DOCSCORE" else None
         """Without a term in the query, every other scorer gives all matches a score of 0."""
 
-    def run(self) -> Found:
+    def run(self, expect_hits: Callable[[int], None] = lambda _count: None) -> Found:
         """Return the first matches.  Those of a KNN query are the nearest, in the order of their distance."""
         index, selection, rows = self._index, self._selection, self._index.rows
         if selection.tags_of is not None:
@@ -66,6 +66,7 @@ class Evaluation:
             rows = vectors.candidates(nearest, rows, self._pause)
             limit = min(limit, total) if not limit or (name == nearest.alias and not is_descending) else total
             name, is_descending = nearest.alias, False
+        expect_hits(min(limit, total))
         first = self._first(rows, name, limit, is_descending) if rows and limit else ()
         hits = [hit for block in blocks(first, self._pause) for hit in self._hits(block, name)]
         return Found(total, hits, self._statistics)
