@@ -34,12 +34,11 @@ class KeyWatch:
         self.slots = SlotSet()
         self._mark = applier.applied_index
         self._recorder = recorder_of(self.keyspace)
-        self._recorder.watchers.append(self)
+        self._recorder.watch(self, prefixes)
 
     def close(self) -> None:
         """Stop watching."""
-        self._recorder.watchers.remove(self)
-        self._recorder.stop_if_unused()
+        self._recorder.unwatch(self, self._prefixes)
 
     def matching(self, keys: Iterable[bytes]) -> dict[bytes, None]:
         """Return those of some stored keys that are watched."""

@@ -8,12 +8,14 @@ removes them.
 from __future__ import annotations
 
 import logging
+from array import array
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Final, TypeVar
 
+from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import key_slot
 from redraft.base.errors import CorruptionError
 from redraft.commands.context import Context
@@ -167,14 +169,14 @@ class LiveIndex:
     def _refresh_slots(self) -> None:
         """Treat every key as stale that the index or the replica has in a stale slot."""
         self._slices.pause()
-        keyspace, slots = self._keyspace, set(self.watch.slots)
+        keyspace, slots = self._keyspace, SlotSet(self.watch.slots)
         self.watch.slots.difference_update(slots)
         self._served = ranges_of(keyspace.served)
         if 2 * keyspace.key_count < len(self.index):  # After a flush, it takes longer to remove the rows.
             self._start_over()
             self._count_memory()
-            slots = set(keyspace.served)
-        filled = sorted(filter(keyspace.serves, filter(keyspace.engine.slot_size, slots)))
+            slots = SlotSet(keyspace.served)
+        filled = array("H", sorted(filter(keyspace.serves, filter(keyspace.engine.slot_size, slots))))
         self.unscanned_keys = keyspace.count(filled)
         self._slices.pause()
         for key in self.index.keys_in(slots, self._slices.pause):
@@ -239,7 +241,7 @@ class LiveIndex:
         delays_apply = is_urgent and self._owed_keys > 0 and self._node.now_ms() < self._owed_until_ms
         self.replica.lagging_indexes += delays_apply
         try:
-            self._slices.wait_in_line()
+            self._slices.wait_in_line(goes_first=delays_apply)
         finally:
             self.replica.lagging_indexes -= delays_apply
         if not delays_apply:

@@ -35,10 +35,11 @@ class TimeSlices:
         self._pauses += 1
         return self._pauses > PAUSES_PER_SLICE or self._node.now_ms() > self._end_ms
 
-    def wait_in_line(self) -> None:
-        """Wait for a later slice, after `is_over` has returned True."""
-        self._line.append(Event())
-        wait(self._line[-1])
+    def wait_in_line(self, *, goes_first: bool = False) -> None:
+        """Wait for a later slice, after `is_over` has returned True.  Work that delays writes goes first."""
+        turn: Event[None] = Event()
+        self._line.insert(0 if goes_first else len(self._line), turn)
+        wait(turn)
 
     def _hand_out(self) -> None:
         while self._end_ms is None or self._line:

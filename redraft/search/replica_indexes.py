@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from redraft.node.node_api import NodeApi
@@ -20,6 +21,8 @@ RETRY_MS: Final = 300_000.0
 """A dropped index is tried again after this time, even if it does not seem to fit."""
 ROOM_FACTOR: Final = 1.25
 """It is tried earlier if there is room for this multiple of its estimated size."""
+OPENED_MAX: Final = 16
+"""One review begins to build at most this many indexes.  A query begins its own at once."""
 NO_ROOM: Final = "OOM The index does not fit into the memory_budget of node %d"
 
 log = logging.getLogger("redraft.search")
@@ -54,10 +57,14 @@ class ReplicaIndexes:
                 live.failure and self._may_retry(live)
             ):
                 self.live.pop(place).close()
-        for index_id in definitions:
-            for group, replica in self.node.replicas.items():
-                if (group, index_id) not in self.live and group != TOPOLOGY_GROUP and replica.is_voter:
-                    self.open(replica, index_id, partial(definitions.__getitem__, index_id))
+        missing = (
+            (replica, index_id)
+            for index_id in definitions
+            for group, replica in self.node.replicas.items()
+            if (group, index_id) not in self.live and group != TOPOLOGY_GROUP and replica.is_voter
+        )
+        for replica, index_id in islice(missing, OPENED_MAX):
+            self.open(replica, index_id, partial(definitions.__getitem__, index_id))
 
     def _keep_to_budget(self) -> None:
         """Drop the largest indexes, but let none that is being built displace one that works."""

@@ -62,6 +62,23 @@ def test_reads_go_to_the_leader_when_the_sibling_fails(cluster: Cluster, fault: 
     read_at(cluster, LEADER)
 
 
+@pytest.mark.parametrize("fault", ["hang", "cut off"])
+def test_a_long_read_stays_at_the_sibling_only_while_that_works(
+    cluster: Cluster, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = read_at(cluster, SIBLING)
+    monkeypatch.setattr(RecordedRequest, "works_until_ms", cluster.now + 60_000)
+    held = cluster.links[FRONT, SIBLING].queue.pop()
+    assert not cluster.run(6000, until=lambda: bool(request.replies))
+    if fault == "hang":
+        cluster.paused.add(SIBLING)
+    else:
+        cluster.partition(SIBLING, LEADER)
+        cluster.links[FRONT, SIBLING].queue.append(held)
+    assert cluster.run(500 if fault == "hang" else 5000, until=lambda: bool(request.replies))
+    read_at(cluster, LEADER)
+
+
 def test_a_refusal_sends_reads_to_the_leader_for_a_while(cluster: Cluster) -> None:
     read_at(cluster, SIBLING)
     group, message = cluster.links[FRONT, SIBLING].queue.pop()

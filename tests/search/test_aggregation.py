@@ -39,9 +39,9 @@ def limits(monkeypatch):
     """The list gets the limit of each selection."""
     seen, select = [], Groups.select
 
-    def record(groups, definition, selection, timeout_ms):
+    def record(groups, definition, selection, *rest):
         seen.append(selection.limit)
-        return select(groups, definition, selection, timeout_ms)
+        return select(groups, definition, selection, *rest)
 
     monkeypatch.setattr(Groups, "select", record)
     return seen

@@ -290,6 +290,40 @@ def test_node_without_a_replica_waits_for_a_long_selection(site, monkeypatch):
     assert len(passes) == 1
 
 
+def test_many_indexes_are_built_in_steps_and_ignore_each_others_writes(monkeypatch):
+    monkeypatch.setattr(replica_indexes, "OPENED_MAX", 2)
+    with ServedCluster(size=1, groups=1) as site:
+        client, told = site.client(), []
+        for number in range(12):
+            client.call("FT.CREATE", number, "PREFIX", 2, number, number, "SCHEMA", "n", "NUMERIC")
+        opened = []
+        before(
+            monkeypatch,
+            live_index.LiveIndex,
+            "__init__",
+            lambda _live, node, *_: opened.append(node.now_ms()),
+        )
+        site.restart(1)
+        site.run(2000)
+        assert max(map(opened.count, opened)) == 2
+        before(monkeypatch, key_watch.KeyWatch, "on_keys", lambda watch, _keys: told.append(watch))
+        site.client().call("HSET", "10:a", "n", 1)
+        assert len(told) == 2
+        assert [site.client().call("FT.SEARCH", name, "*")[0] for name in (1, 10, 11)] == [1, 1, 0]
+
+
+def test_indexing_that_delays_writes_does_not_wait_for_queries(site):
+    api, order = site.fronts[1].node, []
+    slices = pause.TimeSlices(api)
+    slices.pause()
+    for goes_first in (False, False, True):
+        api.scheduler.spawn(
+            lambda first: (slices.wait_in_line(goes_first=first), order.append(first)), goes_first
+        )
+    site.run(40)
+    assert order == [True, False, False]
+
+
 def test_scores_do_not_depend_on_the_groups(site):
     with ServedCluster(size=1, groups=1) as single:
         single.client().call(*CREATE)

@@ -26,7 +26,12 @@ def filled(client, monkeypatch):
 
 @pytest.mark.parametrize(
     ("line", "memory"),
-    [(SEARCH, 60_000), (SEARCH, 9000), (SEARCH + b" NOCONTENT", 6000), (AGGREGATE, 150_000)],
+    [
+        (SEARCH, 60_000),
+        (SEARCH, 9000),
+        (SEARCH + b" NOCONTENT", 6000),
+        (AGGREGATE + b" APPLY upper(@x) AS y", 150_000),
+    ],
 )
 def test_results_are_limited_by_request_memory(filled, monkeypatch, line, memory):
     monkeypatch.setattr(NodeApi, "request_memory", memory)

@@ -304,10 +304,7 @@ class ReadPath:
     def time_out(self, now_ms: float) -> None:
         """Fail the reads that have waited too long for a leader, and ask again if an answer was lost."""
         config, queue = self._node.context.config, self.queue
-        for batch in queue.forwarded.values():
-            if now_ms < batch.requests[0].works_until_ms and (route := self._gateway.route):
-                batch.since_ms = max(batch.since_ms, self._node.liveness.heard_ms(batch.sibling or route[0]))
-                _restart_wait(batch.requests, batch.since_ms)
+        self._extend_long_reads(now_ms)
         if any(self._is_stuck_at_sibling(batch, now_ms) for batch in queue.forwarded.values()):
             self._bypass_until_ms = now_ms + BYPASS_MS
             queue.reset()
@@ -317,6 +314,19 @@ class ReadPath:
             self._ask_again()  # A leader that is about to hand over forgets requests.
         if queue.slow:  # No event tells that clients have read their replies, and so have freed memory.
             self._executor.is_due = True
+
+    def _extend_long_reads(self, now_ms: float) -> None:
+        """Count the wait of a forwarded search from its node's last sign of life, and ask for the next."""
+        node, quiet = self._node, set()
+        for batch in self.queue.forwarded.values():
+            if now_ms < batch.requests[0].works_until_ms and (route := self._gateway.route):
+                peer = batch.sibling or route[0]
+                batch.since_ms = max(batch.since_ms, node.liveness.heard_ms(peer))
+                _restart_wait(batch.requests, batch.since_ms)
+                if now_ms - batch.since_ms > node.context.config.heartbeat_ms / 2:
+                    quiet.add(peer)
+        if quiet:
+            node.heartbeat.open_read_round(quiet)
 
     def _is_stuck_at_sibling(self, batch: ReadBatch, now_ms: float) -> bool:
         """Whether a sibling has died with these reads, hangs, lags behind or can't reach the leader."""

@@ -29,6 +29,7 @@ class ChangeRecorder:
     """Those of one keyspace; its user takes `recorded` and `missed`."""
 
     __slots__ = (
+        "_by_prefix",
         "_events",
         "_is_flushed",
         "_keyspace",
@@ -47,6 +48,8 @@ class ChangeRecorder:
         self.has_listeners = has_listeners
         """Whether anybody takes `recorded`."""
         self.watchers: list[KeyWatcher] = []
+        self._by_prefix: dict[int, dict[bytes, list[KeyWatcher]]] = {}
+        """The prefixes are grouped by length, so that a write costs nothing for each unrelated watcher."""
         self._events: list[KeyEvent] = []
         self._is_flushed = False
         self._removed: list[bytes] = []
@@ -59,6 +62,33 @@ class ChangeRecorder:
         self.missed: list[bytes] | None = None
         """Keys that reads outside of entries have not found; None: they are not wanted."""
         self.recorded: list[KeyChange] = []
+
+    def watch(self, watcher: KeyWatcher, prefixes: Sequence[bytes]) -> None:
+        """Give a watcher the keys of each change that includes a key with one of the prefixes."""
+        self.watchers.append(watcher)
+        for prefix in prefixes:
+            self._by_prefix.setdefault(len(prefix), {}).setdefault(prefix, []).append(watcher)
+
+    def unwatch(self, watcher: KeyWatcher, prefixes: Sequence[bytes]) -> None:
+        """Undo `watch`."""
+        self.watchers.remove(watcher)
+        for prefix in prefixes:
+            watchers = self._by_prefix[len(prefix)]
+            watchers[prefix].remove(watcher)
+            if not watchers[prefix]:
+                del watchers[prefix]
+            if not watchers:
+                del self._by_prefix[len(prefix)]
+        self.stop_if_unused()
+
+    def _tell_watchers(self, keys: list[bytes]) -> None:
+        for watcher in {
+            each: None
+            for length, watchers in self._by_prefix.items()
+            for start in dict.fromkeys([key[:length] for key in keys])
+            for each in watchers.get(start, ())
+        }:
+            watcher.on_keys(keys)
 
     def stop_if_unused(self) -> None:
         """Leave the keyspace, unless there is a listener or a watcher."""
@@ -130,8 +160,8 @@ class ChangeRecorder:
     def end_change(self, index: int, author: Author | None = None) -> None:
         """The entry with this index has ended, or the request of an author."""
         self._take_writes()
-        for watcher in self.watchers:
-            watcher.on_keys(self.keys + self._removed)
+        if self.watchers:
+            self._tell_watchers(self.keys + self._removed)
         if self._removed:
             self._record(KeyChange(index, self._removed))
         if self.keys or self._events or self._is_flushed:

@@ -38,6 +38,7 @@ def aggregate(plan: Plan, select: Callable[[Selection], Found], cursors: Cursors
     for step in steps:
         rows = step.run(rows, budget)
         total = total if isinstance(step, Apply | Arrange) else len(rows)
+    budget.used_bytes = 0  # The packed rows replace the others.
     packed = [budget.charge(msgpack.encode(row)) for row in budget.drain(rows)]
     if plan.cursor is None:
         return Page(total, packed)
