@@ -321,7 +321,7 @@ class ReadPath:
         for batch in self.queue.forwarded.values():
             if now_ms < batch.requests[0].works_until_ms and (route := self._gateway.route):
                 peer = batch.sibling or route[0]
-                batch.since_ms = max(batch.since_ms, node.liveness.heard_ms(peer))
+                batch.since_ms = max(batch.since_ms, node.liveness.peer(peer).contact_ms)
                 _restart_wait(batch.requests, batch.since_ms)
                 if now_ms - batch.since_ms > node.context.config.heartbeat_ms / 2:
                     quiet.add(peer)
