@@ -29,6 +29,7 @@ from redraft.search.index.index import Index
 from redraft.search.pause import TimeSlices
 from redraft.search.schema import Definition
 from redraft.storage.engine.interface import POSITION_END
+from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import NEVER, next_expiry_of
 from redraft.topology.slots import ranges_of
 
@@ -36,6 +37,8 @@ BATCH_KEYS: Final = 64
 """This many keys are listed or fetched from disk together."""
 INDEXED_KEYS: Final = 16
 """This many documents are put into the index together."""
+SCANNED_SLOTS: Final = 16
+"""This many slots are scanned together, so that they share their waits for the disk."""
 PACED_KEY_BYTES: Final = 256
 """The pacer counts a scanned document like moving this many bytes."""
 BACKLOG_KEYS_MAX: Final = 10_000
@@ -182,22 +185,29 @@ class LiveIndex:
         for key in self.index.keys_in(slots, self._slices.pause):
             self.watch.keys[key] = None
             self._refresh_keys(BATCH_KEYS)
-        for slot in filled:
-            self._scan(slot)
+        for at in range(0, len(filled), SCANNED_SLOTS):
+            self._scan([(slot, 0) for slot in filled[at : at + SCANNED_SLOTS]])
         self.unscanned_keys = 0
 
-    def _scan(self, slot: int) -> None:
-        position = 0
-        while position != POSITION_END:
+    def _scan(self, starts: list[tuple[int, int]]) -> None:
+        while starts:
             while not self.is_in_use() and self._budget.available <= 0:
                 wait(self.wanted, 0)
-            keys, position = self.read(self._keyspace.engine.scan, slot, position, BATCH_KEYS)
+            keys, starts = self.read(self._list_keys, starts)
             stale = self.watch.matching(keys)
             self.watch.keys |= stale
             self.unscanned_keys = max(1, self.unscanned_keys - len(keys))
             self._budget.spend(len(stale) * PACED_KEY_BYTES + sum(map(len, keys)))
             self._refresh_keys(BATCH_KEYS)
             self._slices.pause()
+
+    def _list_keys(self, starts: list[tuple[int, int]]) -> tuple[list[bytes], list[tuple[int, int]]]:
+        """Return some keys from each (slot, position), and where to go on."""
+        engine = self._keyspace.engine
+        engine.load_slots(starts, BATCH_KEYS + 1)
+        pages = {slot: engine.scan(slot, position, BATCH_KEYS) for slot, position in starts}
+        rest = [(slot, position) for slot, (_, position) in pages.items() if position != POSITION_END]
+        return [key for keys, _ in pages.values() for key in keys], rest
 
     def _refresh_keys(self, left: int) -> None:
         """Read stale keys again until at most `left` remain.  A key that changes meanwhile is stale again."""
@@ -211,12 +221,24 @@ class LiveIndex:
 
     def _index_keys(self, keys: list[bytes]) -> None:
         documents: dict[bytes, Document | None] = {}
-        for key in keys:
+        while len(documents) < len(keys):
             self._pause()
-            documents[key], deadline_ms = self.read(self._read_document, key)
-            self.deadlines.put(key, deadline_ms)
+            self.read(self._read_documents, keys, documents)
         self.index.update(documents, self._pause)
         self._owed_keys -= len(keys)
+
+    def _read_documents(self, keys: list[bytes], documents: dict[bytes, Document | None]) -> None:
+        """Add missing documents until the slice ends.  What they lack is fetched from disk together."""
+        missed = NotCachedError()
+        for key in [key for key in keys if key not in documents]:
+            try:
+                documents[key], deadline_ms = self._read_document(key)
+                self.deadlines.put(key, deadline_ms)
+            except NotCachedError as more:
+                missed.add(more)
+            if self._slices.is_over():
+                break
+        missed.raise_if_any()
 
     def _read_document(self, key: bytes) -> tuple[Document | None, int]:
         slot = key_slot(key)

@@ -11,6 +11,7 @@ import pytest
 from redraft.base.resp import CommandError, encode_request
 from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.requests.batch_delay import BatchDelay
+from redraft.node.requests.prefetcher import Prefetch
 from redraft.node.runtime.questions import ask, send
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.replica import key_watch
@@ -359,6 +360,19 @@ def test_rebuild_waits_for_no_disk_and_reports_its_progress():
         site.checkpoint()
         assert search(client) == expected
         assert SlowStore.waits == site.node.prefetcher.bytes == 0
+
+
+def test_rebuild_fetches_many_slots_and_documents_at_once(monkeypatch):
+    with Site() as site:
+        client, fetches = site.client(), []
+        for number in range(64):
+            client.call("HSET", f"d:{number}", "n", number, "t", "x" * 1000)
+        site.checkpoint()
+        before(monkeypatch, Prefetch, "fetch", lambda *_: fetches.append(1))
+        client.call(*CREATE)
+        assert client.call("FT.SEARCH", "i", "@n:[0 99]", "LIMIT", 0, 0) == [64]
+        assert SlowStore.waits == 0
+        assert 0 < len(fetches) < 32
 
 
 def test_index_that_does_not_fit_is_dropped_until_there_is_room(monkeypatch, indexed):
