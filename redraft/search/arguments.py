@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.sorted_sets.scores import parse_score
-from redraft.search.limits import ARGUMENTS_MAX, NAME_BYTES_MAX
+from redraft.search.limits import ARGUMENTS_MAX, NAME_BYTES_MAX, PATHS_BYTES_MAX
 
 QUOTED_BYTES: Final = 128
 """An error quotes this much of a word.  Every keyword and every number is shorter."""
@@ -21,6 +21,12 @@ _OUT_OF_BOUNDS: Final = b"Value is outside acceptable bounds"
 def unsupported(what: bytes) -> CommandError:
     """Return the error for a feature that Redis has and redraft does not."""
     return CommandError(b"ERR %b is not supported by redraft" % what)
+
+
+def check_paths(paths: Iterable[bytes]) -> None:
+    """Refuse JSON paths that take too long to parse, because a document is read without a pause."""
+    if sum(map(len, paths)) > PATHS_BYTES_MAX:
+        raise CommandError(f"ERR The JSON paths may have at most {PATHS_BYTES_MAX} bytes together")
 
 
 class Arguments:

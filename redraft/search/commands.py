@@ -21,6 +21,7 @@ from redraft.search.aggregate.plan import Plan
 from redraft.search.aggregate.values import Budget
 from redraft.search.arguments import Arguments
 from redraft.search.catalog import UNKNOWN_INDEX, IndexCatalog, find
+from redraft.search.group_query import TOO_SLOW
 from redraft.search.groups import Groups
 from redraft.search.info import info_reply
 from redraft.search.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX, RESULTS_BYTES_MAX
@@ -81,7 +82,7 @@ class Search:
         def pause() -> None:
             self.groups.pause()
             if now_ms() > until_ms:
-                raise CommandError("Timeout limit was reached")
+                raise CommandError(TOO_SLOW)
 
         def run(need: Callable[[int], None]) -> bytes:
             page = aggregate(

@@ -184,6 +184,8 @@ class GroupQuery:
         encoded, is_late = [], False
         while batch := hits[-BATCH_KEYS:]:
             del hits[-BATCH_KEYS:]
+            self._hits_bytes += sum(map(_strings_size, batch))
+            self._need(self._hits_bytes + self._loaded_bytes)
             if self._selection.loads or self._selection.loads_all:
                 missing = [hit.key for hit in batch if hit.key not in self._loaded]
                 self._load(missing, self._pause)
@@ -217,6 +219,11 @@ class GroupQuery:
 
     def _read_values(self, key: bytes) -> dict[bytes, bytes]:
         return load_values(self._live.context(), self._live.definition, key, self._selection)
+
+
+def _strings_size(hit: Hit) -> int:
+    sort_bytes = len(hit.sort_value) if isinstance(hit.sort_value, bytes) else 0
+    return len(hit.key) + sort_bytes + sum(map(len, hit.distances))
 
 
 def _size_of(values: dict[bytes, bytes]) -> int:

@@ -19,6 +19,7 @@ from redraft.commands.reply import REFUSED, bulk
 from redraft.node.runtime.questions import Answer, Question, Round
 from redraft.node.runtime.scheduler import sleep, wait
 from redraft.replica.request import SEARCH_HEAD
+from redraft.search.arguments import check_paths
 from redraft.search.group_query import TOO_SLOW, WAIT_MS, answer
 from redraft.search.limits import QUERY_TIMEOUT_MS
 from redraft.search.messages import GroupReply, GroupRequest, encode_selection
@@ -82,6 +83,8 @@ class Groups:
 
         `need` is told the size of the answers as they arrive (`QueryMemory.run`).
         """
+        if definition.on_json:
+            check_paths(selection.loads)
         until_ms = self._node.now_ms() + (timeout_ms or QUERY_TIMEOUT_MS)
         replies = self._ask(definition, encode_selection(selection), until_ms, need)
         statistics = [each.found.statistics for each in replies if each.found and each.found.statistics]

@@ -17,6 +17,7 @@ DEFINITION_BYTES_MAX: Final = 128 << 10  # of one index with its aliases, which 
 FIELDS_MAX: Final = 1024  # in a schema, and after RETURN
 PREFIXES_MAX: Final = 256
 NAME_BYTES_MAX: Final = 1024  # of an index, an alias, a field, a path or a prefix
+PATHS_BYTES_MAX: Final = 32 << 10  # of all JSON paths in a schema, and of those that a query loads
 DIMENSIONS_MAX: Final = 32_768
 FIELD_WEIGHT_MAX: Final = 1e9
 ARGUMENTS_MAX: Final = 16_384  # of one command
@@ -30,6 +31,7 @@ QUERY_BYTES_MAX: Final = 1 << 20  # with the parameters filled in
 QUERY_PARTS_MAX: Final = 20_000  # words, tags and operators
 WORD_PIECES_MAX: Final = 4096  # escapes and the stretches between them, in a word or an unquoted tag
 QUERY_DEPTH_MAX: Final = 128
+DISTANCES_MAX: Final = 16  # that a query names
 QUERY_WEIGHT_MAX: Final = 10**9
 PATTERN_CHARACTERS_MAX: Final = 256  # of a wildcard or fuzzy pattern
 

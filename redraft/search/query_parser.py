@@ -302,6 +302,11 @@ class QueryParser(Struct):
             raise CommandError(b"Property `%b` already exists in schema" % alias[:64])
         if alias in self._aliases:
             raise CommandError(b"Property `%b` specified more than once" % alias[:64])
+        if len(alias) > limits.NAME_BYTES_MAX or len(self._aliases) >= limits.DISTANCES_MAX:
+            raise CommandError(
+                f"ERR A query may name at most {limits.DISTANCES_MAX} distances, "
+                f"each with at most {limits.NAME_BYTES_MAX} bytes"
+            )
         self._aliases.add(alias)
         return alias
 

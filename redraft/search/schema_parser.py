@@ -9,7 +9,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from redraft.base.resp import CommandError
-from redraft.search.arguments import Arguments, unsupported
+from redraft.search.arguments import Arguments, check_paths, unsupported
 from redraft.search.limits import DIMENSIONS_MAX, FIELD_WEIGHT_MAX, FIELDS_MAX, PREFIXES_MAX
 from redraft.search.schema import Definition, Field, NumericField, TagField, TextField, VectorField
 from redraft.search.words import LANGUAGES
@@ -113,6 +113,8 @@ def _with_fields(definition: Definition, arguments: Arguments) -> Definition:
             raise CommandError(b"Duplicate field in schema - " + field.name)
         if len(fields) > FIELDS_MAX:
             raise CommandError(f"Schema is limited to {FIELDS_MAX} fields")
+    if definition.on_json:
+        check_paths(field.source for field in fields.values())
     return replace(definition, fields=tuple(fields.values()))
 
 

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from redraft.base.long_reply import LongReply, pieces_of
 from redraft.base.resp import CommandError
 from redraft.commands.reply import NIL, array_head, bulk, double, integer, mapping_head
-from redraft.search.arguments import Arguments
+from redraft.search.arguments import Arguments, unsupported
 from redraft.search.limits import FIELDS_MAX, FILTERS_MAX, RESULTS_MAX
 from redraft.search.query import And, Range, distance_aliases
 from redraft.search.query_options import QueryOptions
-from redraft.search.schema import Definition, NumericField
+from redraft.search.schema import Definition, NumericField, VectorField
 from redraft.search.selection import Found, Hit, Selection
 
 _FLAGS: Final = (b"NOCONTENT", b"WITHPAYLOADS", b"WITHSCORES", b"WITHSORTKEYS")
@@ -96,6 +96,8 @@ class SearchCommand:
             query = replace(query, filter=And((query.filter, *self._filters)))
         if sort_by is not None and sort_by not in distances and not self._definition.field(sort_by):
             raise CommandError(b"Property `%b` not loaded nor in schema" % sort_by)
+        if sort_by and isinstance(self._definition.field(sort_by), VectorField):
+            raise unsupported(b"SORTBY a VECTOR field instead of its distance")
         shows_scores, has_content = b"WITHSCORES" in self._flags, b"NOCONTENT" not in self._flags
         if sort_by is None and query.nearest and not shows_scores:
             sort_by = query.nearest.alias

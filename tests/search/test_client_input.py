@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.search import commands
+from redraft.node.runtime.scheduler import sleep
+from redraft.search import commands, limits
+from redraft.search.query_memory import QueryMemory
 
 
 @pytest.fixture
@@ -32,6 +34,43 @@ def test_queries_for_valkey_need_no_dialect(filled):
         assert search(filled, query, "SOMESHARDS", "CONSISTENT") == ["b"]
         assert "Syntax error" in search(filled, query, "DIALECT", 1)
     assert search(filled, "-red dog") == ["a", "b"]
+
+
+def test_sorting_by_a_vector_is_refused(filled):
+    assert "VECTOR field" in search(filled, "*", "SORTBY", "v")
+
+
+def test_the_distances_that_each_hit_carries_are_limited(filled):
+    for names in (range(limits.DISTANCES_MAX + 1), ["d" * (limits.NAME_BYTES_MAX + 1)]):
+        query = " ".join(f"@v:[VECTOR_RANGE 1 $p]=>{{$yield_distance_as: {name}}}" for name in names)
+        assert "distances" in search(filled, query)
+
+
+def test_sort_values_count_as_memory_of_the_query(filled, monkeypatch):
+    filled.call("HSET", "a", "t", "x" * (2 << 20))
+    monkeypatch.setattr(QueryMemory, "bytes_max", 1 << 20)
+    assert search(filled, "*", "SORTBY", "n") == ["a", "b"]
+    assert "bytes" in search(filled, "*", "SORTBY", "t")
+
+
+def test_the_paths_that_are_parsed_for_each_document_are_limited(client):
+    paths = [f"$.f{number}" + "[0]" * 300 for number in range(40)]
+    assert client.call("FT.CREATE", "j", "ON", "JSON", "SCHEMA", "$.a", "TAG") == "OK"
+    for words in (
+        ("FT.ALTER", "j", "SCHEMA", "ADD", *(word for path in paths for word in (path, "TAG"))),
+        ("FT.SEARCH", "j", "*", "RETURN", 40, *paths),
+        ("FT.AGGREGATE", "j", "*", "LOAD", 40, *paths),
+    ):
+        assert "JSON paths may have at most" in str(client.call(*words))
+
+
+def test_an_aggregation_times_out_with_the_same_error_as_a_search(filled, monkeypatch):
+    def slow(_plan, _select, _cursors, budget):
+        sleep(10)
+        budget.pause()
+
+    monkeypatch.setattr(commands, "aggregate", slow)
+    assert str(filled.call("FT.AGGREGATE", "i", "*", "TIMEOUT", 1)).startswith("TRYAGAIN")
 
 
 def test_a_bug_in_a_change_or_a_cursor_does_not_end_the_node(filled, monkeypatch):
