@@ -36,7 +36,7 @@ from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.outcomes import Outcome
 from redraft.transactions.plan import ClientCommand
 
-LISTED_KEYS: Final = 50_000
+LISTED_KEYS: Final = 5000  # With 1 KB each, these fit into the lowest request_memory.
 DELETED_KEYS: Final = 500
 """FT.DROPINDEX DD finds `LISTED_KEYS` documents with one query, and deletes this many with one command."""
 
