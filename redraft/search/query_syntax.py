@@ -102,7 +102,7 @@ def parse_tree(text: str, dialect: int, pause: Callable[[], None]) -> tuple[list
         if token.lastgroup != "IGNORED":
             tokens.append(token)
         pause()
-    if not (kinds := tuple([token.lastgroup for token in tokens])):
+    if not (kinds := tuple([token.lastgroup or "" for token in tokens])):
         return tokens, None
     try:
         is_short = len(kinds) <= CACHED_TOKENS_MAX
