@@ -46,6 +46,7 @@ BACKLOG_KEYS_MAX: Final = 10_000
 IN_USE_MS: Final = 1000.0
 APPLY_DELAY_MS_MAX: Final = 250.0
 BROKEN: Final = "ERR This node has dropped the index after an internal error; see its log"
+NO_MEMORY: Final = "OOM A node has run out of memory and has dropped the index"
 REPLACED: Final = "TRYAGAIN The index is being rebuilt"
 
 _Result = TypeVar("_Result")
@@ -159,6 +160,8 @@ class LiveIndex:
                 self._refresh_keys(0)
         except (CorruptionError, OSError):
             raise
+        except MemoryError:
+            self.close(NO_MEMORY)
         except Exception:
             log.exception("internal error while updating the index %r:", self.definition.name)
             self.close(BROKEN)

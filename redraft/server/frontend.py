@@ -23,9 +23,11 @@ from redraft.base.limits import (
     LEADERS_REFRESH_MS,
     SENTINEL_REPLICA_PORT_OFFSET,
 )
+from redraft.base.resp import CommandError
 from redraft.commands.table.all_commands import scan_table
 from redraft.node.driver import IDLE_TICK_MS
 from redraft.node.node_api import NodeApi
+from redraft.node.requests.read_executor import Read
 from redraft.node.runtime.periodic import EVERY_TICK, Periodic
 from redraft.node.transport.client_messages import (
     CatchUp,
@@ -97,11 +99,18 @@ class FrontEnd(Services):
         reactor.add_flush(self._flush)
         node.questions.answer = self._answer
         node.clients = self
-        node.read_executor.search = lambda read: self.search.groups.answer(read)  # noqa: PLW0108 - it is lazy
+        node.read_executor.search = self._answer_search
+
+    def _answer_search(self, read: Read) -> bytes:
+        try:
+            return self.search.groups.answer(read)
+        except CommandError as failure:
+            return failure.reply
 
     def _review_indexes(self) -> None:
         """Keep the search indexes warm.  Search is loaded only once there is a definition."""
-        if "_search" in vars(self) or (self.index_catalog.stored() and self.load_search()):
+        is_loaded = "_search" in vars(self) or (self.index_catalog.stored() and self.load_search())
+        if is_loaded and self._search:
             self.search.groups.indexes.review()
 
     # ---- connections ----
@@ -272,7 +281,9 @@ class FrontEnd(Services):
             case ChangedSettings():
                 return take_changes(self, subject)
             case ReadCursor(index_id, cursor_id, count):
-                return self.search.cursors.read(index_id, cursor_id, count) if self.load_search() else b""
+                return (
+                    self.search.cursors.read(index_id, cursor_id, count) if vars(self).get("_search") else b""
+                )
             case Metrics() | Readiness():  # answered later by others: the HTTP port, if any, and `siblings`
                 return None
             case Invalidate(number, invalidations):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from functools import partial
 from itertools import count
 
@@ -403,6 +404,20 @@ def test_bugs_fail_queries_but_not_the_node(site, monkeypatch):
     assert search(client) == {A: 1}
     monkeypatch.setattr(Evaluation, "run", None)
     assert "internal error" in str(client.call(*SEARCH)).lower()
+
+
+def test_node_that_cannot_load_search_serves_its_keys(site, monkeypatch):
+    monkeypatch.setitem(sys.modules, "redraft.search.commands", None)
+    site.restart(3)
+    assert site.client(3).call("HSET", A, "n", 1) == 1
+    assert "could not load" in str(site.client(3).call(*SEARCH))
+    assert search(site.client(1)) == {A: 1}
+
+
+def test_failed_allocation_is_not_reported_as_a_bug(site, monkeypatch):
+    monkeypatch.setattr(live_index, "read_document", lambda *_: bytes(1 << 62))
+    site.client().call("HSET", A, "n", 1)
+    assert str(site.client().call(*SEARCH)).startswith("OOM")
 
 
 def test_nodes_doze_with_an_index_and_free_a_dropped_one(site):

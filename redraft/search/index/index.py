@@ -7,11 +7,12 @@ If `pause` raises during a change, the index can only be cleared.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from pyroaring import BitMap
 
+from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import key_slot
 from redraft.search.documents import Document
 from redraft.search.index.columns import Column
@@ -120,7 +121,7 @@ class Index:
             self.texts.remove(row, pause)
             self.texts.put(row, {name: self.columns[name].values(row) for name in self._text_names}, pause)
 
-    def keys_in(self, slots: Container[int], pause: Callable[[], None]) -> Iterator[bytes]:
+    def keys_in(self, slots: SlotSet, pause: Callable[[], None]) -> Iterator[bytes]:
         """Yield the keys in some slots, including those that have failed.  The index may change meanwhile."""
         for keys in blocks(self.keys, pause):
             yield from (key for key in keys if key is not None and key_slot(key) in slots)

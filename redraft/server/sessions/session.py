@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Sequence
 from functools import cached_property
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
+from redraft.base.resp import CommandError
 from redraft.commands.acl.permissions import User
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.semantics import RELEASE_0_2
@@ -353,12 +355,17 @@ class Services:
         """The search commands are loaded at their first use, for which the calling task may have to wait."""
         if not self.load_search():
             wait_until(self.load_search)
+        if self._search is None:
+            raise CommandError("ERR A node could not load the libraries for search; see its log")
         return self._search
 
     @cached_property
-    def _search(self) -> Search:
-        from redraft.search.commands import Search  # noqa: PLC0415
-
+    def _search(self) -> Search | None:
+        try:
+            from redraft.search.commands import Search  # noqa: PLC0415
+        except (ImportError, MemoryError):  # Otherwise a stored definition would end the node at every start.
+            logging.getLogger("redraft.search").exception("search is off until this node restarts:")
+            return None
         return Search(
             self.coordinator, self.index_catalog, cursor_ids(self.node.node_id, self.node.incarnation)
         )
