@@ -117,7 +117,7 @@ class Replica:
         self.delays_writes = False
         """Whether request batches wait for eviction to make room (`redraft.node.keys.eviction`)."""
         self.lagging_indexes = 0
-        """Apply skips its turns while any search index has to catch up (`redraft.search.live_index`)."""
+        """Apply skips its turns while any search index has to catch up (`search.cluster.live_index`)."""
         self.await_unlock: set[int] = set()
         """At the leader, the peers whose commands may have met a lock: they hear at once that it is gone."""
         self.wait_queue: WaitQueue | None = None

@@ -25,7 +25,7 @@ from redraft.commands.table.all_commands import COMMANDS
 
 TRYAGAIN = error(SLOT_MIGRATING)
 SEARCH_HEAD = b"*3\r\n$7\r\nREDRAFT\r\n$6\r\nSEARCH\r\n"
-"""A search query for one group is this and a bulk string (`redraft.search.messages`)."""
+"""A search query for one group is this and a bulk string (`redraft.search.cluster.messages`)."""
 
 
 class Request:

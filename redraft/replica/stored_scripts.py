@@ -30,7 +30,7 @@ FLUSHES: Final = b"{06S}script-flushes"
 LIBRARIES: Final = b"{06S}libraries"
 """A hash from name to `LibraryRecord`."""
 INDEXES: Final = b"{06S}indexes"
-"""A hash from name to `redraft.search.schema.Definition`."""
+"""A hash from name to `redraft.search.model.schema.Definition`."""
 VERSION_SUFFIX: Final = b"-version"
 """The changes of each of these two hashes are counted under its key with this suffix."""
 

@@ -15,8 +15,8 @@ from redraft.base.resp import CommandError
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Task
 from redraft.replica.stored_scripts import INDEXES
-from redraft.search.limits import DEFINITION_BYTES_MAX, DEFINITIONS_BYTES_MAX
-from redraft.search.schema import Definition
+from redraft.search.model.limits import DEFINITION_BYTES_MAX, DEFINITIONS_BYTES_MAX
+from redraft.search.model.schema import Definition
 from redraft.topology.scripts import ChangeIndexes
 from redraft.transactions.versioned_hash import VersionedHash
 

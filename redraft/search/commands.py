@@ -19,18 +19,18 @@ from redraft.search.aggregate.cursors import Cursors, Page
 from redraft.search.aggregate.execution import aggregate, encode_page
 from redraft.search.aggregate.plan import Plan
 from redraft.search.aggregate.values import Budget
-from redraft.search.arguments import Arguments
 from redraft.search.catalog import UNKNOWN_INDEX, IndexCatalog, find
-from redraft.search.group_query import TOO_SLOW
-from redraft.search.groups import Groups
+from redraft.search.cluster.group_query import TOO_SLOW
+from redraft.search.cluster.groups import Groups
+from redraft.search.cluster.query_memory import QueryMemory
 from redraft.search.info import info_reply
-from redraft.search.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX, RESULTS_BYTES_MAX
-from redraft.search.query import And, Query
-from redraft.search.query_memory import QueryMemory
-from redraft.search.schema import Definition, TagField
-from redraft.search.schema_parser import parse_alter, parse_create
-from redraft.search.search_command import SearchCommand
-from redraft.search.selection import Selection, blocks
+from redraft.search.model.arguments import Arguments
+from redraft.search.model.limits import INDEXES_MAX, QUERY_TIMEOUT_MS, QUERY_TIMEOUT_MS_MAX, RESULTS_BYTES_MAX
+from redraft.search.model.query import And, Query
+from redraft.search.model.schema import Definition, TagField
+from redraft.search.model.schema_parser import parse_alter, parse_create
+from redraft.search.model.selection import Selection, blocks
+from redraft.search.queries.search_command import SearchCommand
 from redraft.topology.users import READ, WRITE
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.outcomes import Outcome

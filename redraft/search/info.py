@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from redraft.base.limits import MIB
 from redraft.commands.reply import array, bulk, double, integer, mapping
-from redraft.search.schema import Definition, Field, TagField, TextField, VectorField
-from redraft.search.schema_parser import flags_of, type_of
-from redraft.search.selection import Figures
+from redraft.search.model.schema import Definition, Field, TagField, TextField, VectorField
+from redraft.search.model.schema_parser import flags_of, type_of
+from redraft.search.model.selection import Figures
 
 _SHOWN_TUNING: Final[dict[str, dict[bytes, bytes]]] = {
     "FLAT": {},

@@ -13,7 +13,7 @@ from redraft.base.configuration.config_loader import OTHER_VARIABLES
 from redraft.cli.client.options import at_option
 from redraft.cli.main import commands
 from redraft.commands.collections import member_scan, random_members
-from redraft.search import limits as search_limits
+from redraft.search.model import limits as search_limits
 from redraft.server.node_commands import migrate
 
 REFERENCE = Path(__file__).resolve().parents[2] / "docs/reference"

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from redraft.node.runtime.scheduler import sleep
-from redraft.search import commands, limits
-from redraft.search.query_memory import QueryMemory
+from redraft.search import commands
+from redraft.search.cluster.query_memory import QueryMemory
+from redraft.search.model import limits
 
 
 @pytest.fixture

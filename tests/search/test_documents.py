@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
-from redraft.search.documents import load_values, read_document
-from redraft.search.limits import FIELD_VALUES_MAX
-from redraft.search.query import And, Query
-from redraft.search.schema import Definition, Field, NumericField, TagField, TextField, VectorField
-from redraft.search.selection import Selection
+from redraft.search.index.documents import load_values, read_document
+from redraft.search.model.limits import FIELD_VALUES_MAX
+from redraft.search.model.query import And, Query
+from redraft.search.model.schema import Definition, Field, NumericField, TagField, TextField, VectorField
+from redraft.search.model.selection import Selection
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
@@ -134,7 +134,7 @@ def test_path_loads_its_first_match_as_text() -> None:
 
 
 def test_huge_hash_is_loaded_only_by_field(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("redraft.search.documents.LOADED_FIELDS_MAX", 1)
+    monkeypatch.setattr("redraft.search.index.documents.LOADED_FIELDS_MAX", 1)
     ctx = after([b"HSET", b"k", b"a", b"1", b"b", b"2"])
     assert load(ctx, b"a") == {b"a": b"1"}
     with pytest.raises(CommandError, match="more than 1 fields"):

@@ -16,7 +16,7 @@ from redraft.node.requests.prefetcher import Prefetch
 from redraft.node.runtime.questions import ask, send
 from redraft.node.runtime.scheduler import Event, sleep, wait_until
 from redraft.replica import key_watch
-from redraft.search import group_query, groups, live_index, pause, replica_indexes
+from redraft.search.cluster import group_query, groups, live_index, pause, replica_indexes
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
 from redraft.transactions.commit import Commit

@@ -17,14 +17,26 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.resp import CommandError
-from redraft.search.documents import Document
+from redraft.search.index.documents import Document
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
 from redraft.search.index.sorted_rows import SortedRows
 from redraft.search.index.vectors import vector_from_json
-from redraft.search.query import And, Clause, Missing, Nearest, Not, Or, Query, Range, Tags, VectorRange, Word
-from redraft.search.schema import Definition, NumericField, TagField, VectorField
-from redraft.search.selection import Found, Selection, merge
+from redraft.search.model.query import (
+    And,
+    Clause,
+    Missing,
+    Nearest,
+    Not,
+    Or,
+    Query,
+    Range,
+    Tags,
+    VectorRange,
+    Word,
+)
+from redraft.search.model.schema import Definition, NumericField, TagField, VectorField
+from redraft.search.model.selection import Found, Selection, merge
 
 TAG = TagField(name=b"t", source=b"t", separator=b",", indexes_missing=True)
 NUMBER = NumericField(name=b"n", source=b"n")
@@ -136,7 +148,7 @@ def test_index_answers_like_a_scan(seed: int, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr("redraft.search.index.sorted_rows.PAGE_VALUES", 4)
     monkeypatch.setattr("redraft.search.index.vectors.BLOCK_ELEMENTS", 1500)
     monkeypatch.setattr("redraft.search.index.vectors.GATHERED_ELEMENTS", 500)
-    monkeypatch.setattr("redraft.search.selection.BLOCK_ROWS", 8)
+    monkeypatch.setattr("redraft.search.model.selection.BLOCK_ROWS", 8)
     scan = Scan(seed)
     groups = [Index(Definition(b"i", (TAG, NUMBER, scan.field))) for _ in range(1 + seed % 2)]
     for written in (0.9, 0.05, 0.7):

@@ -7,7 +7,7 @@ import pytest
 from redraft.base.resp import encode_request
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import sleep
-from redraft.search import pause, query_memory
+from redraft.search.cluster import pause, query_memory
 from redraft.server.frontend import FrontEnd
 
 SEARCH, AGGREGATE = b"FT.SEARCH i * LIMIT 0 30", b"FT.AGGREGATE i * LOAD *"

@@ -10,12 +10,24 @@ from contextlib import suppress
 import pytest
 
 from redraft.base.resp import CommandError
-from redraft.search import limits
-from redraft.search.query import And, Maybe, Missing, Nearest, Not, Or, Range, Tags, Term, VectorRange, Word
-from redraft.search.query_parser import parse_query
-from redraft.search.query_syntax import parse_tree
-from redraft.search.schema import Definition, NumericField, TagField, TextField, VectorField
-from redraft.search.words import encode
+from redraft.search.model import limits
+from redraft.search.model.query import (
+    And,
+    Maybe,
+    Missing,
+    Nearest,
+    Not,
+    Or,
+    Range,
+    Tags,
+    Term,
+    VectorRange,
+    Word,
+)
+from redraft.search.model.schema import Definition, NumericField, TagField, TextField, VectorField
+from redraft.search.model.words import encode
+from redraft.search.queries.query_parser import parse_query
+from redraft.search.queries.query_syntax import parse_tree
 
 FIELDS = (
     TagField(name=b"t", source=b"t", indexes_empty=True, indexes_missing=True),

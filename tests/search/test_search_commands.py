@@ -12,10 +12,11 @@ from redraft.commands.acl.rules import apply_rules, new_user
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table import version_gate
 from redraft.commands.table.search import SEARCH
-from redraft.search import commands, group_query, pause
+from redraft.search import commands
 from redraft.search.catalog import IndexCatalog
-from redraft.search.query_memory import QueryMemory
-from redraft.search.schema_parser import create_words, parse_create
+from redraft.search.cluster import group_query, pause
+from redraft.search.cluster.query_memory import QueryMemory
+from redraft.search.model.schema_parser import create_words, parse_create
 from redraft.topology.users import READ
 
 VECTOR = "VECTOR HNSW 8 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 M 4"

@@ -6,14 +6,14 @@ import math
 
 import pytest
 
-from redraft.search.documents import Document
 from redraft.search.index import scoring
+from redraft.search.index.documents import Document
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
-from redraft.search.query_parser import parse_query
-from redraft.search.schema import Definition, TagField, TextField
-from redraft.search.selection import Selection
-from redraft.search.words import LANGUAGES, decode, encode, split, stem
+from redraft.search.model.schema import Definition, TagField, TextField
+from redraft.search.model.selection import Selection
+from redraft.search.model.words import LANGUAGES, decode, encode, split, stem
+from redraft.search.queries.query_parser import parse_query
 
 DEFINITION = Definition(
     b"i",

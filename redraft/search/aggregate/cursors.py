@@ -9,7 +9,12 @@ from msgspec import Struct, msgpack
 
 from redraft.base.resp import CommandError
 from redraft.node.runtime.scheduler import Scheduler
-from redraft.search.limits import CURSOR_BYTES_MAX, CURSOR_READ_BYTES_MAX, CURSOR_READ_ROWS_MAX, CURSORS_MAX
+from redraft.search.model.limits import (
+    CURSOR_BYTES_MAX,
+    CURSOR_READ_BYTES_MAX,
+    CURSOR_READ_ROWS_MAX,
+    CURSORS_MAX,
+)
 
 
 class Page(Struct, array_like=True):

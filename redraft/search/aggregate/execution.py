@@ -18,9 +18,9 @@ from redraft.search.aggregate.plan import KEY, SCORE, Plan
 from redraft.search.aggregate.reducers import count_rows
 from redraft.search.aggregate.steps import Apply, Arrange, Group
 from redraft.search.aggregate.values import VALUE_OVERHEAD_BYTES, Budget, Row, as_text, check_rows
-from redraft.search.limits import AGGREGATE_ROWS_MAX, CURSOR_IDLE_MS_MAX
-from redraft.search.search_command import RESP3_HEAD, RESP3_TAIL
-from redraft.search.selection import Found, Hit, Selection
+from redraft.search.model.limits import AGGREGATE_ROWS_MAX, CURSOR_IDLE_MS_MAX
+from redraft.search.model.selection import Found, Hit, Selection
+from redraft.search.queries.search_command import RESP3_HEAD, RESP3_TAIL
 
 PROBE_ROWS: Final = 1000
 

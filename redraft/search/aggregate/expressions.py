@@ -14,7 +14,7 @@ from redraft.base.resp import CommandError
 from redraft.commands.errors import PREVIEW_BYTES_MAX
 from redraft.search.aggregate.functions import FUNCTIONS, OPERATORS
 from redraft.search.aggregate.values import Row, Value
-from redraft.search.limits import EXPRESSION_BYTES_MAX, EXPRESSION_DEPTH_MAX
+from redraft.search.model.limits import EXPRESSION_BYTES_MAX, EXPRESSION_DEPTH_MAX
 
 Expression: TypeAlias = Callable[[Row], Value]
 

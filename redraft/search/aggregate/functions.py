@@ -15,7 +15,11 @@ import numpy as np
 
 from redraft.base.resp import CommandError
 from redraft.search.aggregate.values import Value, as_number, as_text, compare
-from redraft.search.limits import EXPRESSION_PARTS_MAX, EXPRESSION_STRING_BYTES_MAX, TIME_FORMAT_BYTES_MAX
+from redraft.search.model.limits import (
+    EXPRESSION_PARTS_MAX,
+    EXPRESSION_STRING_BYTES_MAX,
+    TIME_FORMAT_BYTES_MAX,
+)
 
 _DAY_S: Final = 86_400
 _TIMESTAMP_MAX: Final = 2.0**55  # Later years don't fit into C's struct tm.

@@ -11,13 +11,13 @@ from redraft.search.aggregate.expressions import Compiler
 from redraft.search.aggregate.reducers import make_reducer
 from redraft.search.aggregate.steps import Apply, Arrange, Filter, Group, Step
 from redraft.search.aggregate.values import Value, as_number
-from redraft.search.arguments import QUOTED_BYTES, Arguments, unsupported
-from redraft.search.limits import CURSOR_IDLE_MS_MAX, FIELDS_MAX, GROUP_PROPERTIES_MAX
-from redraft.search.query import distance_aliases
-from redraft.search.query_options import QueryOptions
-from redraft.search.schema import Definition, Field, NumericField
-from redraft.search.selection import Selection
-from redraft.search.words import decode, encode, fold
+from redraft.search.model.arguments import QUOTED_BYTES, Arguments, unsupported
+from redraft.search.model.limits import CURSOR_IDLE_MS_MAX, FIELDS_MAX, GROUP_PROPERTIES_MAX
+from redraft.search.model.query import distance_aliases
+from redraft.search.model.schema import Definition, Field, NumericField
+from redraft.search.model.selection import Selection
+from redraft.search.model.words import decode, encode, fold
+from redraft.search.queries.query_options import QueryOptions
 
 KEY: Final = b"__key"
 SCORE: Final = b"__score"

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, Final, TypeAlias, TypeVar
 
 from redraft.base.resp import CommandError
-from redraft.search.limits import AGGREGATE_ROWS_MAX
+from redraft.search.model.limits import AGGREGATE_ROWS_MAX
 
 Value: TypeAlias = "float | bytes | tuple[Value, ...] | None"
 """A tuple is a list of values, and contains no other tuples."""

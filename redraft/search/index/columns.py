@@ -10,9 +10,9 @@ from typing import Any, Final
 from pyroaring import BitMap
 
 from redraft.search.index.sorted_rows import SortedRows, untracked
-from redraft.search.query import Range, Word
-from redraft.search.schema import NumericField, TagField, TextField
-from redraft.search.words import decode, encode, expand, fold
+from redraft.search.model.query import Range, Word
+from redraft.search.model.schema import NumericField, TagField, TextField
+from redraft.search.model.words import decode, encode, expand, fold
 
 CHECK_COST: Final = 8
 """Checking the numbers of one row takes as long as collecting this many rows of a range."""

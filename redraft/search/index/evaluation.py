@@ -22,10 +22,22 @@ from redraft.search.index import scoring
 from redraft.search.index.columns import Column
 from redraft.search.index.index import Index
 from redraft.search.index.sorted_rows import SortedRows
-from redraft.search.limits import ANSWER_BYTES_MAX, LISTED_TAGS_MAX
-from redraft.search.query import And, Clause, Maybe, Missing, Nearest, Not, Or, Range, Tags, Term, VectorRange
-from redraft.search.schema import NumericField, VectorField
-from redraft.search.selection import Found, Hit, Selection, blocks, rank
+from redraft.search.model.limits import ANSWER_BYTES_MAX, LISTED_TAGS_MAX
+from redraft.search.model.query import (
+    And,
+    Clause,
+    Maybe,
+    Missing,
+    Nearest,
+    Not,
+    Or,
+    Range,
+    Tags,
+    Term,
+    VectorRange,
+)
+from redraft.search.model.schema import NumericField, VectorField
+from redraft.search.model.selection import Found, Hit, Selection, blocks, rank
 
 WALK_STEPS: Final = 8
 """Sorting one row takes as long as this many steps through sorted values."""

@@ -14,13 +14,13 @@ from pyroaring import BitMap
 
 from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import key_slot
-from redraft.search.documents import Document
 from redraft.search.index.columns import Column
+from redraft.search.index.documents import Document
 from redraft.search.index.sorted_rows import SortedRows, untracked
 from redraft.search.index.texts import Texts
 from redraft.search.index.vectors import Vectors
-from redraft.search.schema import Definition, TextField, VectorField
-from redraft.search.selection import BLOCK_ROWS, Figures, blocks
+from redraft.search.model.schema import Definition, TextField, VectorField
+from redraft.search.model.selection import BLOCK_ROWS, Figures, blocks
 
 ROW_BYTES: Final = 18
 EMPTY_FIELD_BYTES: Final = 1200

@@ -15,8 +15,8 @@ from numpy.typing import NDArray
 from pyroaring import BitMap
 
 from redraft.search.index.texts import Texts, terms_of
-from redraft.search.query import And, Clause, Maybe, Or, Query, Tags, Term, Word
-from redraft.search.selection import TextStatistics
+from redraft.search.model.query import And, Clause, Maybe, Or, Query, Tags, Term, Word
+from redraft.search.model.selection import TextStatistics
 
 SCORED_ROWS: Final = 1 << 15
 K1: Final = float(np.float32(1.2))  # Redis has this constant in single precision.

@@ -19,10 +19,10 @@ from typing import Final
 from pyroaring import BitMap
 
 from redraft.search.index.sorted_rows import SortedRows, untracked
-from redraft.search.query import And, Clause, Maybe, Or, Term, Word
-from redraft.search.schema import Definition, TextField
-from redraft.search.selection import BLOCK_ROWS, blocks
-from redraft.search.words import expand, matcher, split, stem, stop_word_set
+from redraft.search.model.query import And, Clause, Maybe, Or, Term, Word
+from redraft.search.model.schema import Definition, TextField
+from redraft.search.model.selection import BLOCK_ROWS, blocks
+from redraft.search.model.words import expand, matcher, split, stem, stop_word_set
 
 STEM_MARK: Final = "S"
 """No word begins with this, because words are in lower case."""

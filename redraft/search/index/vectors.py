@@ -20,8 +20,8 @@ from pyroaring import BitMap
 from redraft.base.resp import CommandError
 from redraft.commands.json.paths.values import ARRAYS, Value
 from redraft.search.index.sorted_rows import untracked
-from redraft.search.query import Nearest, VectorRange
-from redraft.search.schema import VectorField
+from redraft.search.model.query import Nearest, VectorRange
+from redraft.search.model.schema import VectorField
 
 Array: TypeAlias = NDArray[Any]
 Vector: TypeAlias = tuple[bytes, float]

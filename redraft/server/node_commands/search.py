@@ -12,10 +12,10 @@ from redraft.base.resp import CommandError
 from redraft.commands.acl.permissions import command_of
 from redraft.commands.errors import INTERNAL_ERROR, OVER_MEMORY, READ_ONLY
 from redraft.node.transport.client_messages import ReadCursor
-from redraft.search.arguments import Arguments
 from redraft.search.catalog import UNKNOWN_INDEX, find
-from redraft.search.limits import NAME_BYTES_MAX, QUERY_TIMEOUT_MS, RESULTS_MAX
-from redraft.search.schema import Definition
+from redraft.search.model.arguments import Arguments
+from redraft.search.model.limits import NAME_BYTES_MAX, QUERY_TIMEOUT_MS, RESULTS_MAX
+from redraft.search.model.schema import Definition
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
 from redraft.server.sessions import authentication

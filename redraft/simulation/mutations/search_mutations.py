@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 from redraft.replica import key_watch
 from redraft.replica.key_watch import KeyWatch
-from redraft.search import groups
-from redraft.search.deadlines import Deadlines
-from redraft.search.group_query import GroupQuery
-from redraft.search.live_index import LiveIndex
+from redraft.search.cluster import groups
+from redraft.search.cluster.deadlines import Deadlines
+from redraft.search.cluster.group_query import GroupQuery
+from redraft.search.cluster.live_index import LiveIndex
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.keyspace import Keyspace

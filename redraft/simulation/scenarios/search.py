@@ -8,8 +8,8 @@ from redraft.node.runtime.scheduler import sleep
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries
 from redraft.replica import key_watch
-from redraft.search import pause
-from redraft.search.group_query import GroupQuery
+from redraft.search.cluster import pause
+from redraft.search.cluster.group_query import GroupQuery
 from redraft.simulation.checkers.search_history import Shelf
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration

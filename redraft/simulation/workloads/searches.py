@@ -16,7 +16,7 @@ from functools import partial
 
 from redraft.accel.scan import key_slot
 from redraft.replica import key_watch
-from redraft.search import group_query, groups, live_index, pause
+from redraft.search.cluster import group_query, groups, live_index, pause
 from redraft.simulation.checkers.search_history import (
     PREFIX,
     RANKS,

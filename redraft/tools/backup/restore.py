@@ -11,7 +11,7 @@ from redraft.base.limits import ACL_RULES_MAX
 from redraft.base.plurals import counted
 from redraft.base.resp import CommandError
 from redraft.commands.acl.rules import apply_rules, rules_of
-from redraft.search.schema_parser import create_words
+from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.state import BackupState
 from redraft.tools.client import Client, Endpoint, Word

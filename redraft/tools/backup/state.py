@@ -23,7 +23,7 @@ from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
 from redraft.replica.division import divide
 from redraft.replica.topology_applier import TopologyApplier
-from redraft.search.schema import Definition
+from redraft.search.model.schema import Definition
 from redraft.storage.archive.frames import decode_entries, frames_of
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any, Final
 
 from redraft.base.resp import CommandError
-from redraft.search.schema_parser import parse_create
+from redraft.search.model.schema_parser import parse_create
 from redraft.tools.client import Client
 from redraft.tools.transfer.records import quoted
 

@@ -19,13 +19,13 @@ from redraft.commands.reply import REFUSED, bulk
 from redraft.node.runtime.questions import Answer, Question, Round
 from redraft.node.runtime.scheduler import sleep, wait
 from redraft.replica.request import SEARCH_HEAD
-from redraft.search.arguments import check_paths
-from redraft.search.group_query import TOO_SLOW, WAIT_MS, answer
-from redraft.search.limits import QUERY_TIMEOUT_MS
-from redraft.search.messages import GroupReply, GroupRequest, encode_selection
-from redraft.search.replica_indexes import ReplicaIndexes
-from redraft.search.schema import Definition
-from redraft.search.selection import Figures, Found, Hit, Selection, add_statistics, merge
+from redraft.search.cluster.group_query import TOO_SLOW, WAIT_MS, answer
+from redraft.search.cluster.messages import GroupReply, GroupRequest, encode_selection
+from redraft.search.cluster.replica_indexes import ReplicaIndexes
+from redraft.search.model.arguments import check_paths
+from redraft.search.model.limits import QUERY_TIMEOUT_MS
+from redraft.search.model.schema import Definition
+from redraft.search.model.selection import Figures, Found, Hit, Selection, add_statistics, merge
 from redraft.topology.slots import SLOTS, slot_count
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.lulls import Lulls

@@ -23,11 +23,11 @@ from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Cancelled, Event, wait
 from redraft.replica.key_watch import KeyWatch
 from redraft.replica.replica import Replica
-from redraft.search.deadlines import Deadlines
-from redraft.search.documents import Document, read_document
+from redraft.search.cluster.deadlines import Deadlines
+from redraft.search.cluster.pause import TimeSlices
+from redraft.search.index.documents import Document, read_document
 from redraft.search.index.index import Index
-from redraft.search.pause import TimeSlices
-from redraft.search.schema import Definition
+from redraft.search.model.schema import Definition
 from redraft.storage.engine.interface import POSITION_END
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import NEVER, next_expiry_of

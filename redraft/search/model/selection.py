@@ -15,7 +15,7 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from redraft.search.query import Query
+from redraft.search.model.query import Query
 
 BLOCK_ROWS: Final = 1024
 _INVERTED: Final = bytes(reversed(range(256)))

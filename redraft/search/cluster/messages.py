@@ -10,7 +10,7 @@ import json
 
 from msgspec import Raw, Struct, convert, msgpack, to_builtins
 
-from redraft.search.selection import Figures, Found, Selection
+from redraft.search.model.selection import Figures, Found, Selection
 
 
 class GroupRequest(Struct, array_like=True, gc=False):

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from redraft.base.long_reply import LongReply, pieces_of
 from redraft.base.resp import CommandError
 from redraft.commands.reply import NIL, array_head, bulk, double, integer, mapping_head
-from redraft.search.arguments import Arguments, unsupported
-from redraft.search.limits import FIELDS_MAX, FILTERS_MAX, RESULTS_MAX
-from redraft.search.query import And, Range, distance_aliases
-from redraft.search.query_options import QueryOptions
-from redraft.search.schema import Definition, NumericField, VectorField
-from redraft.search.selection import Found, Hit, Selection
+from redraft.search.model.arguments import Arguments, unsupported
+from redraft.search.model.limits import FIELDS_MAX, FILTERS_MAX, RESULTS_MAX
+from redraft.search.model.query import And, Range, distance_aliases
+from redraft.search.model.schema import Definition, NumericField, VectorField
+from redraft.search.model.selection import Found, Hit, Selection
+from redraft.search.queries.query_options import QueryOptions
 
 _FLAGS: Final = (b"NOCONTENT", b"WITHPAYLOADS", b"WITHSCORES", b"WITHSORTKEYS")
 RESP3_HEAD: Final = b"%%5\r\n+attributes\r\n*0\r\n+format\r\n+STRING\r\n+results\r\n*%d\r\n"

@@ -10,11 +10,11 @@ from typing import Final
 
 from redraft.node.node_api import NodeApi
 from redraft.replica.replica import Replica
-from redraft.search.limits import ANSWER_BYTES_MAX
-from redraft.search.live_index import LiveIndex
-from redraft.search.pause import TimeSlices
-from redraft.search.query_memory import QueryMemory
-from redraft.search.schema import Definition
+from redraft.search.cluster.live_index import LiveIndex
+from redraft.search.cluster.pause import TimeSlices
+from redraft.search.cluster.query_memory import QueryMemory
+from redraft.search.model.limits import ANSWER_BYTES_MAX
+from redraft.search.model.schema import Definition
 from redraft.topology.state import TOPOLOGY_GROUP
 
 RETRY_MS: Final = 300_000.0

@@ -7,13 +7,13 @@ from contextlib import suppress
 from typing import Any, Final
 
 from redraft.base.resp import CommandError
-from redraft.search.arguments import Arguments, unsupported
 from redraft.search.index.scoring import SCORERS
-from redraft.search.limits import QUERY_TIMEOUT_MS_MAX
-from redraft.search.query import Query
-from redraft.search.query_parser import parse_query
-from redraft.search.schema import Definition
-from redraft.search.words import LANGUAGES
+from redraft.search.model.arguments import Arguments, unsupported
+from redraft.search.model.limits import QUERY_TIMEOUT_MS_MAX
+from redraft.search.model.query import Query
+from redraft.search.model.schema import Definition
+from redraft.search.model.words import LANGUAGES
+from redraft.search.queries.query_parser import parse_query
 
 
 def _read_params(arguments: Arguments) -> dict[bytes, bytes]:

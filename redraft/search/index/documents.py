@@ -20,10 +20,15 @@ from redraft.commands.json.paths.values import ARRAYS, NUMBERS, Value, Work
 from redraft.commands.json.pieces import BYTES_PER_STEP
 from redraft.commands.sorted_sets.scores import parse_score
 from redraft.search.index.vectors import vector_from_bytes, vector_from_json
-from redraft.search.limits import DOCUMENT_STEPS_MAX, FIELD_BYTES_MAX, FIELD_VALUES_MAX, LOADED_FIELDS_MAX
-from redraft.search.schema import Definition, Field, NumericField, TagField, VectorField
-from redraft.search.selection import Selection
-from redraft.search.words import decode
+from redraft.search.model.limits import (
+    DOCUMENT_STEPS_MAX,
+    FIELD_BYTES_MAX,
+    FIELD_VALUES_MAX,
+    LOADED_FIELDS_MAX,
+)
+from redraft.search.model.schema import Definition, Field, NumericField, TagField, VectorField
+from redraft.search.model.selection import Selection
+from redraft.search.model.words import decode
 
 _TOO_LARGE: Final = f"A field is limited to {FIELD_VALUES_MAX} values and {FIELD_BYTES_MAX} bytes"
 

@@ -14,8 +14,8 @@ from typing import Any, Final
 from lark import Lark, Token, UnexpectedToken
 
 from redraft.base.resp import CommandError
-from redraft.search.limits import QUERY_PARTS_MAX, WORD_PIECES_MAX
-from redraft.search.words import LETTER, WORD
+from redraft.search.model.limits import QUERY_PARTS_MAX, WORD_PIECES_MAX
+from redraft.search.model.words import LETTER, WORD
 
 CACHED_TREES: Final = 256
 CACHED_TOKENS_MAX: Final = 100

@@ -10,8 +10,8 @@ from itertools import groupby, takewhile
 from os.path import commonprefix
 from typing import Any, Final
 
-from redraft.search.limits import WORD_PIECES_MAX
-from redraft.search.query import Word
+from redraft.search.model.limits import WORD_PIECES_MAX
+from redraft.search.model.query import Word
 
 LANGUAGES: Final = (
     *("arabic", "armenian", "basque", "catalan", "danish", "dutch", "english", "finnish", "french"),

@@ -12,10 +12,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from redraft.base.resp import CommandError
-from redraft.search import limits
-from redraft.search.arguments import unsupported
 from redraft.search.index.vectors import vector_from_bytes
-from redraft.search.query import (
+from redraft.search.model import limits
+from redraft.search.model.arguments import unsupported
+from redraft.search.model.query import (
     And,
     Clause,
     Maybe,
@@ -30,9 +30,9 @@ from redraft.search.query import (
     VectorRange,
     Word,
 )
-from redraft.search.query_syntax import NUMBER, TAG, TOO_MANY_PARTS, error_at, parse_tree
-from redraft.search.schema import Definition, Field, NumericField, TagField, TextField, VectorField
-from redraft.search.words import WORD, decode, encode, fold, split, stop_word_set, unescape
+from redraft.search.model.schema import Definition, Field, NumericField, TagField, TextField, VectorField
+from redraft.search.model.words import WORD, decode, encode, fold, split, stop_word_set, unescape
+from redraft.search.queries.query_syntax import NUMBER, TAG, TOO_MANY_PARTS, error_at, parse_tree
 
 _F = TypeVar("_F", bound=Field)
 _NOTHING: Final = Or(())

@@ -17,14 +17,14 @@ from redraft.commands.reply import REFUSED
 from redraft.node.requests.read_executor import Read
 from redraft.node.runtime.scheduler import defer, wait
 from redraft.replica.key_watch import KeyWatch
-from redraft.search.documents import load_values
+from redraft.search.cluster.live_index import BATCH_KEYS, REPLACED
+from redraft.search.cluster.messages import GroupReply, GroupRequest, decode_selection
+from redraft.search.cluster.replica_indexes import ReplicaIndexes
+from redraft.search.index.documents import load_values
 from redraft.search.index.evaluation import Evaluation
-from redraft.search.limits import SELECTIONS_MAX
-from redraft.search.live_index import BATCH_KEYS, REPLACED
-from redraft.search.messages import GroupReply, GroupRequest, decode_selection
-from redraft.search.replica_indexes import ReplicaIndexes
-from redraft.search.schema import Definition
-from redraft.search.selection import Found, Hit
+from redraft.search.model.limits import SELECTIONS_MAX
+from redraft.search.model.schema import Definition
+from redraft.search.model.selection import Found, Hit
 
 WAIT_MS: Final = 250.0
 """A query waits this long for its instant, which is less than a node waits for a forwarded read."""

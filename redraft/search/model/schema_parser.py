@@ -9,10 +9,10 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from redraft.base.resp import CommandError
-from redraft.search.arguments import Arguments, check_paths, unsupported
-from redraft.search.limits import DIMENSIONS_MAX, FIELD_WEIGHT_MAX, FIELDS_MAX, PREFIXES_MAX
-from redraft.search.schema import Definition, Field, NumericField, TagField, TextField, VectorField
-from redraft.search.words import LANGUAGES
+from redraft.search.model.arguments import Arguments, check_paths, unsupported
+from redraft.search.model.limits import DIMENSIONS_MAX, FIELD_WEIGHT_MAX, FIELDS_MAX, PREFIXES_MAX
+from redraft.search.model.schema import Definition, Field, NumericField, TagField, TextField, VectorField
+from redraft.search.model.words import LANGUAGES
 
 _Options = dict[bytes, tuple[str, Callable[[Arguments], object]]]
 """Each keyword has an attribute, and a function that reads its value."""

@@ -10,7 +10,7 @@ from typing import Final
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.sorted_sets.scores import parse_score
-from redraft.search.limits import ARGUMENTS_MAX, NAME_BYTES_MAX, PATHS_BYTES_MAX
+from redraft.search.model.limits import ARGUMENTS_MAX, NAME_BYTES_MAX, PATHS_BYTES_MAX
 
 QUOTED_BYTES: Final = 128
 """An error quotes this much of a word.  Every keyword and every number is shorter."""

@@ -1,0 +1,1 @@
+"""Parses the query language and the options of FT.SEARCH, and writes its reply."""
