@@ -237,6 +237,27 @@ def test_document_that_changes_during_every_selection_takes_two_passes(site, mon
     assert len(passes) == 2
 
 
+def test_many_documents_that_keep_changing_take_two_passes(monkeypatch):
+    monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 1)
+    monkeypatch.setattr(BatchDelay, "is_over", lambda *_, **__: True)  # The clock stands still.
+    passes, reloads = [], []
+
+    def change_all(*_):
+        passes.append(1)
+        for n in range(40 if len(passes) < 10 else 0):
+            send(api.submit, 1, encode_request([b"HSET", b"d:%d" % n, b"n", b"%d" % len(passes)]), write=True)
+
+    before(monkeypatch, Evaluation, "run", change_all)
+    before(monkeypatch, group_query.GroupQuery, "_reload", lambda *_: reloads.append(change_all()))
+    with ServedCluster(size=1, groups=1) as site:
+        client, api = site.client(), site.cluster.nodes[1].api
+        client.call(*CREATE)
+        keys = fill(client, 40)
+        site.run(500)
+        assert search(client) == dict.fromkeys(keys, 1)
+    assert len(reloads) == 1
+
+
 def test_query_overtakes_writes_that_are_faster_than_indexing(monkeypatch):
     """The client's pipelines follow each other until the query has found its instant."""
     monkeypatch.setattr(pause, "PAUSES_PER_SLICE", 1)

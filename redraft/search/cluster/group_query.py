@@ -17,7 +17,7 @@ from redraft.commands.reply import REFUSED
 from redraft.node.requests.read_executor import Read
 from redraft.node.runtime.scheduler import defer, wait
 from redraft.replica.key_watch import KeyWatch
-from redraft.search.cluster.live_index import BATCH_KEYS, REPLACED
+from redraft.search.cluster.live_index import APPLY_DELAY_MS_MAX, BATCH_KEYS, REPLACED
 from redraft.search.cluster.messages import GroupReply, GroupRequest, decode_selection
 from redraft.search.cluster.replica_indexes import ReplicaIndexes
 from redraft.search.index.documents import load_values
@@ -28,8 +28,6 @@ from redraft.search.model.selection import Found, Hit
 
 WAIT_MS: Final = 250.0
 """A query waits this long for its instant, which is less than a node waits for a forwarded read."""
-HOT_KEYS_MAX: Final = 16
-"""Up to this many changed documents are reloaded without a pause, in which they might change again."""
 VALUE_BYTES: Final = 100
 """A hit or a loaded value takes about this much memory besides its own bytes."""
 TOO_SLOW: Final = b"TRYAGAIN The query did not finish within its timeout"
@@ -78,6 +76,7 @@ class GroupQuery:
         self._live = indexes.open(read.replica, request.index_id, define)
         self._loaded: dict[bytes, dict[bytes, bytes]] = {}
         self._loaded_bytes = self._hits_bytes = 0
+        self._delays_apply_until_ms = 0.0
 
     def figures(self) -> GroupReply:
         """Return exact figures, or the progress of a rebuild that does not end soon."""
@@ -122,7 +121,7 @@ class GroupQuery:
 
     def _pause(self) -> None:
         if self._indexes.slices.is_over():
-            self._indexes.slices.wait_in_line()
+            self._live.wait_for_slice(delays_apply=self._now_ms() < self._delays_apply_until_ms)
             self._check_index()
             if self._now_ms() > self._until_ms:
                 raise CommandError(TOO_SLOW)
@@ -135,7 +134,9 @@ class GroupQuery:
     def _wait_for_instant(self) -> bytes | None:
         """Return None at an instant that the query may show, or else what has stood in its way."""
         self._indexes.slices.pause()
-        live, until_ms = self._live, min(self._until_ms, self._now_ms() + WAIT_MS)
+        live, until_ms, self._delays_apply_until_ms = self._live, self._until_ms, 0.0
+        if not self._loaded:  # A query that was sent again would have to load its documents again.
+            until_ms = min(until_ms, self._now_ms() + WAIT_MS)
         live.wanted.notify()
         while (obstacle := self._obstacle()) and obstacle != _CONFLICT and self._now_ms() < until_ms:
             if obstacle == _EXPIRING:
@@ -188,7 +189,7 @@ class GroupQuery:
             self._need(self._hits_bytes + self._loaded_bytes)
             if self._selection.loads or self._selection.loads_all:
                 missing = [hit.key for hit in batch if hit.key not in self._loaded]
-                self._load(missing, self._pause)
+                self._load(missing)
                 is_late = is_late or self._has_changed(missing, changes)
                 for hit in batch:
                     hit.values = self._loaded[hit.key]
@@ -203,11 +204,13 @@ class GroupQuery:
         """Bring the documents of earlier passes up to date, and return whether the instant has lasted."""
         if changes.slots:
             raise CommandError(REPLACED)
+        # Steady writes would spoil every pass, so they wait during the beginning of this one.
+        self._delays_apply_until_ms = self._now_ms() + APPLY_DELAY_MS_MAX
         keys, changes.keys = list(filter(self._loaded.__contains__, changes.keys)), {}
-        self._load(keys, self._pause if len(keys) > HOT_KEYS_MAX else lambda: None)
+        self._load(keys)
         return not changes.keys and self._obstacle() is None
 
-    def _load(self, keys: list[bytes], pause: Callable[[], None]) -> None:
+    def _load(self, keys: list[bytes]) -> None:
         self._live.read(self._live.watch.keyspace.engine.expect_keys, keys[:BATCH_KEYS])
         for key in keys:
             values = self._live.read(self._read_values, key)
@@ -215,7 +218,7 @@ class GroupQuery:
             self._loaded[key] = values
             self._loaded_bytes += grown
             self._need(self._hits_bytes + self._loaded_bytes)
-            pause()
+            self._pause()
 
     def _read_values(self, key: bytes) -> dict[bytes, bytes]:
         return load_values(self._live.context(), self._live.definition, key, self._selection)

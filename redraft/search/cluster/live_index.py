@@ -122,6 +122,14 @@ class LiveIndex:
         self._keyspace.now_ms, self._keyspace.writing = 0, False
         return self._context
 
+    def wait_for_slice(self, *, delays_apply: bool) -> None:
+        """Wait for a later time slice.  With `delays_apply`, the replica applies no entries meanwhile."""
+        self.replica.lagging_indexes += delays_apply
+        try:
+            self._slices.wait_in_line(goes_first=delays_apply)
+        finally:
+            self.replica.lagging_indexes -= delays_apply
+
     def close(self, failure: str = REPLACED) -> None:
         """Stop following the replica, and free the memory in the background."""
         if not self.failure:
@@ -264,11 +272,7 @@ class LiveIndex:
         backlog = len(self.watch.keys)
         is_urgent = self.is_in_use() or backlog > BACKLOG_KEYS_MAX
         delays_apply = is_urgent and self._owed_keys > 0 and self._node.now_ms() < self._owed_until_ms
-        self.replica.lagging_indexes += delays_apply
-        try:
-            self._slices.wait_in_line(goes_first=delays_apply)
-        finally:
-            self.replica.lagging_indexes -= delays_apply
+        self.wait_for_slice(delays_apply=delays_apply)
         if not delays_apply:
             self._owed_keys = 2 * (len(self.watch.keys) - backlog)
             self._owed_until_ms = self._node.now_ms() + APPLY_DELAY_MS_MAX
