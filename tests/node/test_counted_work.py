@@ -28,7 +28,8 @@ LIMITS = {
     Case("mset", leaders="together"): (29, 0.16, 0.047, 0.066),
     Case("mget", leaders="together"): (9.4, 0.046, 0, 0),
     Case("set", "cluster"): (5.5, 0.049, 0.044, 0.022),
-    Case("set", "plain", nodes=12): (61, 0.61, 0.11, 0.06),
+    # The syncs and entries of this case vary by a tenth around 0.107 and 0.059 with the phases of the nodes.
+    Case("set", "plain", nodes=12): (61, 0.61, 0.12, 0.066),
 }
 
 
