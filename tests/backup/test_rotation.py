@@ -79,7 +79,7 @@ def test_two_runs_at_once_are_refused(tmp_path):
 
 
 def test_a_timeout_does_not_promise_that_the_backup_is_resumed(tmp_path, monkeypatch):
-    def time_out(*_arguments):
+    def time_out(*_arguments, **_options):
         raise InterruptedBackupError("No node answers.")
 
     monkeypatch.setattr("redraft.cli.data.backup.take_backup", time_out)

@@ -18,6 +18,8 @@ from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
+from redraft.cli.data.key_options import identity_option, recipient_option
+from redraft.storage.archive.encryption import Keys, show_encryption
 from redraft.storage.archive.reader import Archive
 from redraft.tools.backup.chain import Chain, Link
 from redraft.tools.backup.download import InterruptedBackupError, take_backup
@@ -88,27 +90,38 @@ def backup() -> None:
     help="Store only what has changed since the backup EARLIER. A restore then needs both.",
 )
 @_parents_option
+@recipient_option
+@identity_option
 @at_option
 @timeout_option(60.0)
 def save(
-    directory: Path, since: Path | None, parents: Sequence[Path], address: Address, timeout_s: float
+    directory: Path,
+    since: Path | None,
+    parents: Sequence[Path],
+    recipients: Sequence[str],
+    identities: Sequence[Path],
+    address: Address,
+    timeout_s: float,
 ) -> None:
     """Write a consistent backup of the whole cluster to a new directory.
 
     The cluster keeps serving clients. To resume an interrupted backup, run the same command again.
     """
+    keys = Keys(recipients, identities)
     endpoint = node_endpoint(address, timeout_s)
     with file_errors(directory):
-        earlier = _chain(since, parents) if since else None
+        earlier = _chain(since, parents, keys) if since else None
         try:
             with Progress("backup") as progress:
-                manifest = take_backup(endpoint, directory, progress.update, since=earlier)
+                manifest = take_backup(endpoint, directory, progress.update, since=earlier, keys=keys)
         except InterruptedBackupError as error:
             raise BackupError(f"{error.cause} Run the same command again to resume this backup.") from None
         size = sum((directory / name).stat().st_size for name in manifest.files)
     click.echo(
         f"Backed up the cluster as of {show_time(manifest.unix_ms)} to {directory}: {format_size(size)}."
     )
+    if keys.recipients:
+        click.echo(f"It is {show_encryption(keys.labels)}.")
     if earlier:
         _say_needed(earlier.links)
 
@@ -118,25 +131,36 @@ def save(
 @click.option(
     "--keep", type=click.IntRange(min=1), required=True, metavar="N", help="How many backups to keep."
 )
+@recipient_option
+@identity_option
 @at_option
 @work_dir_option
 @timeout_option(60.0)
-def rotate(directory: Path, keep: int, address: Address, work_dir: Path | None, timeout_s: float) -> None:
+def rotate(
+    directory: Path,
+    keep: int,
+    recipients: Sequence[str],
+    identities: Sequence[Path],
+    address: Address,
+    work_dir: Path | None,
+    timeout_s: float,
+) -> None:
     """Add a full backup to a directory of backups, verify it, and then delete the oldest ones.
 
     Each backup is named after its time. Renamed backups and those of other clusters are never deleted.
     """
+    keys = Keys(recipients, identities)
     endpoint = node_endpoint(address, timeout_s)
 
     def take(place: Path) -> None:
         try:
             with Progress("backup") as progress:
-                take_backup(endpoint, place, progress.update)
+                take_backup(endpoint, place, progress.update, keys=keys)
         except InterruptedBackupError as error:
             raise BackupError(
                 f"{error.cause} No backup was added, and the next run starts a new one."
             ) from None
-        with open_backup(_chain(place, ()), work_dir) as state:
+        with open_backup(_chain(place, (), keys), work_dir) as state:
             _verify(state)
 
     with file_errors(directory):
@@ -151,8 +175,11 @@ def _verify(state: BackupState) -> None:
     click.echo(f"The backup as of {show_time(state.unix_ms)} is intact: {counted(count, 'key')}.")
 
 
-def _chain(directory: Path, parents: Sequence[Path]) -> Chain:
-    return Chain(directory, parents, _REPORTER)
+def _chain(directory: Path, parents: Sequence[Path], keys: Keys) -> Chain:
+    chain = Chain(directory, parents, _REPORTER, keys)
+    if keys.identities and not chain.manifest.recipients:
+        click.echo(f"Warning: the backup in {directory} is not encrypted.", err=True)
+    return chain
 
 
 def _say_needed(links: Sequence[Link]) -> None:
@@ -163,14 +190,22 @@ def _say_needed(links: Sequence[Link]) -> None:
 @click.argument("directory", type=_DIRECTORY)
 @_parents_option
 @_archive_option
+@identity_option
 @work_dir_option
-def verify(directory: Path, parents: Sequence[Path], archives: Sequence[Path], work_dir: Path | None) -> None:
+def verify(
+    directory: Path,
+    parents: Sequence[Path],
+    archives: Sequence[Path],
+    identities: Sequence[Path],
+    work_dir: Path | None,
+) -> None:
     """Check a backup and rehearse the restore of every key in it, without a cluster.
 
     With --archive, also report the latest time that can be restored. Exits with 1 if a file is damaged, a
     key can't be restored, or the archive has a hole.
     """
-    with file_errors(directory), open_backup(chain := _chain(directory, parents), work_dir) as state:
+    keys = Keys(identities=identities)
+    with file_errors(directory), open_backup(chain := _chain(directory, parents, keys), work_dir) as state:
         _verify(state)
         if chain.links[1:]:
             _say_needed(chain.links[1:])
@@ -206,6 +241,7 @@ def parse_time(text: str) -> int | None:
 )
 @_parents_option
 @_archive_option
+@identity_option
 @click.option("--flush", is_flag=True, help="Delete all keys and functions in the cluster first.")
 @click.option("--data-only", is_flag=True, help="Leave the cluster's users and settings as they are.")
 @work_dir_option
@@ -216,6 +252,7 @@ def restore_command(
     to: str | None,
     parents: Sequence[Path],
     archives: Sequence[Path],
+    identities: Sequence[Path],
     flush: bool,
     data_only: bool,
     work_dir: Path | None,
@@ -231,11 +268,12 @@ def restore_command(
             f"--to and --archive must be used together; `--to {LATEST}` uses the whole archive."
         )
     to_ms = None if to is None else parse_time(to)
+    keys = Keys(identities=identities)
     endpoint = node_endpoint(address, timeout_s)
     with Client(endpoint) as client:
         if not flush:
             check_is_empty(client)
-    with file_errors(directory), open_backup(_chain(directory, parents), work_dir) as state:
+    with file_errors(directory), open_backup(_chain(directory, parents, keys), work_dir) as state:
         if archives:
             _replay(state, archives, to_ms)
         count = restore(state, endpoint, flushes=flush, with_configuration=not data_only, reporter=_REPORTER)

@@ -5,6 +5,9 @@
               body
     body    = one Zstandard frame of `length` bytes; `Kind` says of what
 
+An encrypted frame begins with "RDAE".  Its body is an age file (`storage.archive.encryption`) that holds the
+Zstandard frame, with the header's kind, group, first and last as its context.
+
 Little-endian.  Files are only appended to, so a crash leaves whole frames, followed by a torn one at most.
 """
 
@@ -24,11 +27,14 @@ import zstandard
 
 from redraft.base.errors import CorruptionError
 from redraft.raft.entry import Entry
+from redraft.storage.archive.encryption import NO_KEYS, Keys
 
 MAGIC: Final = b"RDA1"
+ENCRYPTED_MAGIC: Final = b"RDAE"
 COMPRESSION_LEVEL: Final = 1
 
 _FIELDS: Final = struct.Struct("<4sBIQQII")
+_CONTEXT: Final = struct.Struct("<BIQQ")
 _CHECKSUM: Final = struct.Struct("<I")
 HEADER_BYTES: Final = _FIELDS.size + _CHECKSUM.size
 
@@ -51,6 +57,10 @@ class Kind(IntEnum):
     CONTENTS = 8
 
 
+READABLE_KINDS: Final = (Kind.WATERMARKS, Kind.POSITIONS)
+"""These hold only log indexes and times, and are never encrypted: nodes and pruning have no private key."""
+
+
 class Watermark(NamedTuple):
     """All that a group had committed at a time is in its entries through this one.
 
@@ -71,10 +81,12 @@ class Frame(NamedTuple):
     first: int = 0
     last: int = 0
 
-    def encode(self) -> bytes:
-        """Return its bytes in a file."""
-        body = zstandard.compress(self.body, COMPRESSION_LEVEL)
-        fields = _FIELDS.pack(MAGIC, self.kind, self.group, self.first, self.last, len(body), crc32(body))
+    def encode(self, keys: Keys = NO_KEYS) -> bytes:
+        """Return its bytes in a file, encrypted if `keys` has recipients."""
+        magic, body = MAGIC, zstandard.compress(self.body, COMPRESSION_LEVEL)
+        if keys.recipients and self.kind not in READABLE_KINDS:
+            magic, body = ENCRYPTED_MAGIC, keys.encrypt(body, _context_of(self))
+        fields = _FIELDS.pack(magic, self.kind, self.group, self.first, self.last, len(body), crc32(body))
         return b"".join((fields, _CHECKSUM.pack(crc32(fields)), body))
 
 
@@ -89,6 +101,8 @@ class StoredFrame(NamedTuple):
     last: int
     length: int
     checksum: int
+    keys: Keys | None
+    """These decrypt the body; None means that it is not encrypted."""
 
     @property
     def end(self) -> int:
@@ -96,25 +110,40 @@ class StoredFrame(NamedTuple):
         return self.offset + HEADER_BYTES + self.length
 
     def read(self) -> bytes:
-        """Return the body; raises CorruptionError and OSError."""
+        """Return the body; raises CorruptionError, DecryptionError and OSError."""
+        body = self.stored_body()
+        if self.keys is not None:
+            body = self.keys.decrypt(body, _context_of(self), f"{self.path} at offset {self.offset}")
+        try:
+            return zstandard.decompress(body)
+        except zstandard.ZstdError:
+            raise _damaged(self.path, self.offset) from None
+
+    def stored_body(self) -> bytes:
+        """Return the body as it is stored, which needs no key; raises CorruptionError and OSError."""
         with self.path.open("rb") as file:
             file.seek(self.offset + HEADER_BYTES)
             body = file.read(self.length)
         if crc32(body) != self.checksum:
             raise _damaged(self.path, self.offset)
-        return zstandard.decompress(body)
+        return body
 
 
-def frames_of(path: Path, offset: int = 0) -> Iterator[StoredFrame]:
+def _context_of(frame: Frame | StoredFrame) -> bytes:
+    return _CONTEXT.pack(frame.kind, frame.group, frame.first, frame.last)
+
+
+def frames_of(path: Path, offset: int = 0, keys: Keys = NO_KEYS) -> Iterator[StoredFrame]:
     """Yield the frames of a file, except one that is cut off; raises CorruptionError and OSError."""
     with path.open("rb") as file:
         size = os.fstat(file.fileno()).st_size
         file.seek(offset)
         while len(header := file.read(HEADER_BYTES)) == HEADER_BYTES:
             magic, *fields = _FIELDS.unpack_from(header)
-            if magic != MAGIC or not header.endswith(_CHECKSUM.pack(crc32(header[: _FIELDS.size]))):
+            checksum = _CHECKSUM.pack(crc32(header[: _FIELDS.size]))
+            if magic not in (MAGIC, ENCRYPTED_MAGIC) or not header.endswith(checksum):
                 raise _damaged(path, offset)
-            frame = StoredFrame(path, offset, *fields)
+            frame = StoredFrame._make((path, offset, *fields, keys if magic == ENCRYPTED_MAGIC else None))
             if frame.end > size:
                 return
             yield frame
@@ -125,7 +154,7 @@ def intact_frames(path: Path) -> Iterator[StoredFrame]:
     """Yield the frames before the first damage: what an interrupted writer can go on from."""
     with suppress(CorruptionError, FileNotFoundError):
         for frame in frames_of(path):
-            frame.read()
+            frame.stored_body()
             yield frame
 
 

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from redraft.base.errors import CorruptionError, RedraftError
 from redraft.base.progress import BYTES
+from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.frames import Kind, frames_of
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.snapshot.format import Decoder, Footer, Item, SnapshotCorruptionError
@@ -60,12 +61,16 @@ class Extent(NamedTuple):
 class Chain:
     """Methods raise CorruptionError and OSError."""
 
-    def __init__(self, directory: Path, places: Sequence[Path] = (), reporter: Reporter = SILENT) -> None:
+    def __init__(
+        self, directory: Path, places: Sequence[Path] = (), reporter: Reporter = SILENT, keys: Keys = NO_KEYS
+    ) -> None:
         """Find the parents, also in `places`, and compare all files with their checksums.
 
-        Raises BackupError too.
+        Raises BackupError and DecryptionError too.
         """
         self.directory, self.manifest = directory, read_manifest(directory)
+        self.keys = keys
+        self.initial_topology = self.manifest.read_topology(keys, str(directory))
         self.links = [Link(directory, self.manifest)]
         """The newest first."""
         while parent := self.links[-1].manifest.parent:
@@ -82,7 +87,7 @@ class Chain:
         self._file = lru_cache(size)(self._open)
 
     def _open(self, level: int, group: int) -> GroupFile:
-        return GroupFile(snapshot_path(self.links[level].directory, group), self._rows_of)
+        return GroupFile(snapshot_path(self.links[level].directory, group), self._rows_of, self.keys)
 
     def _lineage(self, group: int, part: int) -> Iterator[GroupFile]:
         """Yield the files that a part is made of, the newest first."""
@@ -135,7 +140,7 @@ class Chain:
     def items(self, group: int) -> Iterator[Item]:
         """Yield the items of a group's snapshot."""
         if not self.manifest.salt:
-            yield from _items_of_format_1(snapshot_path(self.directory, group))
+            yield from _items_of_format_1(snapshot_path(self.directory, group), self.keys)
             return
         contents = self._file(0, group).contents()
         yield from Decoder().feed(self.state_of(group))
@@ -195,10 +200,10 @@ def _find_parent(directory: Path, parent: Parent, places: Sequence[Path]) -> Lin
     )
 
 
-def _items_of_format_1(path: Path) -> Iterator[Item]:
+def _items_of_format_1(path: Path, keys: Keys) -> Iterator[Item]:
     decoder = Decoder()
     try:
-        for frame in frames_of(path):
+        for frame in frames_of(path, keys=keys):
             yield from decoder.feed(frame.read())
         if not decoder.ended:
             raise SnapshotCorruptionError("it ends too early")

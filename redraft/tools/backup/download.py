@@ -27,6 +27,7 @@ from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
+from redraft.storage.archive.encryption import NO_KEYS, Keys, show_encryption
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
 from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.chain import Chain, parent_of
@@ -84,9 +85,11 @@ class _Unfinished(msgspec.Struct):
     """By which nodes know this backup."""
     salt: bytes
     """Empty for format 1."""
-    parent: str
-    """The checksum of its manifest; "" for a full backup."""
+    parent: str | None
+    """The checksum of its manifest.  A full backup has "", or None if it is encrypted: release 0.3 rejects
+    None, and would otherwise resume without encryption."""
     snapshots: dict[int, _Snapshot] = {}
+    recipients: tuple[str, ...] = ()
 
 
 def _no_progress(_done: int, _total: int, _note: str) -> None:
@@ -107,6 +110,7 @@ def take_backup(
     on_progress: OnProgress = _no_progress,
     *,
     since: Chain | None = None,
+    keys: Keys = NO_KEYS,
     spreads: bool = True,
     connect: Callable[[Endpoint], Client] = Client,
     sleep: Callable[[float], None] = time.sleep,
@@ -114,13 +118,18 @@ def take_backup(
     """Write a backup to a new directory, or complete one; raises a RedraftError or OSError.
 
     It leaves out what the backup `since` has.  Unless it `spreads` its reading over the nodes, it takes from
-    the endpoint's node all that that one has, one request at a time: its clients may share a socket.
+    the endpoint's node all that that one has, one request at a time: its clients may share a socket.  The
+    backup is encrypted if `keys` has recipients.
     """
+    if keys.identities and not keys.recipients:
+        raise BackupError("--identity only decrypts: add --recipient to encrypt the new backup.")
     with closing(Sources(endpoint, connect)) as sources:
         if since is not None:
-            _check_parent(since, sources.cluster_id)
+            _check_parent(since, sources.cluster_id, keys)
         with locked(directory):
-            download = _Download(sources, directory, endpoint.timeout_s, sleep, since=since, spreads=spreads)
+            download = _Download(
+                sources, directory, endpoint.timeout_s, sleep, since=since, spreads=spreads, keys=keys
+            )
             manifest = download.run(on_progress)
             sources.release(download.name)
             return manifest
@@ -144,9 +153,14 @@ def pinned_backup(
             sources.release(download.name)
 
 
-def _check_parent(since: Chain, cluster_id: str) -> None:
+def _check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
     if since.manifest.cluster_id != cluster_id:
         raise BackupError(f"{since.directory} is a backup of another cluster: take a full backup first.")
+    if not since.manifest.is_for(keys):
+        raise BackupError(
+            f"{since.directory} is {show_encryption(since.manifest.recipients or ())}, but the new backup "
+            f"would be {show_encryption(keys.labels)}: use the same recipients, or take a full backup."
+        )
     if not since.manifest.salt:
         raise BackupError(
             f"{since.directory} has the format of release 0.2 and can't be a parent. Complete the upgrade "
@@ -171,9 +185,10 @@ def locked(directory: Path) -> Iterator[None]:
         os.close(fd)
 
 
-def _begin_or_resume(directory: Path, sources: Sources, since: Chain | None) -> _Unfinished:
+def _begin_or_resume(directory: Path, sources: Sources, since: Chain | None, keys: Keys) -> _Unfinished:
     cluster_id = sources.cluster_id
-    path, parent = directory / UNFINISHED, since.manifest.checksum if since else ""
+    no_parent = None if keys.recipients else ""
+    path, parent = directory / UNFINISHED, since.manifest.checksum if since else no_parent
     if (directory / MANIFEST).exists():
         raise BackupError(f"{directory} already contains a complete backup: choose a new directory.")
     if not path.exists():
@@ -181,7 +196,7 @@ def _begin_or_resume(directory: Path, sources: Sources, since: Chain | None) -> 
             raise BackupError(f"{directory} is not empty: choose a new directory.")
         salt = secrets.token_bytes(16) if sources.semantics >= RELEASE_0_3 else b""  # it may yet go back
         salt = (since.manifest.salt if since else None) or salt
-        write_json(path, _Unfinished(cluster_id, secrets.token_hex(16), salt, parent))
+        write_json(path, _Unfinished(cluster_id, secrets.token_hex(16), salt, parent, recipients=keys.labels))
     try:
         unfinished = msgspec.json.decode(path.read_bytes(), type=_Unfinished)
     except msgspec.MsgspecError:
@@ -191,6 +206,11 @@ def _begin_or_resume(directory: Path, sources: Sources, since: Chain | None) -> 
     if unfinished.cluster_id != cluster_id:
         raise BackupError(
             f"{directory} contains a partial backup of another cluster: choose a new directory."
+        )
+    if unfinished.recipients != keys.labels:
+        raise BackupError(
+            f"The partial backup in {directory} is {show_encryption(unfinished.recipients)}, but the rest "
+            f"would be {show_encryption(keys.labels)}: use the same recipients, or a new directory."
         )
     if unfinished.parent != parent:
         raise BackupError(
@@ -217,15 +237,17 @@ class _Download:
         *,
         since: Chain | None,
         spreads: bool,
+        keys: Keys = NO_KEYS,
     ) -> None:
         self._sources = sources
         self._directory = directory
         self._timeout_s = timeout_s
         self._sleep = sleep
         self._since = since
+        self._keys = keys
         self._spreads = spreads
         self._on_progress: OnProgress = _no_progress
-        self._state = _begin_or_resume(directory, sources, since)
+        self._state = _begin_or_resume(directory, sources, since, keys)
         self.name = self._state.name
         self._indexes = {
             group: _cut_after_intact(log_path(directory, group)) or snapshot.index
@@ -286,9 +308,10 @@ class _Download:
         fsync_path(self._directory.absolute().parent)
         parent = parent_of(self._directory, self._since) if self._since else UNSET
         state, version = self._state, FORMAT if self._state.salt else 1
-        return Manifest(
+        manifest = Manifest(
             version, state.cluster_id, unix_ms, topology, indexes, files, "", state.salt or UNSET, parent
-        ).sealed()
+        )
+        return (manifest.encrypted(self._keys) if self._keys.recipients else manifest).sealed()
 
     # ---- snapshots ----
 
@@ -331,7 +354,11 @@ class _Download:
                 self._waiting.remove(group)
                 self._discard(group)
                 path, salt = snapshot_path(self._directory, group), self._state.salt
-                writer = GroupWriter(path, group, salt, self._since) if salt else PlainWriter(path, group)
+                writer = (
+                    GroupWriter(path, group, salt, self._since, self._keys)
+                    if salt
+                    else PlainWriter(path, group, self._keys)
+                )
                 self._copies[node] = SnapshotCopy(
                     self._sources, self.name, group, node, writer, reads_ahead=self._spreads
                 )
@@ -396,7 +423,7 @@ class _Download:
         if index == after:
             return 0
         with open_to_append(path := log_path(self._directory, group)) as file:
-            size = file.write(Frame(Kind.ENTRIES, body, group, after + 1, index).encode())
+            size = file.write(Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys))
             needs_sync = file.tell() % SYNC_BYTES < size
         if needs_sync:
             fsync_path(path)

@@ -9,6 +9,9 @@
 A *part* is the keys of a slot (2 * slot), or the members of its collections (2 * slot + 1).  `first` and
 `last` of a frame are its lowest and its highest part.  A part is its *base*, less REMOVED, plus KEYS.  The
 base is the same part in any one group of the earlier backup, so it does not matter where slots have moved.
+
+A slot is a hash of a key's name.  An encrypted file therefore numbers its frames in `first` and `last`, and
+keeps their parts in `Contents.spans`.
 """
 
 from __future__ import annotations
@@ -20,13 +23,14 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 import zstandard
 
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import KIB, MIB
+from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.frames import Frame, Kind, StoredFrame, frames_of, open_to_append
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.snapshot.format import Encoder, Footer, Item
@@ -41,7 +45,7 @@ Rows = dict[int, list[list[Any]]]
 """Those of a frame by part, without the part."""
 
 
-class Contents(msgspec.Struct, array_like=True):
+class Contents(msgspec.Struct, array_like=True, omit_defaults=True):
     """What a snapshot has, with all that its bases contribute."""
 
     counts: dict[int, int] = {}
@@ -53,6 +57,8 @@ class Contents(msgspec.Struct, array_like=True):
     state: bytes = b""
     """The blocks of the snapshot (`storage.snapshot.format`) without keys, members and footer, compressed
     with those of the same group in the earlier backup as a dictionary: what WATCH needs has megabytes."""
+    spans: list[tuple[int, int]] = []
+    """An encrypted file has the lowest and the highest part of each frame here."""
 
     @property
     def keys(self) -> int:
@@ -73,7 +79,8 @@ class Earlier(Protocol):
 class FrameFile:
     """Appends frames to a new file, and syncs it in steps.  Methods raise OSError."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, keys: Keys) -> None:
+        self.keys = keys
         path.unlink(missing_ok=True)
         self._file = open_to_append(path)
         self._sha256 = hashlib.sha256()
@@ -81,7 +88,7 @@ class FrameFile:
 
     def append(self, frame: Frame) -> None:
         """Write the next one."""
-        data = frame.encode()
+        data = frame.encode(self.keys)
         self._file.write(data)
         self._sha256.update(data)
         self._unsynced_bytes += len(data)
@@ -104,8 +111,8 @@ class FrameFile:
 class PlainWriter:
     """Does what `GroupWriter` does in format 1, which 0.2 restores: the snapshot's bytes in frames."""
 
-    def __init__(self, path: Path, group: int) -> None:
-        self._file, self._group = FrameFile(path), group
+    def __init__(self, path: Path, group: int, keys: Keys) -> None:
+        self._file, self._group = FrameFile(path, keys), group
         self._offset = self.keys = 0
 
     def take(self, data: bytes, items: Iterable[Item]) -> None:
@@ -126,8 +133,10 @@ class PlainWriter:
 class GroupWriter:
     """Takes the items of a snapshot as they arrive.  Methods raise OSError."""
 
-    def __init__(self, path: Path, group: int, salt: bytes, earlier: Earlier | None) -> None:
-        self._file = FrameFile(path)
+    def __init__(
+        self, path: Path, group: int, salt: bytes, earlier: Earlier | None, keys: Keys = NO_KEYS
+    ) -> None:
+        self._file = FrameFile(path, keys)
         self._group, self._salt, self._earlier = group, salt, earlier
         self._contents = Contents()
         self._state: list[Item] = []
@@ -196,7 +205,11 @@ class GroupWriter:
 
     def _flush(self, kind: Kind) -> None:
         if rows := self._rows[kind]:
-            self._file.append(Frame(kind, msgspec.msgpack.encode(rows), self._group, rows[0][0], rows[-1][0]))
+            first, last = rows[0][0], rows[-1][0]
+            if self._file.keys.recipients:
+                self._contents.spans.append((first, last))
+                first = last = len(self._contents.spans)
+            self._file.append(Frame(kind, msgspec.msgpack.encode(rows), self._group, first, last))
             self._rows[kind], self._row_bytes[kind] = [], 0
 
     def finish(self) -> str:
@@ -240,32 +253,44 @@ def rows_of(frame: StoredFrame) -> Rows:
     return rows
 
 
+class _Span(NamedTuple):
+    """Pairs a frame with its lowest and its highest part."""
+
+    first: int
+    last: int
+    frame: StoredFrame
+
+
 class GroupFile:
     """Reads one, a part at a time.  Raises CorruptionError and OSError."""
 
-    def __init__(self, path: Path, cached_rows_of: Callable[[StoredFrame], Rows]) -> None:
+    def __init__(self, path: Path, cached_rows_of: Callable[[StoredFrame], Rows], keys: Keys) -> None:
         self.path = path
         self._cached_rows_of = cached_rows_of
-        self._runs: dict[int, list[list[StoredFrame]]] = {}
+        self._runs: dict[int, list[list[_Span]]] = {}
         """By kind: frames whose parts ascend."""
-        for frame in frames_of(path):
-            runs = self._runs.setdefault(frame.kind, [])
-            if not runs or runs[-1][-1].last > frame.first:
-                runs.append([])
-            runs[-1].append(frame)
-        if Kind.CONTENTS not in self._runs:
+        frames = list(frames_of(path, keys=keys))
+        if not frames or frames[-1].kind != Kind.CONTENTS:
             raise CorruptionError(f"{path} is damaged: it ends too early.")
-        self.bases = self.contents().bases
+        self._last_frame = frames.pop()
+        contents = self.contents()
+        self.bases = contents.bases
+        for frame in frames:
+            first, last = contents.spans[frame.first - 1] if contents.spans else (frame.first, frame.last)
+            runs = self._runs.setdefault(frame.kind, [])
+            if not runs or runs[-1][-1].last > first:
+                runs.append([])
+            runs[-1].append(_Span(first, last, frame))
 
     def contents(self) -> Contents:
         """Read the last frame."""
-        return msgspec.msgpack.decode(self._runs[Kind.CONTENTS][0][0].read(), type=Contents)
+        return msgspec.msgpack.decode(self._last_frame.read(), type=Contents)
 
     def rows(self, kind: Kind, part: int) -> Iterator[list[Any]]:
         """Yield the rows of a part."""
         for run in self._runs.get(kind, ()):
             for at in range(bisect_left(run, part, key=attrgetter("last")), len(run)):
-                if (frame := run[at]).first > part:
+                if (span := run[at]).first > part:
                     break
-                read = rows_of if frame.first == frame.last else self._cached_rows_of
-                yield from read(frame).get(part, ())
+                read = rows_of if span.first == span.last else self._cached_rows_of
+                yield from read(span.frame).get(part, ())

@@ -23,8 +23,11 @@ from msgspec import UNSET, UnsetType
 from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
 from redraft.base.files import replace_file
 from redraft.base.limits import MIB
+from redraft.storage.archive.encryption import Keys
 
 FORMAT: Final = 2
+ENCRYPTED_FORMAT: Final = 3
+"""Only encrypted backups have this format, so release 0.3 refuses them and reads the others."""
 MANIFEST: Final = "manifest.json"
 UNFINISHED: Final = "unfinished.json"
 
@@ -50,7 +53,7 @@ class Manifest(msgspec.Struct, frozen=True):
     cluster_id: str
     unix_ms: int
     initial_topology: bytes
-    """The state of the topology group before its first entry."""
+    """The state of the topology group before its first entry; an age file if there are `recipients`."""
     indexes: dict[int, int]
     """By group, its last entry."""
     files: dict[str, str]
@@ -60,6 +63,28 @@ class Manifest(msgspec.Struct, frozen=True):
     salt: bytes | UnsetType = UNSET
     """Of the fingerprints; format 1 has none."""
     parent: Parent | UnsetType = UNSET
+    recipients: tuple[str, ...] | UnsetType = UNSET
+    """An encrypted backup has the `Keys.labels` of its recipients here."""
+
+    def encrypted(self, keys: Keys) -> Manifest:
+        """Encrypt the topology, and bind all other fields to it, the files' checksums among them."""
+        labeled = msgspec.structs.replace(self, format=ENCRYPTED_FORMAT, recipients=keys.labels)
+        ciphertext = keys.encrypt(self.initial_topology, labeled._context())
+        return msgspec.structs.replace(labeled, initial_topology=ciphertext)
+
+    def read_topology(self, keys: Keys, place: str) -> bytes:
+        """Return the plain `initial_topology` of the backup in `place`; raises DecryptionError."""
+        if self.format != ENCRYPTED_FORMAT and not self.recipients:
+            return self.initial_topology
+        subject = f"The backup in {place} (for {', '.join(self.recipients or ())})"
+        return keys.decrypt(self.initial_topology, self._context(), subject)
+
+    def _context(self) -> bytes:
+        return msgspec.structs.replace(self, initial_topology=b"").sealed().checksum.encode()
+
+    def is_for(self, keys: Keys) -> bool:
+        """Return whether the backup has exactly the recipients of `keys`, which may be none."""
+        return (self.recipients or ()) == keys.labels
 
     def sealed(self) -> Manifest:
         """Return it with the right checksum."""
@@ -100,7 +125,7 @@ def read_manifest(directory: Path) -> Manifest:
         raise BackupError(f"{directory} is not a backup: {path} does not exist.")
     try:
         fields = json.loads(path.read_bytes())  # also as an editor may have saved it
-        if fields["format"] > FORMAT:
+        if fields["format"] > ENCRYPTED_FORMAT:
             raise OutdatedError(
                 f"The backup in {directory} was written by a newer release: use that release."
             )

@@ -67,7 +67,7 @@ class BackupState:
         self.manifest = manifest = backup.manifest
         self.unix_ms = manifest.unix_ms
         self._backup, self._work_directory, self._stack = backup, work_directory, stack
-        self._topology = TopologyApplier(decode_topology(manifest.initial_topology), None)
+        self._topology = TopologyApplier(decode_topology(backup.initial_topology), None)
         self._groups = {TOPOLOGY_GROUP: GroupReplay(self._topology)}
         self._load(self._groups[TOPOLOGY_GROUP], TOPOLOGY_GROUP)
         self._unloaded = list(self.topology.groups)
@@ -94,7 +94,7 @@ class BackupState:
     def _load(self, replay: GroupReplay, group: int) -> None:
         path = log_path(self._backup.directory, group)
         replay.load(self._backup.items(group))
-        replay.follow(chain.from_iterable(map(decode_entries, frames_of(path))))
+        replay.follow(chain.from_iterable(map(decode_entries, frames_of(path, keys=self._backup.keys))))
         while replay.step():
             pass
         if replay.applier.applied_index != self.manifest.indexes[group]:

@@ -1,0 +1,129 @@
+"""Encrypts the contents of backups and archives in the age format (https://age-encryption.org/v1).
+
+    plaintext = magic u32, length u32, context, data
+
+The *context* says where the data belongs, so a ciphertext that was moved elsewhere is rejected.  It has the
+form of a skippable Zstandard frame, so `age -d | zstd -d` unpacks compressed data.
+
+No error quotes what was given as a key, because it may be a private one.  pyrage is imported at first use.
+"""
+
+from __future__ import annotations
+
+import codecs
+import re
+import struct
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, Final
+
+from redraft.base.errors import ConfigError, RedraftError
+from redraft.base.limits import MIB
+
+IDENTITY_FILE_BYTES_MAX: Final = MIB
+LABEL_CHARACTERS: Final = 16
+"""This much of a public key identifies it, and is too little to encrypt for it."""
+
+_PRIVATE_KEY: Final = re.compile(r"AGE-SECRET-KEY-(PQ-)?1[0-9A-Z]{20}", re.IGNORECASE)
+_SKIPPABLE_MAGIC: Final = 0x184D2A50
+
+
+class DecryptionError(RedraftError):
+    """The private key is missing or wrong, or the data was altered.
+
+    It is not a CorruptionError, because readers take that for the trace of a crash and carry on.
+    """
+
+
+class Keys:
+    """Holds the public keys that data is encrypted for, and the private keys that decrypt it."""
+
+    def __init__(self, recipients: Iterable[str] = (), identities: Iterable[Path] = ()) -> None:
+        """Parse public keys, separated by commas or spaces, and read identity files; raises ConfigError."""
+        words = (word for text in recipients for word in text.replace(",", " ").split() or [""])
+        self.recipients = tuple(map(_parse_recipient, words))
+        self.identities = tuple(identity for path in identities for identity in _read_identities(path))
+        self.labels = tuple(sorted({f"{str(each)[:LABEL_CHARACTERS]}..." for each in self.recipients}))
+        """Manifests and messages name the recipients by these abbreviations."""
+
+    def encrypt(self, data: bytes, context: bytes) -> bytes:
+        """Return an age file that the identity of any recipient decrypts."""
+        return bytes(_pyrage().encrypt(_prefix(context) + data, self.recipients))
+
+    def decrypt(self, ciphertext: bytes, context: bytes, subject: str) -> bytes:
+        """Return the data, or raise a DecryptionError whose message begins with `subject`."""
+        if not self.identities:
+            raise DecryptionError(f"{subject} is encrypted: pass its private key with --identity FILE.")
+        try:
+            plaintext: bytes = _pyrage().decrypt(ciphertext, self.identities)
+        except (_pyrage().DecryptError, OSError) as error:
+            if "No matching keys" in str(error):
+                raise DecryptionError(
+                    f"{subject} can't be decrypted with the given --identity: it needs another key, or it "
+                    "has been altered."
+                ) from None
+            raise DecryptionError(f"{subject} has been altered: it can't be decrypted.") from None
+        if not plaintext.startswith(prefix := _prefix(context)):
+            raise DecryptionError(f"{subject} has been altered: its readable and encrypted parts disagree.")
+        return plaintext[len(prefix) :]
+
+
+def show_encryption(labels: tuple[str, ...]) -> str:
+    """Return the words that complete "The backup is", given `Keys.labels`."""
+    return f"encrypted (for {', '.join(labels)})" if labels else "not encrypted"
+
+
+def _pyrage() -> Any:
+    import pyrage  # noqa: PLC0415 - a node without encryption does not load it
+
+    return pyrage
+
+
+def _prefix(context: bytes) -> bytes:
+    return struct.pack("<II", _SKIPPABLE_MAGIC, len(context)) + context
+
+
+def _parse_recipient(text: str) -> Any:
+    try:
+        return _pyrage().x25519.Recipient.from_str(text)
+    except (_pyrage().RecipientError, UnicodeError):
+        problem = "a private key" if _PRIVATE_KEY.search(text) else "not a valid key"
+        raise ConfigError(
+            f"A recipient is {problem}: give the public key that `age-keygen -y FILE` prints, which has 62 "
+            "characters and begins with age1."
+        ) from None
+
+
+def _read_identities(path: Path) -> list[Any]:
+    identities = []
+    for number, line in enumerate(_read_text(path).splitlines(), 1):
+        key = line.partition("#")[0].strip().strip("\ufeff\"'")
+        if key and not key.startswith("Public key:"):  # age-keygen prints this line to stderr
+            try:
+                identities.append(_pyrage().x25519.Identity.from_str(key))
+            except _pyrage().IdentityError:
+                raise ConfigError(
+                    f"Line {number} of {path} is not a private key of the form AGE-SECRET-KEY-1...; SSH "
+                    "keys, plugins and files with a passphrase are not supported."
+                ) from None
+    if not identities:
+        raise ConfigError(f"{path} contains no private key: give the file that age-keygen wrote.")
+    return identities
+
+
+def _read_text(path: Path) -> str:
+    """Read an identity file, which may be a pipe.  Windows PowerShell saves a program's output as UTF-16."""
+    if _PRIVATE_KEY.search(str(path)):
+        raise ConfigError("--identity takes the name of a file, not the private key itself.")
+    try:
+        with path.open("rb") as file:
+            data = file.read(IDENTITY_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigError(f"The identity file {path} can't be read: {error.strerror}.") from None
+    if len(data) > IDENTITY_FILE_BYTES_MAX:
+        raise ConfigError(f"{path} is too large to be an identity file.")
+    is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return data.decode("utf-16" if is_utf_16 else "utf-8", "replace")
+
+
+NO_KEYS: Final = Keys()
