@@ -6,7 +6,11 @@ assertion that fails.
 
 from __future__ import annotations
 
-from typing import ClassVar
+import re
+from typing import ClassVar, Final
+
+PRIVATE_KEY: Final = re.compile(r"AGE-SECRET-KEY-(PQ-)?1[0-9A-Z]{20,}", re.IGNORECASE)
+"""This matches a private key of age, which no message may quote."""
 
 
 class RedraftError(Exception):

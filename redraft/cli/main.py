@@ -19,7 +19,7 @@ import click
 
 from redraft import __version__
 from redraft.base.container import service_variables
-from redraft.base.errors import reason_of
+from redraft.base.errors import PRIVATE_KEY, reason_of
 
 INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
 
@@ -135,6 +135,7 @@ def run(arguments: list[str]) -> int:
     except click.exceptions.Abort:
         return INTERRUPTED
     except click.ClickException as error:
+        error.message = PRIVATE_KEY.sub("[private key]", error.message)
         error.show()
         return error.exit_code
     except KeyboardInterrupt:
@@ -143,7 +144,7 @@ def run(arguments: list[str]) -> int:
         reason = reason_of(error)
         if reason is None:
             raise
-        _complain(str(reason), sys.stderr)
+        _complain(PRIVATE_KEY.sub("[private key]", str(reason)), sys.stderr)
         return reason.exit_code
     return code if isinstance(code, int) else 0
 

@@ -2,9 +2,20 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import click
+
+
+def _refuse_empty(
+    _context: click.Context, _option: click.Parameter, keys: tuple[str, ...]
+) -> tuple[str, ...]:
+    """Click ignores an empty variable, so a script that failed to look up its key would not encrypt."""
+    if not keys and "REDRAFT_RECIPIENT" in os.environ:
+        raise click.UsageError("REDRAFT_RECIPIENT is empty: set it to a public key, or unset it.")
+    return keys
+
 
 recipient_option = click.option(
     "--recipient",
@@ -12,6 +23,7 @@ recipient_option = click.option(
     multiple=True,
     envvar="REDRAFT_RECIPIENT",
     show_envvar=True,
+    callback=_refuse_empty,
     metavar="KEY",
     help="Encrypt the backup for this age public key (age1...). Can be repeated.",
 )

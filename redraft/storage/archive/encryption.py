@@ -11,20 +11,20 @@ No error quotes what was given as a key, because it may be a private one.  pyrag
 from __future__ import annotations
 
 import codecs
-import re
+import io
 import struct
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from redraft.base.errors import ConfigError, RedraftError
+from redraft.base.errors import PRIVATE_KEY, ConfigError, RedraftError
 from redraft.base.limits import MIB
 
+AGE_MAGIC: Final = b"age-encryption.org/"
 IDENTITY_FILE_BYTES_MAX: Final = MIB
 LABEL_CHARACTERS: Final = 16
 """This much of a public key identifies it, and is too little to encrypt for it."""
 
-_PRIVATE_KEY: Final = re.compile(r"AGE-SECRET-KEY-(PQ-)?1[0-9A-Z]{20}", re.IGNORECASE)
 _SKIPPABLE_MAGIC: Final = 0x184D2A50
 
 
@@ -33,6 +33,16 @@ class DecryptionError(RedraftError):
 
     It is not a CorruptionError, because readers take that for the trace of a crash and carry on.
     """
+
+
+class _YieldingBuffer(io.BytesIO):
+    """Lets a node's event loop run while another thread encrypts a large value.
+
+    pyrage never releases the GIL, but the interpreter can switch threads in a method written in Python.
+    """
+
+    def write(self, data: Any) -> int:
+        return super().write(data)
 
 
 class Keys:
@@ -48,7 +58,9 @@ class Keys:
 
     def encrypt(self, data: bytes, context: bytes) -> bytes:
         """Return an age file that the identity of any recipient decrypts."""
-        return bytes(_pyrage().encrypt(_prefix(context) + data, self.recipients))
+        output = _YieldingBuffer()
+        _pyrage().encrypt_io(io.BytesIO(_prefix(context) + data), output, self.recipients)
+        return output.getvalue()
 
     def decrypt(self, ciphertext: bytes, context: bytes, subject: str) -> bytes:
         """Return the data, or raise a DecryptionError whose message begins with `subject`."""
@@ -87,7 +99,7 @@ def _parse_recipient(text: str) -> Any:
     try:
         return _pyrage().x25519.Recipient.from_str(text)
     except (_pyrage().RecipientError, UnicodeError):
-        problem = "a private key" if _PRIVATE_KEY.search(text) else "not a valid key"
+        problem = "a private key" if PRIVATE_KEY.search(text) else "not a valid key"
         raise ConfigError(
             f"A recipient is {problem}: give the public key that `age-keygen -y FILE` prints, which has 62 "
             "characters and begins with age1."
@@ -113,7 +125,7 @@ def _read_identities(path: Path) -> list[Any]:
 
 def _read_text(path: Path) -> str:
     """Read an identity file, which may be a pipe.  Windows PowerShell saves a program's output as UTF-16."""
-    if _PRIVATE_KEY.search(str(path)):
+    if PRIVATE_KEY.search(str(path)):
         raise ConfigError("--identity takes the name of a file, not the private key itself.")
     try:
         with path.open("rb") as file:

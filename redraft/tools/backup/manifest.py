@@ -23,7 +23,7 @@ from msgspec import UNSET, UnsetType
 from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
 from redraft.base.files import replace_file
 from redraft.base.limits import MIB
-from redraft.storage.archive.encryption import Keys
+from redraft.storage.archive.encryption import AGE_MAGIC, Keys
 
 FORMAT: Final = 2
 ENCRYPTED_FORMAT: Final = 3
@@ -74,7 +74,7 @@ class Manifest(msgspec.Struct, frozen=True):
 
     def read_topology(self, keys: Keys, place: str) -> bytes:
         """Return the plain `initial_topology` of the backup in `place`; raises DecryptionError."""
-        if self.format != ENCRYPTED_FORMAT and not self.recipients:
+        if not self.recipients and not self.initial_topology.startswith(AGE_MAGIC):
             return self.initial_topology
         subject = f"The backup in {place} (for {', '.join(self.recipients or ())})"
         return keys.decrypt(self.initial_topology, self._context(), subject)
