@@ -113,6 +113,7 @@ def test_a_backup_is_resumed_with_the_same_public_key_only(site, ada, bob):
     def interrupt(_node, words):
         if words[0] == "BACKUP-LOG":
             site.client().call("SET", "logged", 1)
+            site.run(100)
         elif words[0] == "BACKUP-INSTANT":
             raise KeyboardInterrupt
 
