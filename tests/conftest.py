@@ -25,6 +25,7 @@ from tests import campaign, redis_server
 from tests.commands.executors import Executor, executors
 from tests.commands.newer_servers import NewerOracle
 from tests.commands.oracle import Oracle
+from tests.object_store import SeaweedFS
 from tests.recordings import recorder
 from tests.server.three_groups import Ours
 
@@ -34,7 +35,7 @@ SHARED = "cluster"
 """The fixture of a cluster that many tests use: these run in the same worker, one after another."""
 ORACLES = frozenset(("oracle", "redis_server", "redis_7_0"))
 """The fixtures that give the replies of a server on the PATH, or recorded ones if there is none."""
-FOREIGN_VARIABLES = ("REDRAFT_", "REDISCLI_", "VALKEYCLI_", "NOTIFY_SOCKET")
+FOREIGN_VARIABLES = ("REDRAFT_", "REDISCLI_", "VALKEYCLI_", "NOTIFY_SOCKET", "AWS_")
 """Beginnings of the names that would configure the nodes and clients of the tests."""
 OPEN_FILES_MIN = 8192
 """Simulated nodes that a test leaves running keep their eventfds."""
@@ -86,6 +87,7 @@ def _configure_environment(config: pytest.Config) -> None:
     for name in [name for name in os.environ if name.startswith(FOREIGN_VARIABLES)]:
         if name != "REDRAFT_PURE":  # it has chosen the code that this process runs
             del os.environ[name]
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # a test that names no store can't reach any
     if config.getoption("campaign"):
         os.environ[campaign.TIMES] = str(config.getoption("times"))
         os.environ[campaign.SEED] = str(config.getoption("seed") or random.randrange(1 << 32))
@@ -234,3 +236,18 @@ def valkey_9(tmp_path_factory: pytest.TempPathFactory, engines_on_demand: Engine
 def newer_server(request: pytest.FixtureRequest) -> NewerOracle:
     """Each of the two."""
     return request.getfixturevalue(request.param)
+
+
+@pytest.fixture(scope="session")
+def seaweedfs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SeaweedFS]:
+    """Gives a running S3 server.  A test that kills it must start it again."""
+    with SeaweedFS(tmp_path_factory.mktemp("seaweedfs")) as server:
+        yield server
+
+
+@pytest.fixture
+def s3_url(seaweedfs: SeaweedFS, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Gives the URL of an empty directory, and sets the variables with which processes reach it."""
+    for name, value in seaweedfs.environment.items():
+        monkeypatch.setenv(name, value)
+    return seaweedfs.new_url()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any
 
 import click
@@ -14,9 +14,11 @@ from redraft.base.errors import ConfigError
 class LocalPath(click.Path):
     """A path on this machine.  A URL is refused, as it is in a setting."""
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Path:
+    parse: Callable[[str], object] = staticmethod(local_path)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Return the path, or fail with a usage error."""
         try:
-            return local_path(str(super().convert(value, param, ctx)))
+            return self.parse(str(super().convert(value, param, ctx)))
         except ConfigError as error:
             self.fail(str(error), param, ctx)

@@ -28,6 +28,7 @@ import zstandard
 from redraft.base.errors import CorruptionError
 from redraft.raft.entry import Entry
 from redraft.storage.archive.encryption import NO_KEYS, Keys
+from redraft.storage.archive.locations import Location, with_version
 
 MAGIC: Final = b"RDA1"
 ENCRYPTED_MAGIC: Final = b"RDAE"
@@ -93,7 +94,7 @@ class Frame(NamedTuple):
 class StoredFrame(NamedTuple):
     """A frame in a file, as its header describes it."""
 
-    path: Path
+    path: Location
     offset: int
     kind: int
     group: int
@@ -133,10 +134,11 @@ def _context_of(frame: Frame | StoredFrame) -> bytes:
     return _CONTEXT.pack(frame.kind, frame.group, frame.first, frame.last)
 
 
-def frames_of(path: Path, offset: int = 0, keys: Keys = NO_KEYS) -> Iterator[StoredFrame]:
+def frames_of(path: Location, offset: int = 0, keys: Keys = NO_KEYS) -> Iterator[StoredFrame]:
     """Yield the frames of a file, except one that is cut off; raises CorruptionError and OSError."""
+    path = with_version(path)
     with path.open("rb") as file:
-        size = os.fstat(file.fileno()).st_size
+        size = file.seek(0, os.SEEK_END)
         file.seek(offset)
         while len(header := file.read(HEADER_BYTES)) == HEADER_BYTES:
             magic, *fields = _FIELDS.unpack_from(header)
@@ -150,7 +152,7 @@ def frames_of(path: Path, offset: int = 0, keys: Keys = NO_KEYS) -> Iterator[Sto
             offset = file.seek(frame.end)
 
 
-def intact_frames(path: Path) -> Iterator[StoredFrame]:
+def intact_frames(path: Location) -> Iterator[StoredFrame]:
     """Yield the frames before the first damage: what an interrupted writer can go on from."""
     with suppress(CorruptionError, FileNotFoundError):
         for frame in frames_of(path):
@@ -179,5 +181,5 @@ def entries_of(body: bytes, first: int) -> list[Entry]:
     return [Entry(term, index, kind, data) for index, (term, kind, data) in enumerate(rows, first)]
 
 
-def _damaged(path: Path, offset: int) -> CorruptionError:
+def _damaged(path: Location, offset: int) -> CorruptionError:
     return CorruptionError(f"{path} is damaged at offset {offset}.")

@@ -1,0 +1,12 @@
+"""The type of every argument and option that names a backup, an archive or a dump."""
+
+from __future__ import annotations
+
+from redraft.cli.client.local_path import LocalPath
+from redraft.storage.archive.locations import location_of
+
+
+class PathOrUrl(LocalPath):
+    """Also accepts a URL in an object store, and converts to a `Location`."""
+
+    parse = staticmethod(location_of)

@@ -1,0 +1,268 @@
+"""Files and directories that are on this machine or in an object store.
+
+`ObjectPath` has the methods of `Path` that backups need, and the functions here hide the other differences.
+An object appears whole or not at all, and can't be appended to or renamed.  A directory exists as long as an
+object is below it.  Everything here blocks, may be called from any thread, and raises OSError.
+"""
+
+from __future__ import annotations
+
+import io
+import posixpath
+import re
+import shutil
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, NamedTuple, TypeVar
+
+from redraft.base.errors import ConfigError
+from redraft.base.limits import KIB, MIB
+from redraft.storage.archive.buckets import RETRY_S, bucket_for
+
+if TYPE_CHECKING:
+    from obstore import ObjectMeta
+    from obstore.store import ObjectStore
+
+BLOCK_BYTES: Final = 2 * MIB
+"""One request reads this much of an object."""
+BLOCKS_AHEAD: Final = 4
+FILES_AHEAD: Final = 12
+CACHE_BYTES_MAX: Final = 64 * MIB
+BLOCK_OVERHEAD_BYTES: Final = 4 * KIB
+
+_T = TypeVar("_T")
+
+
+class ObjectStat(NamedTuple):
+    """Describes one version of an object, with the names of `os.stat_result`."""
+
+    st_size: int
+    st_mtime: float
+    e_tag: str | None
+
+
+@dataclass(frozen=True, order=True, slots=True)
+class ObjectPath:
+    """A key in a bucket, or a prefix of keys.  `root` is like `s3://bucket`."""
+
+    root: str
+    key: str
+    retry_s: float = field(default=RETRY_S, compare=False)
+    version: ObjectStat | None = field(default=None, compare=False)
+    """A listed path knows this, so `stat` and `open` need no request."""
+
+    def __str__(self) -> str:
+        return f"{self.root}/{self.key}"
+
+    def __truediv__(self, name: str) -> ObjectPath:
+        return self._at(posixpath.normpath(posixpath.join("/", self.key, name)).lstrip("/"))
+
+    def _at(self, key: str, meta: ObjectMeta | None = None) -> ObjectPath:
+        return ObjectPath(self.root, key, self.retry_s, _stat_of(meta) if meta else None)
+
+    @property
+    def name(self) -> str:
+        """The last part of the key."""
+        return posixpath.basename(self.key)
+
+    @property
+    def parent(self) -> ObjectPath:
+        """The directory that contains it."""
+        return self / ".."
+
+    def resolve(self) -> ObjectPath:
+        """Return the path itself, because a bucket has no links."""
+        return self
+
+    def bucket(self) -> AbstractContextManager[ObjectStore]:
+        """Give the bucket's client, and turn its errors into OSErrors about this path."""
+        return bucket_for(self.root, self.key, self.retry_s)
+
+    def stat(self) -> ObjectStat:
+        """Return the object's size and time."""
+        return self.version or self._head()
+
+    def _head(self) -> ObjectStat:
+        with self.bucket() as bucket:
+            return _stat_of(bucket.head(self.key))
+
+    def exists(self) -> bool:
+        """Whether an object has exactly this key.  Use `is_dir` for a directory."""
+        with suppress(FileNotFoundError):
+            return bool(self.key and self._head())
+        return False
+
+    is_file = exists
+
+    def is_dir(self) -> bool:
+        """Whether any object is below it."""
+        return any(self.objects())
+
+    def iterdir(self) -> list[ObjectPath]:
+        """Return the objects and directories directly below it."""
+        with self.bucket() as bucket:
+            found = bucket.list_with_delimiter(self.key)
+        files = [self._at(each["path"], each) for each in found["objects"] if each["path"] != self.key]
+        return [*files, *map(self._at, found["common_prefixes"])]
+
+    def objects(self, after: str = "") -> Iterator[ObjectPath]:
+        """Yield the objects at any depth below it, or only those whose relative names sort after `after`."""
+        with self.bucket() as bucket:
+            for page in bucket.list(self.key, offset=(self / after).key if after else None):
+                yield from (self._at(each["path"], each) for each in page if each["path"] != self.key)
+
+    def open(self, _mode: Literal["rb"]) -> BinaryIO:
+        """Open one version of the object.  Reading goes through a cache, so reopening is cheap."""
+        return io.BufferedReader(_Reader(with_version(self)))
+
+    def read_bytes(self) -> bytes:
+        """Return the current contents, with one request."""
+        with self.bucket() as bucket:
+            return bytes(bucket.get(self.key).bytes())
+
+    def write_bytes(self, data: bytes, *, exclusive: bool = False) -> None:
+        """Store it with one request.  If `exclusive`, raise FileExistsError instead of changing an object."""
+        try:
+            with self.bucket() as bucket:
+                bucket.put(self.key, data, mode="create" if exclusive else "overwrite", use_multipart=False)
+        except FileExistsError:
+            if self.read_bytes() != data:  # a repeated request may find its own first attempt
+                raise
+
+
+Location = Path | ObjectPath
+
+
+def _stat_of(meta: ObjectMeta) -> ObjectStat:
+    return ObjectStat(meta["size"], meta["last_modified"].timestamp(), meta["e_tag"])
+
+
+def location_of(text: str) -> Location:
+    """Parse a path or a URL, whose key is taken literally.  A ConfigError omits the URL and its secrets."""
+    if not (url := re.fullmatch(r"\s*([A-Za-z][A-Za-z0-9+.:-]*)://([^/]*)/?(.*)", text, re.DOTALL)):
+        return Path(text)
+    root, key = f"{url[1].lower()}://{url[2]}", url[3].rstrip("/")
+    if not re.fullmatch(r"(s3|gs|az)://\w[\w.-]*", root, re.ASCII):
+        raise ConfigError(
+            "A URL must be s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. The endpoint and the "
+            "credentials come from the environment."
+        )
+    if key and re.search(r"/\.{0,2}/|[\x00-\x1f\x7f\ud800-\udfff]", f"/{key}/"):
+        raise ConfigError("A URL's path must be UTF-8 without control characters, `//`, `/./` or `/../`.")
+    return ObjectPath(root, key)
+
+
+def with_version(path: _T) -> _T:
+    """Return a path that can be opened many times without asking the store for its size again."""
+    return replace(path, version=path.stat()) if isinstance(path, ObjectPath) else path
+
+
+def list_files(directory: Location) -> list[Location]:
+    """Return the files at any depth below a directory, sorted; a missing directory has none."""
+    if isinstance(directory, ObjectPath):
+        return [*sorted(directory.objects())]
+    return [*sorted(filter(Path.is_file, directory.rglob("*")))]
+
+
+def delete_files(paths: Sequence[Location]) -> None:
+    """Delete local files, or objects of one bucket in batches and in any order.  They may be missing."""
+    if objects := [each for each in paths if isinstance(each, ObjectPath)]:
+        with objects[0].bucket() as bucket:
+            bucket.delete([each.key for each in objects])
+    for path in (each for each in paths if isinstance(each, Path)):
+        path.unlink(missing_ok=True)
+
+
+def delete_tree(directory: Location) -> None:
+    """Delete a directory with everything in it."""
+    if isinstance(directory, Path):
+        shutil.rmtree(directory)
+    else:
+        delete_files(list_files(directory))
+
+
+def read_ahead(paths: Sequence[Location]) -> Iterator[Location]:
+    """Yield listed files, while the first blocks of the next ones are being fetched."""
+    for at, path in enumerate(paths):
+        for each in paths[at : at + FILES_AHEAD]:
+            if isinstance(each, ObjectPath) and each.version:
+                _cache.request(each, 0)
+        yield path
+
+
+def in_background(work: Callable[[], _T]) -> Future[_T]:
+    """Start work in a thread.  Unlike an executor's, it doesn't delay the exit while a store is down."""
+    future: Future[_T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as error:  # noqa: BLE001 - `result` raises it
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
+
+
+class _BlockCache:
+    """Holds the most recently used blocks of all objects, including those that are still being fetched."""
+
+    def __init__(self) -> None:
+        self._blocks: OrderedDict[object, tuple[Future[bytes], int]] = OrderedDict()
+        self._bytes = 0
+        self._lock = threading.Lock()
+
+    def read(self, path: ObjectPath, start: int) -> bytes:
+        """Return a block.  Reading ahead stops when the cache can't even keep each reader's last block."""
+        if (path, path.version, start - BLOCK_BYTES) in self._blocks:
+            for following in range(start, path.stat().st_size, BLOCK_BYTES)[: 1 + BLOCKS_AHEAD]:
+                self.request(path, following)
+        return self.request(path, start).result()
+
+    def request(self, path: ObjectPath, start: int) -> Future[bytes]:
+        key, size = (path, path.version, start), min(BLOCK_BYTES, path.stat().st_size - start)
+        with self._lock:
+            block, counted = self._blocks.pop(key, (None, 0))
+            if block is None or (block.done() and block.exception()):
+                block = in_background(lambda: _fetch(path, start, size) if size else b"")
+            self._blocks[key] = (block, size + BLOCK_OVERHEAD_BYTES)
+            self._bytes += size + BLOCK_OVERHEAD_BYTES - counted
+            while self._bytes > CACHE_BYTES_MAX:
+                self._bytes -= self._blocks.popitem(last=False)[1][1]
+        return block
+
+
+_cache: Final = _BlockCache()
+
+
+def _fetch(path: ObjectPath, start: int, size: int) -> bytes:
+    with path.bucket() as bucket:
+        reply = bucket.get(path.key, options={"range": (start, start + size), "if_match": path.stat().e_tag})
+        return bytes(reply.bytes())
+
+
+class _Reader(io.RawIOBase):
+    def __init__(self, path: ObjectPath) -> None:
+        self._path, self._size, self._offset = path, path.stat().st_size, 0
+
+    def readable(self) -> bool:
+        return True
+
+    seekable = readable
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        self._offset = offset + (0, self._offset, self._size)[whence]
+        return self._offset
+
+    def readinto(self, buffer: Any) -> int:
+        skipped = self._offset % BLOCK_BYTES
+        block = _cache.read(self._path, self._offset - skipped) if self._offset < self._size else b""
+        data = memoryview(block)[skipped : skipped + len(buffer)]
+        buffer[: len(data)] = data
+        self._offset += len(data)
+        return len(data)
