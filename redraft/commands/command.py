@@ -156,6 +156,8 @@ class Command:
     """Whether an import may repeat it."""
     may_replicate: bool = False
     """Whether Redis may replicate it although it is no write."""
+    changes_catalog: bool = False
+    """Whether it changes users or deletes scripts, for which Redis has no flag."""
     stores_at: int = 0
     """The position of an argument that becomes the value of its key, if a long one need not be copied."""
     edits_at: int = 0
@@ -237,6 +239,16 @@ class Command:
     def is_blocking(self) -> bool:
         """Whether the command can block its client (Redis's flag `blocking`)."""
         return "blocking" in self.flags
+
+    @property
+    def changes_data(self) -> bool:
+        """Whether a standby refuses the command."""
+        return self.changes_catalog or ("write" in self.flags and "admin" not in self.flags)
+
+    @property
+    def uses_data(self) -> bool:
+        """Whether the command may read or change what a standby copies from its source."""
+        return self.changes_data or "readonly" in self.flags or self.has_movable_keys
 
     @property
     def denied_on_oom(self) -> bool:

@@ -36,6 +36,7 @@ from redraft.node.transport.node_messages import (
     ReadIndexReply,
     ReadIndexRequest,
     ReadReply,
+    RoleEpoch,
     VitalsReply,
     VitalsRequest,
     Wait,
@@ -58,6 +59,7 @@ from redraft.raft.messages import (
     WithdrawSupport,
 )
 from redraft.replica.replica import Replica
+from redraft.topology.role import ClusterRole
 
 Handler: TypeAlias = Callable[[int, int, Any], None]
 """Takes the peer, the group and the message."""
@@ -126,6 +128,8 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         VitalsRequest: node.vitals.on_request,
         VitalsReply: node.vitals.on_reply,
         AclVersion: node.users.on_version,
+        ClusterRole: lambda _peer, _group, role: node.role_fence.adopt(role),
+        RoleEpoch: node.role_fence.on_epoch,
         Published: node.publisher.on_published,
         PeerQuestion: node.questions.on_question,
         PeerAnswer: node.questions.on_answer,

@@ -87,6 +87,7 @@ class Node(NodeParts):
         if peer in self.links.by_peer:
             self.on_link_down(peer)
         self.links.add(peer, link)
+        self.role_fence.report_to(peer)
         self.liveness.link_up(peer, self.context.now_ms())
         self.heartbeat.open_round((peer,))
         for group, replica in self.replicas.items():

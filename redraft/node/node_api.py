@@ -19,6 +19,7 @@ from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import MigrationRecord, Topology
+from redraft.topology.role import ClusterRole
 from redraft.topology.state import TOPOLOGY_GROUP
 
 
@@ -44,6 +45,7 @@ class NodeApi:
         self.save_topology = node.topology.cache.save
         self.heartbeat = node.heartbeat
         self.users = node.users
+        self.role_fence = node.role_fence
         self.publisher = node.publisher
         self.questions = node.questions
         self.has_leader = node.has_leader
@@ -166,6 +168,16 @@ class NodeApi:
     def semantics(self) -> int:
         """The semantics version that the cluster uses."""
         return self._context.semantics
+
+    @property
+    def role(self) -> ClusterRole:
+        """The newest role of the cluster that this node knows."""
+        return self._context.role
+
+    @property
+    def drains_writes(self) -> bool:
+        """Whether new commands on data must wait, because those of an older role are still under way."""
+        return self._context.drains_writes
 
     @property
     def share(self) -> MachineShare:

@@ -15,6 +15,7 @@ from redraft.node.control.group_lifecycle import GroupLifecycle
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.control.migration_scheduler import MigrationScheduler
 from redraft.node.control.reconciler import Reconciler
+from redraft.node.control.role_fence import RoleFence
 from redraft.node.control.semantics_upgrade import SemanticsUpgrade
 from redraft.node.control.split_driver import SplitDriver
 from redraft.node.control.topology_client import TopologyClient
@@ -82,6 +83,7 @@ class NodeParts:
         self.replicas: dict[int, Replica] = {}
         gateways, replicas = self.gateways, self.replicas
         self.context = context = NodeContext(config, startup.node_id, incarnation, clock)
+        context.role = startup.metadata.role
         self.links = links = Links(context.now_ms)
         self.leaders = leaders = GroupLeaders(startup.node_id, incarnation, replicas)
         self.liveness = leaders.liveness
@@ -195,6 +197,16 @@ class NodeParts:
         context.share.attach(lambda: self.topology.current, replicas)
         self.topology.settings_changed = self.settings_changed
         self.topology.leaders_reordered = self.leader_balance.balance
+        self.role_fence = RoleFence(
+            context,
+            startup.metadata,
+            replicas,
+            links,
+            self.requests,
+            heartbeat.wall_ms,
+            self.settings_changed,
+        )
+        self.topology.keys_changed = self.role_fence.follow_log
         self.topology.users_changed = self.users.changed
         self.topology.users_unsaved = self.users.enforce_unsaved
         self.hosted.topology_installed = self.topology.applied

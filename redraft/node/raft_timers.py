@@ -166,7 +166,7 @@ class RaftTimers:
             or replica.quorum_checked != (self._liveness.change_count, raft.configuration_index)
             or raft.next_deadline_ms() < inf
             or any(each.state is ProgressState.SNAPSHOT for each in raft.progress.values())
-            or not replica.clock.agrees(self._heartbeat.wall_ms(), now_ms)
+            or not (self._context.role.is_standby or replica.clock.agrees(self._heartbeat.wall_ms(), now_ms))
         ):
             return ALWAYS
         return now_ms + gateway.until_expiry_ms(replica)

@@ -70,6 +70,15 @@ class GroupClock:
         self._stepped_ms = None
         return offset_ms if abs(offset_ms) > STEP_MS else 0
 
+    def jump_to(self, unix_ms: float, now_ms: float) -> int:
+        """Go forward to a Unix time, however much time has passed, and return the group's time.
+
+        A standby uses this in place of `read`, so its clocks stand still in between.
+        """
+        self.advance_to(int(unix_ms) + self.offset_ms)
+        self._read_ms, self._stepped_ms = now_ms, None
+        return int(self._value)
+
     def advance_to(self, entry_ms: int) -> None:
         """An entry was later than this clock: slots came with the time of another group."""
         if entry_ms > self._value:

@@ -18,13 +18,14 @@ from typing import Final
 import msgspec
 
 from redraft.base.resp import error
-from redraft.commands.errors import DISK_FULL, NO_LEADER, NO_QUORUM
+from redraft.commands.errors import DISK_FULL, NO_LEADER, NO_QUORUM, ROLE_CHANGED
 from redraft.replica.request import Refuse, Request, count_connections, deliver_any, not_executed
 from redraft.replica.request_batch import encode_batch, mark
 
 CLUSTERDOWN: Final = error(NO_LEADER)
 TIMEOUT: Final = error(NO_QUORUM)
 MISCONF: Final = error(DISK_FULL)
+FENCED: Final = error(ROLE_CHANGED)
 
 KEPT_BYTES_MAX: Final = 64 * 1024
 """Larger replies are acknowledged by an empty batch if no other follows: replicas keep them until then."""
@@ -171,6 +172,18 @@ class Proposals:
         for request in batch.requests:
             request.fail(error)
         return True
+
+    @property
+    def has_writes(self) -> bool:
+        """Whether any request is unanswered, apart from the steps that end transactions."""
+        sent = (request for batch in self.inflight.values() for request in batch.requests)
+        return not all(request.uses_reserve for request in (*self.pending, *self.postponed, *sent))
+
+    def fence(self) -> None:
+        """Fail the pending requests, apart from the steps that end transactions."""
+        while refused := [request for request in self.pending if not request.uses_reserve]:
+            for request in filter(self.withdraw, refused):  # An answer may add or withdraw other requests.
+                request.fail(FENCED)
 
     def time_out(self, now_ms: float, leader_wait_ms: float, answer_wait_ms: float) -> None:
         """Fail what waited too long: pending requests were not executed, those in flight may have been."""

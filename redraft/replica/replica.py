@@ -194,6 +194,11 @@ class Replica:
         return self.applier.keyspace.transactions
 
     @property
+    def has_timed_holds(self) -> bool:
+        """Whether keys are claimed or reserved until a time of the group's clock."""
+        return bool(self.transactions.claims) or self.applier.keyspace.reserved is not None
+
+    @property
     def ownership(self) -> SlotOwnership | None:
         """The group's slots and migrations; None if no slot has ever moved."""
         return self.applier.keyspace.ownership

@@ -45,7 +45,7 @@ class Request:
     """Whether `complete` may get a `redraft.base.long_reply.LongReply`."""
 
     uses_reserve = False
-    """Whether the log takes it on a full disk; it shares no batch with other requests."""
+    """Whether the log takes it on a full disk and during a change of role.  It gets a batch of its own."""
 
     is_search = False
     """Whether it is a search query, which is forwarded alone and answered by a task."""

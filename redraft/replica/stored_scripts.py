@@ -19,7 +19,7 @@ from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.storage.engine.value_record import memory_bytes, payload
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.topology.scripts import ChangeIndexes, ChangeLibraries, ScriptCommand, StoreScript
+from redraft.topology.scripts import ChangeIndexes, ChangeLibraries, ScriptCommand, StoreNewer, StoreScript
 
 LOADED: Final = b"{06S}loaded-scripts"
 """A hash from SHA-1 to source.  The tag puts the keys into the only slot of the topology group."""
@@ -40,6 +40,11 @@ def record_of(keyspace: Keyspace, key: bytes) -> bytes | None:
     return keyspace.engine.get(key_slot(key), key)
 
 
+def versioned(record: bytes | None) -> tuple[int, bytes]:
+    """Return the version and the value in a record of `StoreNewer`.  A missing record has version 0."""
+    return (0, b"") if record is None else msgspec.msgpack.decode(payload(record), type=tuple[int, bytes])
+
+
 def carry_out(ctx: Context, command: ScriptCommand) -> bytes:
     """Apply a command; the reply is OK, an error, or CHANGED if another change came first."""
     ctx.deny_oom = False  # they have limits of their own, and a script may be what frees memory
@@ -50,6 +55,10 @@ def carry_out(ctx: Context, command: ScriptCommand) -> bytes:
         return _change_hash(ctx, LIBRARIES, command.version, put, command.delete)
     if isinstance(command, ChangeIndexes):
         return _change_hash(ctx, INDEXES, command.version, command.put, command.delete)
+    if isinstance(command, StoreNewer):
+        if command.version <= versioned(record_of(ctx.keyspace, command.key))[0]:
+            return CHANGED
+        return _execute(ctx, b"SET", command.key, msgspec.msgpack.encode((command.version, command.value)))
     _flush(ctx, LOADED, EVALUATED)
     return OK
 

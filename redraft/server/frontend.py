@@ -56,7 +56,7 @@ from redraft.server.node_commands.config import take_changes
 from redraft.server.node_commands.info.memory import resident_bytes
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, set_options
-from redraft.server.sessions import authentication, subscriptions, tracking
+from redraft.server.sessions import authentication, standby, subscriptions, tracking
 from redraft.server.sessions.session import Services, Session
 from redraft.transactions.coordinator import Coordinator
 
@@ -258,9 +258,10 @@ class FrontEnd(Services):
         subscriptions.end_migrated(self)
 
     def map_changed(self) -> None:
-        """Use the node's new map of slots, its users and its settings from now on."""
+        """Use the node's new map of slots, its users, its role and its settings from now on."""
         self.clients.config = self.node.config
         authentication.update_users(self)
+        standby.update_role(self)
         self.refresh()
         self.redirects.map_changed()
         self.blocked_clients.map_changed()

@@ -53,4 +53,12 @@ class ChangeIndexes(msgspec.Struct, frozen=True, tag="change_indexes"):
     delete: tuple[bytes, ...]
 
 
-ScriptCommand = StoreScript | FlushScripts | ChangeLibraries | ChangeIndexes
+class StoreNewer(msgspec.Struct, frozen=True, tag="store_newer"):
+    """Set a key of the topology group, unless it has this version or a later one.  It needs `RELEASE_0_4`."""
+
+    key: bytes
+    version: int
+    value: bytes
+
+
+ScriptCommand = StoreScript | FlushScripts | ChangeLibraries | ChangeIndexes | StoreNewer

@@ -82,7 +82,7 @@ class Batches(Generic[_Item]):
     def __init__(self, node: NodeApi, execute: Execute[_Item]) -> None:
         """`execute` runs as a task for each batch."""
         self._scheduler = node.scheduler
-        self._execute = partial(node.scheduler.spawn, execute)
+        self._execute = partial(node.scheduler.spawn, execute, may_write=True)
         self._window = BatchWindow(node.timers, node.now_ms, WRITE_CLIENTS_MAX)
         self.queues: dict[Hashable, _Queue[_Item]] = {}
 

@@ -44,7 +44,7 @@ from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
 from redraft.node.runtime.scheduler import Task, current_task, sleep, wait, wait_until
 from redraft.replica import local_reads
-from redraft.replica.proposals import MISCONF
+from redraft.replica.proposals import FENCED, MISCONF
 from redraft.replica.state.group_transactions import (
     ALL,
     CHANGED,
@@ -124,7 +124,7 @@ class Steps:
         self._submit(step)
 
     def _unless_full(self, group: int, data: bytes, then: Callable[[Answer], None], answer: Answer) -> None:
-        if answer.reply == MISCONF:  # The reserve is used only now, as such a request shares no batch.
+        if answer.reply in (MISCONF, FENCED):  # The reserve is used only now, as it shares no batch.
             self._submit(Question(group, data, then, write=True, uses_reserve=True))
         else:
             then(answer)

@@ -143,7 +143,7 @@ class Coordinator:
         elif isinstance(write, BundleTransaction) and write.count > 1:
             write.fall_apart()
         else:
-            self.node.scheduler.spawn(writes.execute, self.steps, [write])
+            self.node.scheduler.spawn(writes.execute, self.steps, [write], may_write=True)
 
     def _start_read(self, read: Transaction) -> None:
         node = self.node
@@ -216,5 +216,9 @@ class Coordinator:
     @property
     def idle(self) -> bool:
         """Whether no client's commands wait here, and none has locks."""
-        waiting = (queue.items for batches in self.batches for queue in batches.queues.values())
-        return not (self.steps.active or self.recovery.active or any(waiting))
+        return not (self.steps.active or self.recovery.active or self.has_queued)
+
+    @property
+    def has_queued(self) -> bool:
+        """Whether commands wait for their batch."""
+        return any(queue.items for batches in self.batches for queue in batches.queues.values())

@@ -31,8 +31,8 @@ class Recovery:
     def __init__(self, steps: Steps) -> None:
         self._steps = steps
         self._node = steps.node
-        self._seen: dict[tuple[int, TransactionId, Phase, int], float] = {}
-        """When this node first saw a vote as it is now."""
+        self._seen: dict[tuple[int, TransactionId, Phase], tuple[Vote, float]] = {}
+        """Each vote, and when this node first saw it.  A renewal replaces the vote."""
         self.active: set[TransactionId] = set()
         self.abandoned_ms, self.slow_ms, self.kept_ms = ABANDONED_MS, SLOW_MS, KEPT_MS
 
@@ -42,19 +42,23 @@ class Recovery:
         seen, self._seen = self._seen, {}
         for group, replica in list(self._node.awake_replicas.items()):
             votes = replica.transactions.votes
+            if self._node.role.is_standby and replica.can_propose and replica.has_timed_holds:
+                self._steps.send(group, [b"UNCLAIM", b""])
             if not votes or not replica.can_propose:
                 continue
             for transaction_id, vote in list(votes.items()):
                 if vote.phase is Phase.REFUSED:
                     continue
-                place = (group, transaction_id, vote.phase, vote.clock_ms)
-                since_ms = self._seen[place] = seen.get(place, now_ms)
+                place = (group, transaction_id, vote.phase)
+                known = seen.get(place)
+                since_ms = known[1] if known and known[0] is vote else now_ms
+                self._seen[place] = vote, since_ms
                 if (
                     now_ms - since_ms >= self._patience_ms(transaction_id, vote, replica)
                     and transaction_id not in self._steps.active
                     and transaction_id not in self.active
                 ):
-                    self._seen[place] = now_ms
+                    self._seen[place] = vote, now_ms
                     self.active.add(transaction_id)
                     self._node.scheduler.spawn(self._finish, group, transaction_id, vote)
 

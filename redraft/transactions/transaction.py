@@ -8,7 +8,6 @@ are.  The tries end when the request has waited for `leader_wait_ms`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -191,9 +190,13 @@ class Transaction(Retries):
         elif (outcome := self.give_up(conflict)) is not None:
             self.then(outcome)
         elif self.should_pause:
-            self._node.scheduler.call_later(partial(self.start, self))
+            self._node.scheduler.spawn(self._start_after_pause, may_write=self.writes)
         else:
             self.start(self)
+
+    def _start_after_pause(self) -> None:
+        sleep()
+        self.start(self)
 
     @property
     def keys(self) -> list[bytes]:

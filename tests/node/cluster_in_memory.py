@@ -35,6 +35,7 @@ from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Member, initial_map
 from redraft.topology.records import Topology
+from redraft.topology.role import INITIAL_ROLE, ClusterRole
 from redraft.topology.state import Command, Join, initial_topology
 from tests.wal.faulty_file_system import FaultyFileSystem
 
@@ -252,10 +253,14 @@ class MetadataInMemory:
         self.topology: Topology | None = None
         self.wall_offset_ms: float | None = None
         self.semantics = OLDEST
+        self.role = INITIAL_ROLE
         self.disk_full = False
 
     def save_wall_offset(self, offset_ms: float) -> None:
         self.wall_offset_ms = offset_ms
+
+    def save_role(self, role: ClusterRole) -> None:
+        self.role = role
 
     def save_semantics(self, version: int) -> None:
         self.semantics = version

@@ -45,6 +45,7 @@ from redraft.node.transport.node_messages import (
     ReadIndexReply,
     ReadIndexRequest,
     ReadReply,
+    RoleEpoch,
     VitalsReply,
     VitalsRequest,
     Wait,
@@ -71,6 +72,7 @@ from redraft.raft.messages import (
     VoteReply,
     WithdrawSupport,
 )
+from redraft.topology.role import ClusterRole
 
 GOLDEN: list[tuple[int, Message, str]] = [
     (1, RequestVote(5, True, 7, 4, False), "26:4 20 00 1:2 5:8 01 7:8 4:8 00"),
@@ -143,6 +145,8 @@ GOLDEN: list[tuple[int, Message, str]] = [
         "12:4 72 00 7:2 99 09 00 01 c2 a1 41 00 c3 91 02 90",
     ),
     (7, Decision(9, 0, (1,)), "5:4 73 00 7:2 93 09 00 91 01"),
+    (65535, ClusterRole(epoch=2), "8:4 74 00 65535:2 81 a5 65 70 6f 63 68 02"),
+    (65535, RoleEpoch(2), "2:4 75 00 65535:2 91 02"),
     (65535, Missed([2, 3]), "4:4 70 00 65535:2 91 92 02 03"),
     (65535, VitalsRequest(), "1:4 5e 00 65535:2 90"),
     (65535, VitalsReply(b"k"), "4:4 5f 00 65535:2 91 c4 01 6b"),

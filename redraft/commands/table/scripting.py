@@ -27,6 +27,7 @@ _SCRIPT = (
                complexity="O(N)", usage="sha1 [sha1 ...]",
                tips="request_policy:all_shards response_policy:agg_logical_and"),
     _scripting("script|flush", -2, "noscript", since="2.6.0", summary="Deletes all scripts of the cluster",
+               changes_catalog=True,
                usage="[ASYNC|SYNC]", tips=_ALL_NODES),
     _scripting("script|help", 2, "loading stale", since="5.0.0", summary="Lists the SCRIPT subcommands"),
     _scripting("script|kill", 2, "noscript allow_busy", since="2.6.0",

@@ -233,6 +233,8 @@ class Heartbeat:
         """Return the time of a group that is led from here."""
         assert replica.clock is not None
         context = self._context
+        if context.role.is_standby:
+            return replica.clock.jump_to(context.role.group_time_ms(self.wall_ms()), context.now_ms())
         return replica.clock.read(context.clock.wall_ms() + self.wall_offset_ms, context.now_ms())
 
     # ---- what is known of peers ----

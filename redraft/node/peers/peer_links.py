@@ -31,6 +31,8 @@ class Links:
         self.by_peer: dict[int, PeerLink] = {}
         self._now_ms = now_ms
         self._since_ms: dict[int, float] = {}
+        self.role_epochs: dict[int, int] = {}
+        """The epoch of the cluster's role that each peer has last reported."""
         self.due: set[int] = set()
         """Peers whose messages leave with the next flush."""
         self._deferred: set[int] = set()

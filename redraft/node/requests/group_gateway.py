@@ -112,6 +112,8 @@ class GroupGateway(GroupQueues):
 
     def pump(self) -> None:
         """Send on what can go now: writes to the leader or into an entry, reads to be confirmed."""
+        if self._services.context.drains_writes:
+            self.proposals.fence()
         route = self.find_route()
         if route != self.route:
             self._change_route(route)
@@ -171,7 +173,10 @@ class GroupGateway(GroupQueues):
         if applier.applied_index < replica.raft.commit_index and not replica.lagging_indexes:
             self._apply_slice(replica)
             wall_ms, now_ms = services.heartbeat.wall_ms(), services.context.now_ms()
-            replica.observe_time(wall_ms, now_ms)
+            if services.context.role.is_standby:
+                wall_ms = services.context.role.group_time_ms(wall_ms)
+            else:
+                replica.observe_time(wall_ms, now_ms)
             reads = self.read_queue
             if replica.clock is None and replica.raft.role is LEADER:
                 replica.start_clock(wall_ms, now_ms, services.steady_wall_clock.read(now_ms))
@@ -225,8 +230,10 @@ class GroupGateway(GroupQueues):
     def follow_wall_clocks(self) -> None:
         """At the leader: let Unix times mean the wall clocks again after these have stepped."""
         replica, services = self.replica, self._services
-        if replica is not None and replica.follow_wall_clocks(
-            services.heartbeat.wall_ms(), services.context.now_ms()
+        if (
+            replica is not None
+            and not services.context.role.is_standby
+            and replica.follow_wall_clocks(services.heartbeat.wall_ms(), services.context.now_ms())
         ):
             self._work.touch(self)
 

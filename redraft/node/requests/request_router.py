@@ -108,6 +108,14 @@ class RequestRouter:
         return waiting > BACKLOG_BYTES_MAX or self.bytes > self.bytes_max
 
     @property
+    def has_writes(self) -> bool:
+        """Whether a write may be anywhere on its way, apart from the steps that end transactions."""
+        return bool(self.latches.by_key or self._large_writes.bytes or self._context.clients.waiting) or any(
+            gateway.proposals.has_writes or (gateway.prefetch is not None and gateway.prefetch.delayed_writes)
+            for gateway in self._work.unanswered
+        )
+
+    @property
     def drained(self) -> bool:
         """Whether every request taken was answered."""
         return (

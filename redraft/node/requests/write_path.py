@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final
 
 from redraft.commands.reply import REFUSED
@@ -19,10 +20,10 @@ from redraft.node.requests.thrifty import Thrifty
 from redraft.node.transport.node_messages import BatchReply, ForwardBatch, ForwardStatus
 from redraft.raft.core import Raft
 from redraft.replica.apply import BatchResult
-from redraft.replica.proposals import MISCONF, InflightBatch
+from redraft.replica.proposals import FENCED, MISCONF, InflightBatch
 from redraft.replica.replica import SMALL_ENTRY_BYTES, Replica
 from redraft.replica.request import count_connections
-from redraft.replica.request_batch import batch_identity
+from redraft.replica.request_batch import batch_identity, uses_reserve
 from redraft.topology.cluster_map import Group
 
 _DONE: Final = ForwardStatus.DONE
@@ -139,7 +140,9 @@ class WritePath:
     def resend(self, route: Route) -> None:
         """There is another route to the leader: send it all that is not answered."""
         for batch in list(self.proposals.inflight.values()):
-            if route[0] == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
+            if self._node.context.drains_writes and not uses_reserve(batch.data):
+                batch.since_ms = -inf  # It times out, or it would count as a write under the new role.
+            elif route[0] == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
                 batch.sends += 1  # tried here; if it was sent before, another leader may get it yet
                 self.proposals.refuse(batch.sequence, MISCONF)
             else:
@@ -165,7 +168,7 @@ class WritePath:
         config, proposals, route = self._node.context.config, self.proposals, self._gateway.route
         self._retry_postponed()
         proposals.time_out(now_ms, config.leader_wait_ms, config.request_timeout_ms)
-        if proposals.owes_acknowledgement and route is not None:
+        if proposals.owes_acknowledgement and route is not None and not self._node.context.drains_writes:
             self._send(proposals.next_batch(now_ms), route)
 
     # ---- answers ----
@@ -206,8 +209,11 @@ class WritePath:
             self._reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
             return
         known = replica.applier.sessions.replies_to(origin, incarnation, sequence)
+        epoch = self._node.context.role.epoch
         if known is not None:
             self._reply(peer, incarnation, sequence, _DONE, known)
+        elif epoch and self._node.links.role_epochs.get(peer, 0) < epoch and not uses_reserve(data):
+            self._reply(peer, incarnation, sequence, ForwardStatus.REFUSED, [FENCED])
         elif not self._node.health.has_room_for(data):
             if self._step_aside(replica.group):
                 self._reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])

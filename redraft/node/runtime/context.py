@@ -17,6 +17,7 @@ from redraft.node.runtime.scheduler import Scheduler
 from redraft.node.transport.node_messages import Published
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, not_executed
+from redraft.topology.role import INITIAL_ROLE
 
 
 class Clients(Protocol):
@@ -42,7 +43,7 @@ class Clients(Protocol):
         ...
 
     def map_changed(self) -> None:
-        """The node has another map of slots."""
+        """The node has another map of slots, other users or another role."""
         ...
 
     def published(self, message: Published) -> int:
@@ -77,6 +78,10 @@ class Transactions(Protocol):
         """Whether no client's commands wait there, and none has locks."""
         ...
 
+    @property
+    def has_queued(self) -> bool:
+        """Whether commands wait for their batch."""
+
     def review(self) -> None:
         """Finish the transactions that other nodes have abandoned."""
         ...
@@ -90,6 +95,7 @@ class NoTransactions:
     """Stands in until somebody carries them out."""
 
     idle = True
+    has_queued = False
 
     def review(self) -> None:
         """Do nothing."""
@@ -108,12 +114,14 @@ class NodeContext:
         "clients",
         "clock",
         "config",
+        "drains_writes",
         "incarnation",
         "measurements",
         "node_id",
         "now_ms",
         "pacer",
         "request_clock",
+        "role",
         "scheduler",
         "semantics",
         "share",
@@ -136,6 +144,9 @@ class NodeContext:
         self.started_ms = clock.now_ms()
         self.semantics = semantics.OLDEST
         """The semantics version that the cluster uses, and so the one of new entries."""
+        self.role = INITIAL_ROLE
+        self.drains_writes = False
+        """Whether writes that were admitted under an older role may still be under way on this node."""
         self.stopping = False
         self.share = MachineShare(node_id, lambda: self.config)
         self.measurements = Measurements()
@@ -148,7 +159,11 @@ class NodeContext:
     @property
     def evicts(self) -> bool:
         """Whether a policy is in force that evicts keys."""
-        return self.config.maxmemory_policy != "noeviction" and self.semantics >= semantics.RELEASE_0_2
+        return (
+            self.config.maxmemory_policy != "noeviction"
+            and self.semantics >= semantics.RELEASE_0_2
+            and not (self.role.is_standby or self.drains_writes)
+        )
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
         """Give back a request whose group does not serve the slots of its last commands."""

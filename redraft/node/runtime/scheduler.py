@@ -74,8 +74,10 @@ class Task:
     """One run of a function, from `Scheduler.spawn`."""
 
     __slots__ = (
-        "deferred", "event", "is_cancelled", "is_waiting", "only_while", "scheduler", "slice_end_ms", "stack",
+        "deferred", "event", "is_cancelled", "is_waiting", "may_write", "only_while", "scheduler",
+        "slice_end_ms", "stack",
     )  # fmt: skip
+    may_write: bool
     slice_end_ms: float
     """The time at which a running task should let the node do other work."""
 
@@ -124,13 +126,16 @@ class Scheduler:
         function: Callable[..., object],
         *arguments: object,
         only_while: Callable[[], bool] | None = None,
+        may_write: bool = False,
     ) -> Task:
         """Run a function as a task until it first waits.
 
-        The task is cancelled if `only_while` returns False when one of its waits ends.
+        The task is cancelled if `only_while` returns False when one of its waits ends.  One that `may_write`
+        for clients has to end before the node writes under a new role (`redraft.node.control.role_fence`).
         """
         stack = self._spare_stacks.pop() if self._spare_stacks else self._new_stack()
         task = stack.task = Task(self, stack, only_while)
+        task.may_write = may_write
         self.tasks[task] = None
 
         def run() -> None:

@@ -52,6 +52,7 @@ from redraft.commands import semantics
 from redraft.node.startup.topology_file import TOPOLOGY, TOPOLOGY_CHANGES, TopologyFile
 from redraft.replica.witness import Incident
 from redraft.topology.records import Topology
+from redraft.topology.role import INITIAL_ROLE, ClusterRole
 
 FORMAT: Final = 1
 GATHERED_FORMAT: Final = 2
@@ -145,6 +146,7 @@ class Identity(msgspec.Struct, frozen=True):
     in until the topology has the users of the founders' settings.
     `founding_semantics`: the newest semantics version that all founders knew; 0 before release 0.3.
     `incidents` are the log entries during which the node has died, with the requests that it must skip.
+    `role` is the cluster's, if that has ever been a standby.
 
     The rest matters only until the stage is FORMED (`redraft.node.startup.stages`).  `has_waited`: it was
     started with other nodes.  `awaited` are the addresses that it was given and has not found to be new.
@@ -174,6 +176,7 @@ class Identity(msgspec.Struct, frozen=True):
     withdrawn: bool = False
     abandoned: str = ""
     incidents: tuple[Incident, ...] = ()
+    role: ClusterRole | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def member_id(self) -> int:
@@ -266,6 +269,15 @@ class DataDirectory:
     def save_topology(self, topology: Topology) -> None:
         """Save a topology for the next start.  It is durable when this returns."""
         self._topology_file.save(topology, may_append=self.semantics >= semantics.RELEASE_0_3)
+
+    @property
+    def role(self) -> ClusterRole:
+        """The cluster's role, as last saved."""
+        return self.identity.role or INITIAL_ROLE
+
+    def save_role(self, role: ClusterRole) -> None:
+        """Save the cluster's role.  It is durable when this returns."""
+        self.update(role=role)
 
     @property
     def peer_starts(self) -> dict[str, PeerStart]:

@@ -12,6 +12,7 @@ from redraft.commands.semantics import NEWEST
 from redraft.node.startup.known_members import KnownMembers
 from redraft.raft.configuration import Configuration
 from redraft.topology.records import Topology
+from redraft.topology.role import ClusterRole
 from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
 from redraft.topology.users import UserRecord
 
@@ -31,6 +32,13 @@ class NodeMetadata(Protocol):
     def clear_dropped(self, group: int) -> None:
         """Record that a group has a new replica here, which started from a snapshot."""
         ...
+
+    @property
+    def role(self) -> ClusterRole:
+        """The cluster's role, as last saved."""
+
+    def save_role(self, role: ClusterRole) -> None:
+        """Save the cluster's role for the next start."""
 
     def save_topology(self, topology: Topology) -> None:
         """Save a topology for the next start."""

@@ -77,6 +77,7 @@ from redraft.node.transport.node_messages import (
     ReadIndexReply,
     ReadIndexRequest,
     ReadReply,
+    RoleEpoch,
     VitalsReply,
     VitalsRequest,
     Wait,
@@ -106,6 +107,7 @@ from redraft.raft.messages import (
     VoteReply,
     WithdrawSupport,
 )
+from redraft.topology.role import ClusterRole
 
 Message: TypeAlias = (
     RaftMessage
@@ -190,10 +192,12 @@ _PACKED: Final[dict[type[Any], int]] = {
     Missed: 0x70,
     SetAside: 0x72,
     Decision: 0x73,
+    ClusterRole: 0x74,
+    RoleEpoch: 0x75,
 }
 
 URGENT: Final = frozenset(
-    {RequestVote, VoteReply, TimeoutNow, Ping, Pong, LeaderClaims, Support, WithdrawSupport}
+    {RequestVote, VoteReply, TimeoutNow, Ping, Pong, LeaderClaims, Support, WithdrawSupport, ClusterRole}
 )
 """Messages that may overtake others between two frames or chunks.  They keep their order among themselves."""
 

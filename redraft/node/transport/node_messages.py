@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from redraft.base.limits import GROUP_ID_MAX
+from redraft.topology.role import ClusterRole
 
 NO_GROUP: Final = GROUP_ID_MAX + 1
 """The group number of frames that concern no group."""
@@ -130,6 +131,12 @@ class AclVersion(msgspec.Struct, frozen=True, gc=False):
     version: int
 
 
+class RoleEpoch(msgspec.Struct, array_like=True):
+    """The sender's later batches have only writes that it has admitted under this epoch of the role."""
+
+    epoch: int
+
+
 class Missed(msgspec.Struct, array_like=True):
     """The sender leads the topology group, and these nodes have stopped answering its heartbeats."""
 
@@ -161,6 +168,8 @@ NodeMessage: TypeAlias = (
     | LoadReport
     | AclVersion
     | Missed
+    | ClusterRole
+    | RoleEpoch
     | VitalsRequest
     | VitalsReply
 )

@@ -26,14 +26,14 @@ class ClientPause:
         self._writes_until_ms = max(self._writes_until_ms, until_ms)
         if not writes_only:
             self._reads_until_ms = max(self._reads_until_ms, until_ms)
-        self._update()
+        self.update()
 
     def end(self) -> None:
         """Let all clients go on."""
         self._writes_until_ms = self._reads_until_ms = 0.0
-        self._update()
+        self.update()
 
-    def _update(self) -> None:
+    def update(self) -> None:
         """Work out who is paused now, and have the waiting commands checked again."""
         scheduler, now_ms = self._clients.node.scheduler, self._clients.node.now_ms()
         self.is_on = now_ms < self._writes_until_ms
@@ -41,7 +41,7 @@ class ClientPause:
         scheduler.cancel_timer(self._timer)
         if self.is_on:
             next_ms = self._reads_until_ms if self.includes_reads else self._writes_until_ms
-            self._timer = scheduler.call_later(self._update, next_ms - now_ms)
+            self._timer = scheduler.call_later(self.update, next_ms - now_ms)
         self._changed()
         for connection in self._clients.blocked(BlockedOn.PAUSE):
             connection.unblock()

@@ -175,6 +175,11 @@ class Connection:
             if self._detach():  # the event that follows need not be one for input
                 self.clients.schedule(self)
 
+    @property
+    def has_unfinished_pipeline(self) -> bool:
+        """Whether commands that have been checked wait until the client has read earlier replies."""
+        return self._unfinished is not None
+
     def close_after_reply(self) -> None:
         """Take no more commands, and close the connection once the next reply is sent."""
         self.leave_fast_path()

@@ -21,7 +21,7 @@ from redraft.server.clients.waiting import BlockedOn, Postponed, Wait
 from redraft.server.cluster import sentinel
 from redraft.server.node_commands.connection import login_name
 from redraft.server.protocol.resp_encoder import encode
-from redraft.server.sessions import authentication
+from redraft.server.sessions import authentication, standby
 from redraft.server.sessions.multi import EXEC, CommandQueue
 from redraft.server.sessions.session import Session
 from redraft.topology.users import DEFAULT_USER
@@ -69,7 +69,7 @@ def check(connection: Session, request: bytes, number: int) -> bytes | Postponed
         if user is not None:
             _check_permissions(connection, user, words)
             _check_not_busy(connection, words)
-            if (
+            if (connection.is_checked and front.node.role.epoch and _waits_for_role(connection, words)) or (
                 front.pause.is_on
                 and connection.port is not front.sentinel_port
                 and _is_paused(connection, words)
@@ -123,6 +123,16 @@ def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconn
     if connection.user is None and "no_auth" not in command.flags:
         raise CommandError(NO_LOGIN)
     return None if name is None else logins.wait_for_turn(connection, name)
+
+
+def _waits_for_role(connection: Session, words: list[bytes]) -> bool:
+    """Whether a command waits until the node has drained; raises CommandError if the role forbids it."""
+    rows = [command_of(words)]
+    if rows[0].name == b"exec" and connection.transaction is not None:
+        rows = [command_of(split_request(each.sent)) for each in connection.transaction.commands]
+    for row in rows:
+        standby.check_role(connection, row)
+    return connection.front.node.drains_writes and any(row.uses_data for row in rows)
 
 
 def _is_paused(connection: Session, words: list[bytes]) -> bool:

@@ -289,7 +289,7 @@ def _reply(connection: Session, queue: CommandQueue, segments: list[bytes]) -> N
 
     if any(command.number in {_SCRIPT, _FUNCTION} for command in local):  # These may wait for a group.
         connection.block(BlockedOn.GROUPS)
-        connection.front.node.scheduler.spawn(reply)
+        connection.front.node.scheduler.spawn(reply, may_write=True)
     else:
         reply()
 

@@ -50,8 +50,8 @@ class _Caller:
         return self._connection.port.cluster_enabled
 
     @property
-    def is_on_replica_port(self) -> bool:
-        return self._connection.port.role != "master"
+    def is_read_only(self) -> bool:
+        return self._connection.port.role != "master" or self._connection.is_fenced
 
     @property
     def may_debug(self) -> bool:

@@ -54,6 +54,7 @@ def all_metrics(observer: Observer) -> Iterator[Family]:
     yield from _migrations(observer.node)
     yield from _operations(observer.node)
     yield from _archive(info)
+    yield from _standby(info)
 
 
 def process_up(wanted: Iterable[int], answering: Collection[int]) -> Family:
@@ -276,6 +277,27 @@ def _operations(node: Node) -> Iterator[Family]:
     )
     yield labelled(
         "redraft_operation_remaining_seconds", "The longest time left; 0 if unknown.", "operation", times
+    )
+
+
+def _standby(info: Mapping[str, object]) -> Iterator[Family]:
+    is_standby = info["cluster_role"] == "standby"
+    yield single("redraft_standby", "Whether the cluster is a standby.", is_standby)
+    yield single(
+        "redraft_standby_loading",
+        "Whether the standby is being loaded, and refuses reads.",
+        bool(info.get("standby_loading")),
+    )
+    yield single(
+        "redraft_standby_lag_seconds",
+        "How far the standby is behind its source.",
+        number_of(info["standby_lag_seconds"]) if is_standby else None,
+    )
+    yield labelled(
+        "redraft_standby_source_info",
+        "Always 1 on a standby.",
+        "source",
+        {str(info["standby_source"]): 1} if is_standby else {},
     )
 
 

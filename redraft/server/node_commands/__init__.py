@@ -26,6 +26,7 @@ from redraft.server.node_commands import (
     replication,
     scripting,
     search,
+    standby,
 )
 from redraft.server.node_commands.info import cluster_probes, memory, sections
 from redraft.server.node_commands.info.server_version import module_list
@@ -42,7 +43,11 @@ SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     b"latency": diagnostics.LATENCY,
     b"module": {b"list": lambda connection, _args: module_list(connection)},
     b"pubsub": pubsub.SUBCOMMANDS,
-    b"redraft": sections.SUBCOMMANDS | keyspace.SUBCOMMANDS | admin.SUBCOMMANDS | backup.SUBCOMMANDS,
+    b"redraft": sections.SUBCOMMANDS
+    | keyspace.SUBCOMMANDS
+    | admin.SUBCOMMANDS
+    | backup.SUBCOMMANDS
+    | {b"standby": standby.standby},
     b"script": scripting.SCRIPT,
     b"slowlog": diagnostics.COMMAND_LOG,
 }

@@ -17,6 +17,7 @@ from redraft.commands import arguments
 from redraft.commands.acl import rules
 from redraft.commands.acl.categories import CATEGORIES
 from redraft.commands.acl.permissions import Reason
+from redraft.commands.errors import READ_ONLY
 from redraft.node.control.acl_file import Users, configured_users, save_users
 from redraft.node.control.cluster_users import Edit
 from redraft.server.clients.waiting import BlockedOn
@@ -40,6 +41,8 @@ def change_users(connection: Session, args: list[bytes], edit: Edit) -> Value:
     def edit_if_allowed(users: Users) -> Users:
         if connection.user is None or connection.user.check(args) is not None:
             raise CommandError("NOPERM Another change came first and took away the permission. Not executed")
+        if connection.is_fenced:  # CONFIG SET requirepass comes here too.
+            raise CommandError(READ_ONLY)
         return edit(users)
 
     begin_wait(connection, BlockedOn.USERS)

@@ -7,10 +7,11 @@ from typing import Final
 
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments, semantics
+from redraft.commands.errors import LOADING
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.node.runtime.scheduler import sleep
-from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError, decode_answer
+from redraft.replica.state.stored_reads import INDEX_REQUEST, Answer, ConflictError, decode_answer
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import Handler, begin_wait, in_task, require_semantics
 from redraft.server.sessions.session import Session
@@ -21,6 +22,7 @@ from redraft.topology.records import encode_topology
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.commit import Commit
+from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import Retries
 
@@ -74,10 +76,15 @@ def _end(connection: Session, args: list[bytes]) -> Value:
 
 
 def _read_indexes(node: NodeApi, groups: list[int]) -> dict[int, int]:
+    return {group: answer.index for group, answer in read_groups(node, groups).items()}
+
+
+def read_groups(node: NodeApi, groups: list[int]) -> dict[int, Answer]:
+    """Return the index and the clock of each group, by a linearizable read; raises CommandError."""
     replies = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
     if failure := next((reply for reply in replies.values() if not reply.startswith(b"$")), None):
         raise CommandError.of(failure) if failure.startswith(b"-") else CommandError(_CHANGED)
-    return {group: decode_answer(each).index for group, each in replies.items()}
+    return {group: decode_answer(each) for group, each in replies.items()}
 
 
 @in_task
@@ -97,14 +104,22 @@ def _news(connection: Session, _args: list[bytes]) -> Value:
 
 @in_task
 def _instant(connection: Session, _args: list[bytes]) -> Value:
-    """Reply with the time, the initial topology, and an entry of each group, as of one instant.
+    """Reply with the time, the initial topology, and an entry of each group, as of one instant."""
+    node, role = connection.front.node, connection.front.node.role
+    require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-instant")
+    begin_wait(connection)
+    pairs: list[Value] = [[group, index] for group, index in cut(connection.front.coordinator).items()]
+    if role.is_loading or role.loads != node.role.loads:
+        raise CommandError(LOADING)
+    return [int(node.wall_ms()), encode_topology(node.initial_topology), pairs]
+
+
+def cut(coordinator: Coordinator) -> dict[int, int]:
+    """Return an entry of each group as of one instant; raises CommandError.
 
     All slots are locked for a moment.  Then no transaction is half done, no slot is between two groups, and
     no key has changed since the entry of its group's LOCK.  Groups without slots are read afterwards.
     """
-    coordinator = connection.front.coordinator
-    require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-instant")
-    begin_wait(connection)
     node, retries, indexes = coordinator.node, Retries(coordinator.node), dict[int, int]()
     try:
         while not indexes:
@@ -120,8 +135,7 @@ def _instant(connection: Session, _args: list[bytes]) -> Value:
         indexes |= _read_indexes(node, others or [TOPOLOGY_GROUP])
     if node.group_of_slot != slot_map:
         raise CommandError(_CHANGED)
-    pairs: list[Value] = [[group, index] for group, index in indexes.items()]
-    return [int(node.wall_ms()), encode_topology(node.initial_topology), pairs]
+    return indexes
 
 
 def _lock_all(commit: Commit, groups: Sequence[Group]) -> dict[int, int]:

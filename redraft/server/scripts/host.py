@@ -226,7 +226,7 @@ class ScriptHost(Host):
             return denial
         if not self._may_write and (command.kind is CommandKind.WRITE or name in _PUBLISHING):
             return "ERR Write commands are not allowed from read-only scripts."
-        if command.kind is CommandKind.WRITE and self._caller.is_on_replica_port:
+        if command.kind is CommandKind.WRITE and self._caller.is_read_only:
             return READ_ONLY
         if self._deny_oom and command.denied_on_oom:
             return OVER_MEMORY

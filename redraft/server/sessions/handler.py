@@ -21,7 +21,7 @@ from redraft.commands import semantics
 from redraft.commands.command import Command
 from redraft.commands.errors import NOT_IN_TRANSACTION, not_upgraded, unknown_subcommand, wrong_arity
 from redraft.commands.reply import help_text
-from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME, find_row
 from redraft.commands.table.unsupported import with_reason
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import ClientCommand
@@ -87,7 +87,10 @@ def in_task(handler: Handler) -> Handler:
     def start(connection: Session, args: list[bytes]) -> Value | Reply:
         if not connection.may_wait:
             return handler(connection, args)
-        task = connection.front.node.scheduler.spawn(execute, connection, args)
+        row = find_row(args)
+        task = connection.front.node.scheduler.spawn(
+            execute, connection, args, may_write=row is None or row.changes_data
+        )
         if task.is_waiting and not connection.blocked_on:
             connection.block(BlockedOn.GROUPS)
         return Reply.LATER

@@ -90,7 +90,7 @@ class Session(Connection):
     __slots__ = (
         "_fast_path", "author", "capabilities", "connected_ms", "database", "dialect", "front", "has_waited",
         "is_checked", "is_restricted", "last_command", "last_subcommand", "lib_name", "lib_version",
-        "name", "no_evict", "no_touch", "readonly", "reply_mode", "scanner",
+        "name", "no_evict", "no_touch", "readonly", "reply_mode", "scanner", "standby_owner",
         "subscriptions", "tracking", "transaction", "user", "wants_functions_only", "wants_rdb_only",
         "watched",
     )  # fmt: skip
@@ -127,6 +127,7 @@ class Session(Connection):
         """Return to the state of a new connection (RESET)."""
         self.proto = 2
         self.database = 0
+        self.standby_owner = ""  # REDRAFT STANDBY ATTACH sets it.
         self.reply_mode = REPLIES_ON
         self.name = self.lib_name = self.lib_version = b""
         self.no_evict = self.no_touch = False
@@ -153,7 +154,10 @@ class Session(Connection):
         """Set the user, and work out whether each command has to be checked."""
         front = self.front
         is_checked = (
-            front.scripts.long_scripts.is_busy or front.pause.is_on or self.port is front.sentinel_port
+            front.scripts.long_scripts.is_busy
+            or front.pause.is_on
+            or self.port is front.sentinel_port
+            or (front.role_in_force[0].epoch > 0 and (front.node.drains_writes or self.is_fenced))
         )
         if is_checked or user is not self.user:
             self.leave_fast_path()
@@ -177,6 +181,11 @@ class Session(Connection):
             or self.database
             or self._withheld
         )
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether the cluster's role forbids it to write."""
+        return not self.front.node.role.may_write(self.standby_owner)
 
     @property
     def is_cluster_client(self) -> bool:
@@ -336,6 +345,7 @@ class Services:
         node.controller.take_traffic = self.stats.traffic.take
 
         self.logins = Logins(node)
+        self.role_in_force = node.role, node.drains_writes
         self.pause = ClientPause(clients, self._update_restrictions)
         self.scripts = ScriptRunner(coordinator, self._update_restrictions)
         self.index_catalog = IndexCatalog(node)
@@ -394,7 +404,7 @@ class Services:
         return SETTING_BY_NAME[name].show(getattr(self.config, name))
 
     def _update_restrictions(self) -> None:
-        """Have everybody's commands checked for as long as a pause or a long script lasts."""
+        """Have everybody's commands checked for as long as a pause, a long script or a role needs it."""
         for connection in list(self.connections.values()):
             connection.set_user(connection.user)
 

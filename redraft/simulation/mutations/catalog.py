@@ -16,6 +16,7 @@ from redraft.simulation.mutations import (
     raft_mutations,
     search_mutations,
     split_mutations,
+    standby_mutations,
     transaction_mutations,
 )
 from redraft.simulation.mutations.registry import MUTATIONS, Mutation
@@ -35,6 +36,7 @@ from redraft.simulation.scenarios import (
     resizing,
     search,
     splits,
+    standby,
     transactions,
     transfers,
 )
@@ -54,6 +56,7 @@ MODULES = (
     migration_mutations,
     search_mutations,
     split_mutations,
+    standby_mutations,
     transaction_mutations,
 )
 """Their import registers the mutations."""
@@ -210,6 +213,11 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "locks-kept-without-quorum": (blocking.quorum_is_lost_before_lock, Checker.UNLOCKING),
     "read-votes": (blocking.quorum_is_lost_after_lock, Checker.UNLOCKING),
     "backup-instant-unlocked": (transactions.backup_during_commit, Checker.BACKUPS),
+    "old-epoch-accepted": (standby.writes_behind_fence, Checker.REPLIES),
+    "old-writes-not-drained": (standby.writes_behind_fence, Checker.REPLIES),
+    "role-not-sent-to-peers": (standby.read_behind_loading, Checker.REPLIES),
+    "role-not-saved": (standby.standby_holds_its_clocks, Checker.REPLIES),
+    "standby-clock-runs": (standby.standby_holds_its_clocks, Checker.REPLIES),
     "stale-index-answers": (search.queries_under_writes, Checker.SEARCH),
     "index-changes-under-selection": (search.slow_selections, Checker.SEARCH),
     "hits-loaded-late": (search.queries_under_writes, Checker.SEARCH),

@@ -10,18 +10,20 @@ from collections.abc import Callable
 
 from redraft.commands import semantics
 from redraft.topology.records import Topology
+from redraft.topology.role import INITIAL_ROLE, ClusterRole
 
 
 class SimulatedMetadata:
     """Implements `redraft.node.startup.startup_state.NodeMetadata`; outlives the processes of a machine."""
 
-    __slots__ = ("dropped", "effect", "semantics", "topology", "wall_offset_ms")
+    __slots__ = ("dropped", "effect", "role", "semantics", "topology", "wall_offset_ms")
 
     def __init__(self) -> None:
         self.dropped: set[int] = set()
         self.topology: Topology | None = None
         self.wall_offset_ms: float | None = None
         self.semantics = semantics.OLDEST
+        self.role = INITIAL_ROLE
         self.effect: Callable[[], None] = lambda: None
 
     def mark_dropped(self, group: int) -> None:
@@ -39,6 +41,11 @@ class SimulatedMetadata:
         """See `NodeMetadata.save_topology`."""
         self.effect()
         self.topology = topology
+
+    def save_role(self, role: ClusterRole) -> None:
+        """Save the cluster's role."""
+        self.effect()
+        self.role = role
 
     def save_wall_offset(self, offset_ms: float) -> None:
         """See `NodeMetadata.save_wall_offset`."""

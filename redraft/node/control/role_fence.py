@@ -1,0 +1,96 @@
+"""Puts a new role of the cluster in force on a node, and stops what was admitted under an older one.
+
+- A node saves a new role and sends it to each peer ahead of any later message, also on a new link.  So once a
+  group has committed an entry from a node that knows the role, no node reads, writes or leads there without
+  knowing it too.
+- A leader refuses the batches that a peer has sent before it knew the current epoch.
+- A node that learns of a new epoch *drains*: it fails its own writes, and its front end admits no new ones,
+  until nothing is left of the work that clients began earlier.
+
+The steps that end a transaction are exempt, because its votes have decided it.  docs/internals/standby.md
+explains why these rules are enough.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+
+import msgspec
+
+from redraft.node.peers.peer_links import Links
+from redraft.node.requests.request_router import RequestRouter
+from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.scheduler import wait_until
+from redraft.node.startup.startup_state import NodeMetadata
+from redraft.node.transport.node_messages import NO_GROUP, RoleEpoch
+from redraft.replica.local_reads import latest_record
+from redraft.replica.replica import Replica
+from redraft.replica.stored_scripts import versioned
+from redraft.topology.role import ROLE_KEY, ClusterRole
+from redraft.topology.state import TOPOLOGY_GROUP
+
+log = logging.getLogger("redraft.node")
+
+
+class RoleFence(msgspec.Struct):
+    """Keeps the role in a node's context current."""
+
+    context: NodeContext
+    metadata: NodeMetadata
+    replicas: Mapping[int, Replica]
+    links: Links
+    requests: RequestRouter
+    wall_ms: Callable[[], float]
+    settings_changed: Callable[[], None]
+
+    def follow_log(self) -> None:
+        """Adopt the role that the topology group has applied on this node."""
+        version, encoded = versioned(latest_record(self.replicas[TOPOLOGY_GROUP], ROLE_KEY))
+        if version > self.context.role.version:
+            self.adopt(msgspec.msgpack.decode(encoded, type=ClusterRole))
+
+    def adopt(self, role: ClusterRole) -> None:
+        """Put a committed role in force, unless this node has a newer one."""
+        context, old = self.context, self.context.role
+        if role.version <= old.version:
+            return
+        if (role.epoch, role.loads, role.is_loading) == (old.epoch, old.loads, old.is_loading):
+            context.role = role  # A node that misses a new instant only holds its clocks for longer.
+            return
+        self.metadata.save_role(role)
+        context.role = role
+        log.info("the cluster is a %s%s", role.name, " that is being loaded" if role.is_loading else "")
+        for peer in list(self.links.by_peer):
+            self.report_to(peer)
+        for replica in self.replicas.values():
+            if old.is_standby and replica.clock is not None:
+                replica.clock.jump_to(role.group_time_ms(self.wall_ms()), context.now_ms())
+        context.drains_writes |= role.epoch != old.epoch
+        context.clients.map_changed()
+        context.scheduler.spawn(self._drain, only_while=lambda: context.drains_writes)
+
+    def report_to(self, peer: int) -> None:
+        """Send the role, which overtakes queued messages, and its epoch, which follows them."""
+        if self.context.role.version:
+            self.links.send(peer, NO_GROUP, self.context.role)
+            self.links.send(peer, NO_GROUP, RoleEpoch(self.context.role.epoch))
+
+    def on_epoch(self, peer: int, _group: int, message: RoleEpoch) -> None:
+        """Note the epoch under which a peer has admitted the batches that follow."""
+        self.links.role_epochs[peer] = message.epoch
+
+    def _drain(self) -> None:
+        context = self.context
+        wait_until(
+            lambda: (
+                not (
+                    self.requests.has_writes
+                    or context.transactions.has_queued
+                    or any(task.may_write for task in context.scheduler.tasks)
+                )
+            )
+        )
+        context.drains_writes = False
+        self.settings_changed()
+        context.clients.map_changed()

@@ -1,0 +1,161 @@
+"""REDRAFT STANDBY, by which `redraft standby` changes the cluster's role (docs/internals/standby.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from redraft.base.resp import CommandError
+from redraft.commands import arguments, reply
+from redraft.commands.errors import ROLE_CHANGED, SYNTAX
+from redraft.commands.semantics import RELEASE_0_4
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.scheduler import wait_until
+from redraft.server.node_commands.backup import cut, read_groups
+from redraft.server.protocol.resp_encoder import OK, Value
+from redraft.server.sessions.handler import begin_wait, in_task, require_semantics
+from redraft.server.sessions.session import Session
+from redraft.topology.role import ROLE_KEY, ClusterRole
+from redraft.topology.scripts import StoreNewer
+from redraft.topology.state import TOPOLOGY_GROUP
+from redraft.transactions.versioned_hash import write
+
+STANDBY_NAME_BYTES_MAX: Final = 256
+"""The longest name of an owner or a source."""
+_NOT_OWNER: Final = "NOTOWNER The cluster is no standby, or has another owner"
+
+
+@in_task
+def standby(connection: Session, args: list[bytes]) -> Value:
+    """Execute REDRAFT STANDBY."""
+    node = connection.front.node
+    require_semantics(connection, RELEASE_0_4, b"redraft standby")
+    begin_wait(connection)
+    match args[2].lower(), list(map(_name, args[3:])):
+        case b"state", []:
+            role = _current(node)
+            return msgspec.json.encode(
+                {
+                    "role": role.name,
+                    "owner": role.owner,
+                    "source": role.source,
+                    "instant_ms": role.instant_ms,
+                    "loading": role.is_loading,
+                    "cluster_id": node.cluster.cluster_id,
+                }
+            )
+        case b"attach", [owner]:
+            connection.standby_owner = _owned(owner, _current(node)).owner
+            connection.set_user(connection.user)
+        case b"at", [owner, _]:
+            _change(node, partial(_at, owner, arguments.non_negative(args[4])))
+        case b"begin", [owner, source, *previous] if owner and len(previous) <= 1:
+            return _fence(connection, partial(_begun, owner, source, previous, int(node.wall_ms())))
+        case b"loading", [owner]:
+            return _fence(connection, partial(_loading, owner))
+        case b"promote", ([] | [_]) as expected:
+            return _fence(connection, partial(_promoted, expected))
+        case _:
+            raise CommandError(SYNTAX)
+    return OK
+
+
+def _name(word: bytes) -> str:
+    """INFO shows the source, so it must be one line, and must not have the password of a URL."""
+    text = word.decode(errors="surrogateescape")
+    if len(word) > STANDBY_NAME_BYTES_MAX or not text.isprintable() or "@" in text:
+        raise CommandError(
+            f"ERR An owner or a source is printable text of up to {STANDBY_NAME_BYTES_MAX} bytes without '@'"
+        )
+    return text
+
+
+# ---- the next role ----
+
+
+def _owned(owner: str, role: ClusterRole) -> ClusterRole:
+    if not role.is_standby or role.owner != owner:
+        raise CommandError(_NOT_OWNER)
+    return role
+
+
+def _begun(owner: str, source: str, previous: list[str], wall_ms: int, role: ClusterRole) -> ClusterRole:
+    has_source = role.is_standby and role.source == source
+    if has_source and role.owner == owner:
+        return role
+    if previous not in ([], [role.owner]):
+        raise CommandError(_NOT_OWNER)
+    return replace(
+        role,
+        epoch=role.epoch + 1,
+        is_standby=True,
+        owner=owner,
+        source=source,
+        instant_ms=role.instant_ms if has_source else 0,
+        held_ms=min(role.held_ms, wall_ms) if role.is_standby else wall_ms,
+    )
+
+
+def _loading(owner: str, role: ClusterRole) -> ClusterRole:
+    return replace(_owned(owner, role), is_loading=True, loads=role.loads + 1)
+
+
+def _at(owner: str, instant_ms: int, role: ClusterRole) -> ClusterRole:
+    held_ms = max(role.held_ms, instant_ms)
+    return replace(_owned(owner, role), is_loading=False, instant_ms=instant_ms, held_ms=held_ms)
+
+
+def _promoted(expected: list[str], role: ClusterRole) -> ClusterRole:
+    if expected not in ([], [role.owner]):
+        raise CommandError(_NOT_OWNER)
+    if role.is_loading:
+        raise CommandError("ERR The standby is being loaded, so it has only a part of the data")
+    return replace(role, epoch=role.epoch + 1, is_standby=False) if role.is_standby else role
+
+
+# ---- changes ----
+
+
+def _wait(node: NodeApi, condition: Callable[[], bool]) -> None:
+    if not wait_until(condition, node.config.request_timeout_ms):
+        raise CommandError("TIMEOUT This node has not caught up with the cluster's role. Repeat the command")
+
+
+def _current(node: NodeApi) -> ClusterRole:
+    """Return the role with all changes that were acknowledged so far."""
+    index = read_groups(node, [TOPOLOGY_GROUP])[TOPOLOGY_GROUP].index
+    _wait(node, lambda: node.applied_index(TOPOLOGY_GROUP) >= index)
+    node.role_fence.follow_log()
+    return node.role
+
+
+def _change(node: NodeApi, edit: Callable[[ClusterRole], ClusterRole]) -> ClusterRole:
+    """Store the next version of the role.  `edit` is called again if another change came first."""
+    end_ms = node.request_clock_ms() + node.config.request_timeout_ms
+    while node.request_clock_ms() < end_ms:
+        before = _current(node)
+        after = replace(edit(before), version=before.version + 1)
+        _wait(node, lambda: not node.drains_writes)
+        if write(node, StoreNewer(ROLE_KEY, after.version, msgspec.msgpack.encode(after))) == reply.OK:
+            node.role_fence.adopt(after)
+            return after
+    raise CommandError(ROLE_CHANGED)
+
+
+def _fence(connection: Session, edit: Callable[[ClusterRole], ClusterRole]) -> int:
+    """Change the role, and commit an entry in every group.  Return the latest of their clocks in Unix time.
+
+    The locks of the cut wait for the transactions that were decided under the old role.
+    """
+    node = connection.front.node
+    role = _change(node, edit)
+    _wait(node, lambda: not node.drains_writes)
+    write(node, StoreNewer(ROLE_KEY, 0, b""))  # It has no effect, but follows any change of scripts or users.
+    answers = read_groups(node, list(cut(connection.front.coordinator))).values()
+    if node.role.epoch != role.epoch:
+        raise CommandError(_NOT_OWNER)
+    return max(role.held_ms, *(each.clock_ms - each.clock_offset_ms for each in answers))
