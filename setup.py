@@ -37,6 +37,7 @@ class BuildBesideTheSource(build_ext):
 def extension(folder: Path) -> Extension:
     """Describe the module that is built from a folder."""
     flags = ["-O2", "-std=c11", "-Wall", "-Wextra", "-fvisibility=hidden", "-include", "native/python/abi3.h"]
+    flags += ["-fsigned-char", "-ffp-contract=off"]  # With these, arm64 computes what x86-64 does.
     return Extension(
         f"redraft.accel._{folder.name}",
         sources=sorted(map(str, folder.glob("*.c"))),

@@ -38,6 +38,7 @@ ffibuilder.set_source(
         "-std=c11",
         "-Wall",
         "-Wextra",
+        "-fsigned-char",
         "-ffp-contract=off",
         *os.environ.get("REDRAFT_CFLAGS", "").split(),
     ],
