@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds a wheel with one Python, and tests it with another: a cluster, the C code against its twins,
+# Builds a manylinux wheel with one Python, and tests it with another: a cluster, the C code against its twins,
 # and the example project of docs/using/python-testing.md.
 # Usage: tests/wheel.sh BUILDING_PYTHON RUNNING_PYTHON
 set -eu
@@ -8,14 +8,12 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-mkdir "$work/source" "$work/run" "$work/example"
+mkdir "$work/run" "$work/example"
 cd "$root"
-cp -R native redraft setup.py pyproject.toml README.md LICENSE "$work/source"
 cp -R tests native pyproject.toml "$work/run" # without the package, so that the tests import the wheel's
-find "$work/source" -name '*.so' -delete
-"$1" -m pip wheel --quiet --no-deps --wheel-dir "$work" "$work/source"
+PYTHON=$1 DIST=$work sh deploy/wheels.sh
 "$2" -m venv "$work/venv"
-"$work/venv/bin/pip" install --quiet "$(echo "$work"/redraft-*.whl)[test]" anyio pytest-asyncio
+"$work/venv/bin/pip" install --quiet --only-binary :all: "$(echo "$work"/redraft-*manylinux*.whl)[test]" anyio pytest-asyncio
 
 cd "$work/run"
 unset PYTHONPATH

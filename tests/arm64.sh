@@ -1,0 +1,36 @@
+#!/bin/sh
+# Runs the tests of the C code on an aarch64 wheel, with Debian 12's arm64 Python under qemu-user.
+# It needs mmdebstrap and qemu-user, and root or user namespaces.  It changes no binfmt setting.
+# Usage: tests/arm64.sh WHEEL [PYTEST_ARGUMENT...]
+set -eu
+
+wheel=$(realpath -e "${1:?name a wheel from deploy/wheels.sh aarch64}")
+shift
+cd "$(dirname "$0")/.."
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+mkdir "$work/root" "$work/run"
+cp -R tests native pyproject.toml "$work/run" # The package stays behind, so that the tests import the wheel's.
+mmdebstrap --quiet --variant=extract --architectures=arm64 --include=python3,libstdc++6 bookworm - \
+    | tar -x -C "$work/root" --exclude=./dev
+python3 -m venv "$work/installer"
+"$work/installer/bin/pip" install --quiet --no-compile --only-binary :all: --python-version 3.11 \
+    --platform=manylinux2014_aarch64 $(seq -f --platform=manylinux_2_%g_aarch64 17 36) \
+    --target "$work/root/usr/lib/python3/dist-packages" "$wheel[test]"
+
+# Python takes this script for its own executable, so the nodes that tests start are emulated too.
+python=$work/root/usr/bin/python
+cat >"$python" <<END
+#!/bin/sh
+exec qemu-aarch64 -cpu neoverse-n1 -L "$work/root" -0 "$python" "$work/root/usr/bin/python3.11" "\$@"
+END
+chmod +x "$python"
+
+cd "$work/run"
+unset PYTHONPATH PYTHONDONTWRITEBYTECODE
+"$python" -m redraft version
+if [ "$#" -eq 0 ]; then
+    set -- tests/accel tests/engine/test_native_*.py tests/engine/test_record_heads.py tests/wal/test_write_ahead_log.py
+fi
+CC=aarch64-linux-gnu-gcc "$python" -m pytest "$@"
