@@ -11,10 +11,8 @@ replicas of a group share a machine.  It needs `unshare`, `nsenter` and `ip`, an
 from __future__ import annotations
 
 import argparse
-import os
 import secrets
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -25,6 +23,7 @@ from typing import cast
 
 from tests.cluster.harness import Cluster
 from tests.cluster.machines import POLL_S, Machine
+from tests.cluster.namespaces import add_bridge, ip, leave_host_network, namespace
 from tests.cluster.wait import wait_until
 from tests.cluster.workload import Workload
 
@@ -34,25 +33,6 @@ GROUPS = 12
 COMMANDS = 100
 """What each client completes in each phase."""
 PHASE_S = 180.0
-
-
-def ip(words: str, launcher: tuple[str, ...] = ()) -> None:
-    subprocess.run([*launcher, "ip", *words.split()], check=True)
-
-
-@contextmanager
-def namespace(number: int) -> Iterator[tuple[str, ...]]:
-    """Make a machine's network, which lasts while a process holds it; yield what starts a command there."""
-    holder = ["unshare", "--net", "sh", "-c", "echo; read line"]
-    with subprocess.Popen(holder, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.stdout is not None
-        assert process.stdout.readline(), "unshare has made a network namespace"
-        launcher = ("nsenter", f"--net=/proc/{process.pid}/ns/net")
-        ip(f"link add machine{number} type veth peer name eth0 netns {process.pid}")
-        ip(f"link set machine{number} master switch up")
-        for words in (f"address add {HOSTS[number]}/24 dev eth0", "link set eth0 up", "link set lo up"):
-            ip(words, launcher)
-        yield launcher
 
 
 class Drill:
@@ -125,19 +105,14 @@ class Drill:
 
 
 def drill(directory: Path, seed: int) -> list[str]:
-    for words in (
-        "link add switch type bridge",
-        "address add 10.77.0.254/24 dev switch",
-        "link set switch up",
-    ):
-        ip(words)
+    add_bridge("switch", "10.77.0.254")
     flags = ["--cluster", ",".join(f"{host}:{PORT}" for host in HOSTS)]
     flags += ["--groups", str(GROUPS), "--protected-mode", "no"]
     settings = {"REDRAFT_CLUSTER_SECRET": secrets.token_hex(32)}
     with ExitStack() as stack:
         machines = []
         for number, host in enumerate(HOSTS):
-            launcher = stack.enter_context(namespace(number))
+            launcher = stack.enter_context(namespace(f"machine{number}", "switch", host))
             machine = Machine(
                 directory, PORT, *flags, number=number, host=host, launcher=launcher, settings=settings
             )
@@ -151,11 +126,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--outer", help=argparse.SUPPRESS)
     given = parser.parse_args()
-    own = os.readlink("/proc/self/ns/net")
-    if given.outer in (None, own):
-        unshare = ["unshare", "--net", *(["--map-root-user"] if os.geteuid() else [])]
-        again = [sys.executable, "-m", "tests.cluster.machine_drill", *sys.argv[1:], "--outer", own]
-        os.execvp(unshare[0], [*unshare, *again])
+    leave_host_network("tests.cluster.machine_drill", given.outer)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # the machines must not outlive the drill
     with tempfile.TemporaryDirectory() as temporary:
         wrong = drill(given.dir or Path(temporary), given.seed)
