@@ -48,6 +48,7 @@ SUBCOMMANDS = {
     "server": ("serve.server:server", "Run a node in the foreground, or several with --processes."),
     "simulate": ("simulate:simulate", "Test simulated clusters with injected faults."),
     "slots": ("admin.slots:slots", "Move slots between groups."),
+    "standby": ("data.standby:standby", "Keep a standby cluster up to date, and promote it."),
     "status": ("admin.status:status", "Show the machines, nodes and groups of a cluster."),
     "top": ("admin.top:top", "Watch a cluster live."),
     "verify": ("data.verify:verify", "Check that a running cluster loses no writes while you break things."),

@@ -8,8 +8,9 @@ record tells them whether there are members (`redraft.storage.engine.value_recor
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from redraft.base.databases import MARK
 from redraft.commands.command import Command, Words
 from redraft.commands.context import Context
 from redraft.commands.rdb.payload import PayloadReader
@@ -17,6 +18,8 @@ from redraft.commands.semantics import OLDEST
 
 StoreValue = Callable[[Context, bytes], None]
 """Stores a parsed value: (context, key).  An existing key is replaced."""
+PART: Final = MARK + b" part"
+"""With this option, which only redraft's tools send, RESTORE adds to a value (`DataType.parse_part`)."""
 
 
 class KeyDifference(NamedTuple):
@@ -28,6 +31,8 @@ class KeyDifference(NamedTuple):
     new: bytes | None
     old_members: Mapping[bytes, bytes | None]
     """The earlier values of the members that were written."""
+    for_redraft: bool = False
+    """The commands are for a redraft cluster, which can take what those of Redis 7.0 can't express."""
 
     def commands(self, *commands: tuple[bytes, Words]) -> list[Words]:
         """Return commands on the key, given their names and arguments; those without any are left out."""

@@ -77,6 +77,8 @@ class Endpoint:
     """For the other nodes of its cluster, if `login` is that of a local user; None if there is none."""
     password_file: Path | None = None
     """Where the password of `login` is from, if it changes whenever the node starts."""
+    greeting: Command = ()
+    """Each new connection sends this command after its login."""
 
     @property
     def login_elsewhere(self) -> tuple[str, ...] | None:
@@ -248,6 +250,8 @@ class Client:
                 self.call("AUTH", *map(os.fsencode, endpoint.login))
             if endpoint.client_name:
                 self.call("CLIENT", "SETNAME", endpoint.client_name)
+            if endpoint.greeting:
+                self.call(*endpoint.greeting)
         except TransferError:
             self.close()
             raise

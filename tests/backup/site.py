@@ -111,12 +111,15 @@ class _Client(Client):
             self._client = self._site.client(self._number)
         reader = hiredis.Reader()
         reader.feed(requests)
-        self._words = [
-            int(word) if word.isdigit() and len(word) < 20 else word.decode() for word in reader.gets()
+        self._requests = [
+            [int(word) if word.isdigit() and len(word) < 20 else word.decode() for word in words]
+            for words in iter(reader.gets, False)
         ]
 
     def receive(self, _count):
-        words = self._words
+        return list(map(self._execute, self._requests))
+
+    def _execute(self, words):
         try:
             self._site.before_call(self._number, words[1:])
             if self._number in self._site.cluster.paused:
@@ -124,7 +127,7 @@ class _Client(Client):
         except UnavailableError:
             self.close()
             raise
-        return [_as_bytes(self._client.call(*words))]
+        return _as_bytes(self._client.call(*words))
 
 
 def _as_bytes(reply):

@@ -222,8 +222,8 @@ def test_the_logs_are_kept_however_long_the_file_takes(site, monkeypatch):
             renew_pins(due.get(timeout=10))
 
     # The other thread only says when, because the nodes' tasks belong to this one.
-    renew_pins, due = replication_stream._Cluster.renew_pins, queue.SimpleQueue()
-    monkeypatch.setattr(replication_stream._Cluster, "renew_pins", lambda cluster: due.put(cluster))
+    renew_pins, due = replication_stream.LogReader.renew_pins, queue.SimpleQueue()
+    monkeypatch.setattr(replication_stream.LogReader, "renew_pins", lambda cluster: due.put(cluster))
     monkeypatch.setattr(replication_stream, "write_rdb", write_slowly)
     with site.stream() as stream:
         assert [unit[-1] for unit in units_of(stream)] == [f"SET b {number}" for number in range(20)]

@@ -298,6 +298,7 @@ class Cluster:
     groups: int = 1
     seed: int = 1
     settings: dict[str, Any] = field(default_factory=dict)
+    cluster_id = "in memory"
 
     def __post_init__(self) -> None:
         self.now = 1000.0
@@ -318,7 +319,7 @@ class Cluster:
         settings = {"controller": False, **self.settings}
         self.config = Config(listen=ports[0], cluster=tuple(ports), groups=self.groups, **settings)
         self.map = initial_map(
-            "in memory", members, groups=self.groups, replication_factor=self.config.replication_factor
+            self.cluster_id, members, groups=self.groups, replication_factor=self.config.replication_factor
         )
         for number in self.disks:
             self.start(number)
@@ -362,7 +363,7 @@ class Cluster:
         member = member_of(number)
         memory = self.memories[number]
         founding = initial_topology(self.map, self.config.replication_factor)
-        roster = KnownMembers("in memory", member.address, founding, self.map.members)
+        roster = KnownMembers(self.cluster_id, member.address, founding, self.map.members)
         if memory.topology is not None:
             roster.update(memory.topology)
         ports = (member.primary_port, member.replica_port, member.peer_port)

@@ -14,7 +14,7 @@ from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
-from redraft.commands.data_type import StoreValue
+from redraft.commands.data_type import PART, StoreValue
 from redraft.commands.errors import SYNTAX, invalid_expire_time
 from redraft.commands.generic.data_types import BY_RDB_TYPE, CLASS_OF, data_type_of
 from redraft.commands.rdb.payload import (
@@ -38,8 +38,6 @@ from redraft.storage.engine.value_record import (
 from redraft.storage.keyspace.budget import LOADED_MEMBER_BYTES
 
 WRONG_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
-PART: Final = MARK + b" part"
-"""With this option, which only redraft's tools send, RESTORE adds to a value (`DataType.parse_part`)."""
 SPARSE_BYTES_MAX: Final = VALUE_BYTES_MAX // 4
 """A value that is too large for an uncompressed payload is still dumped if it stores no more than this."""
 

@@ -387,6 +387,7 @@ class GroupChange:
     group: ConsumerGroup
     old_position: tuple[bytes, int]
     joined: list[bytes] = field(default_factory=list)
+    seen: list[bytes] = field(default_factory=list)
     left: list[bytes] = field(default_factory=list)
     delivered: list[PendingEntry] = field(default_factory=list)
     acknowledged: list[bytes] = field(default_factory=list)
@@ -406,8 +407,8 @@ def changes_of_groups(stream: Stream, old_members: Mapping[bytes, bytes | None])
             changes[before.number].old_position = before.last_id, before.entries_read
         elif (change := changes.get(_NUMBER.unpack_from(name, 1)[0])) is not None:
             rest, new = name[1 + _NUMBER.size :], stream.collection.members.get(name)
-            if name.startswith(_CONSUMER) and None in {old, new}:
-                (change.left if new is None else change.joined).append(rest)
+            if name.startswith(_CONSUMER):
+                (change.left if new is None else change.joined if old is None else change.seen).append(rest)
             elif name.startswith(_PENDING) and new is None:
                 change.acknowledged.append(rest)
             elif name.startswith(_PENDING) and new is not None:

@@ -17,6 +17,7 @@ its producer beyond `iids_max`.  So a stream never stores more iids than were on
 from __future__ import annotations
 
 import struct
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec import Struct, field
@@ -100,12 +101,17 @@ class Producers:
         producers = self._producers - count(_BY_ACTIVITY, _BY_ACTIVITY + time)
         return producers, self._iids - count(_BY_TIME, _BY_TIME + time)
 
-    def remembered(self) -> Remembered:
-        """Return all that has not expired."""
+    def remembered(self, among: Mapping[bytes, bytes | None] | None = None) -> Remembered:
+        """Return all that has not expired, or only what is `among` some members of the stream."""
         found = Remembered(self.duration_s, self.iids_max, {}, self.added, self.duplicates)
-        for name, iid in self._collection.members.range(_BY_PLACE, _PRODUCER):
+        members = self._collection.members.range(_BY_PLACE, _PRODUCER) if among is None else among.items()
+        for name, iid in members:
             producer = name[len(_BY_PLACE) + _NUMBER.size : -_NUMBER.size]
-            if (entry_id := self.find(producer, iid)) is not None:
+            if (
+                iid is not None
+                and name.startswith(_BY_PLACE)
+                and (entry_id := self.find(producer, iid)) is not None
+            ):
                 found.producers.setdefault(producer, {})[iid] = entry_id
         return found
 

@@ -1,19 +1,25 @@
 """What a Redis replica gets for a change of a stream: the commands of Redis 7.0 that lead to the same state.
 
 That has no producers, and an entry that XNACK has released is pending for the consumer with the empty name.
+A standby gets these too, and the exact times and counters, in a part of a RESTORE payload.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from redraft.accel.words import split_request
 from redraft.commands.command import Executed, Words
 from redraft.commands.context import Context
-from redraft.commands.data_type import ChangedMembers, KeyDifference
+from redraft.commands.data_type import PART, ChangedMembers, KeyDifference
+from redraft.commands.rdb.payload import add_footer
 from redraft.commands.streams.add_request import parse_add
 from redraft.commands.streams.consumer_group import GroupChange, PendingEntry, changes_of_groups
+from redraft.commands.streams.idempotence import Producers
 from redraft.commands.streams.references import Rule
 from redraft.commands.streams.stream import ENTRY, Stream
 from redraft.commands.streams.stream_id import format_id
+from redraft.commands.streams.stream_payload import write_part
 
 
 def exact_xadd(done: Executed) -> Words | None:
@@ -35,6 +41,14 @@ def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[
     groups = changes_of_groups(stream, {name: change.old_members[name] for name in members})
     if entries is None or groups is None:
         return None
+    if change.for_redraft:
+        idmp = producers.remembered(members) if (producers := Producers(ctx, stream)).is_stored else None
+        part = [b"0", add_footer(write_part(groups, idmp)), b"REPLACE", PART] if groups or idmp else []
+        return [
+            *entries,
+            *(words for group in groups for words in _consumer_group(ctx, change.name, _before_part(group))),
+            *change.commands((b"RESTORE", part)),
+        ]
     if any(stream.entry(each.id) is None for group in groups for each in group.delivered):
         return None  # XCLAIM can't make a deleted entry pending
     return entries + [words for group in groups for words in _consumer_group(ctx, change.name, group)]
@@ -89,6 +103,16 @@ def _consumer_group(ctx: Context, name: bytes, change: GroupChange) -> list[Word
             [b"XGROUP", b"SETID", name, group.name, last, b"ENTRIESREAD", b"%d" % group.entries_read]
         )
     return commands
+
+
+def _before_part(change: GroupChange) -> GroupChange:
+    """A part only adds, so commands first move the group and remove what is outdated."""
+    return replace(
+        change,
+        joined=[],
+        delivered=[],
+        acknowledged=change.acknowledged + [each.id for each in change.delivered],
+    )
 
 
 def _unix_time(ctx: Context, pending: PendingEntry) -> int:

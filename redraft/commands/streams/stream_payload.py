@@ -40,7 +40,9 @@ from redraft.commands.data_type import StoreValue
 from redraft.commands.rdb.compact_encodings import read_listpack, write_listpack
 from redraft.commands.rdb.payload import FormatError, PayloadReader
 from redraft.commands.streams.consumer_group import (
+    Consumer,
     ConsumerGroup,
+    GroupChange,
     PendingEntry,
     create_group,
     find_group,
@@ -116,13 +118,23 @@ def write(ctx: Context, key: bytes) -> bytes:
     stream = Stream.find(ctx, key)
     assert stream is not None
     entries = [(entry_id, split_request(value)) for entry_id, value in stream.entries()]
-    groups = [*map(_described, groups_of(stream))]
+    groups = [_described(each, each.all_pending(), each.all_consumers()) for each in groups_of(stream)]
     metadata = StreamMetadata(
         stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, groups, stream.first_id
     )
     if (producers := Producers(ctx, stream)).is_stored:
         metadata.idmp = producers.remembered()
     return encode(_TYPE_8_8 if metadata.is_newer else _TYPE_7_0, entries, metadata)
+
+
+def write_part(changes: list[GroupChange], idmp: Remembered | None) -> bytes:
+    """Return the type and value of a part with the consumers and pending entries that have changed."""
+    metadata = StreamMetadata(0, MIN_ID, idmp=idmp)
+    for change in changes:
+        names = sorted({*change.joined, *change.seen, *(each.consumer for each in change.delivered)})
+        consumers = filter(None, map(change.group.consumer, names))
+        metadata.groups.append(_described(change.group, change.delivered, consumers))
+    return encode(_TYPE_8_8, [], metadata)
 
 
 def encode(type_: int, entries: list[tuple[bytes, list[bytes]]], metadata: StreamMetadata) -> bytes:
@@ -243,19 +255,20 @@ def _encode_id(entry_id: bytes) -> bytes:
     return b"".join(map(encode_length, unpack(entry_id)))
 
 
-def _described(group: ConsumerGroup) -> _ParsedGroup:
+def _described(
+    group: ConsumerGroup, entries: list[PendingEntry], members: Iterable[Consumer]
+) -> _ParsedGroup:
     pending: dict[bytes, tuple[int, int]] = {}
     held: dict[bytes, list[bytes]] = {}
     released: list[tuple[int, bytes]] = []
-    for each in group.all_pending():
+    for each in entries:
         pending[each.id] = (each.delivered_ms, each.deliveries)
         if each.is_released:
             released.append((each.place, each.id))
         else:
             held.setdefault(each.consumer, []).append(each.id)
     consumers = [
-        _ParsedConsumer(each.name, each.seen_ms, each.active_ms, held.get(each.name, []))
-        for each in group.all_consumers()
+        _ParsedConsumer(each.name, each.seen_ms, each.active_ms, held.get(each.name, [])) for each in members
     ]
     in_order = [entry_id for _, entry_id in sorted(released)]
     return _ParsedGroup(group.name, group.last_id, group.entries_read, pending, consumers, in_order)
@@ -482,7 +495,7 @@ def _store(ctx: Context, key: bytes, entries: list[tuple[bytes, list[bytes]]], f
 
 
 def _add_metadata(ctx: Context, stream: Stream, found: StreamMetadata) -> None:
-    """Add groups and producers to a stream, and save it.  What the stream already has stays as it is."""
+    """Add groups and producers to a stream, and save it.  Existing groups and pending entries stay."""
     for each in found.groups:
         read = each.entries_read
         group = find_group(stream, each.name) or create_group(
@@ -491,7 +504,7 @@ def _add_metadata(ctx: Context, stream: Stream, found: StreamMetadata) -> None:
         for one in each.consumers:
             consumer = group.consumer(one.name)
             consumer = consumer or group.create_consumer(one.name, one.seen_ms, is_restored=True)
-            consumer.active_ms = one.active_ms
+            consumer.seen_ms, consumer.active_ms = one.seen_ms, one.active_ms
             for entry_id in group.not_pending(one.ids):
                 group.assign(PendingEntry(entry_id, one.name, *each.pending[entry_id]), consumer, None)
         for entry_id in group.not_pending(each.released):

@@ -124,7 +124,7 @@ _REDRAFT = (
             summary="Returns committed entries of a group", reads_all_keys=True),
     _manage("redraft|backup-instant", 2, _ADMIN,
             summary="Returns the log index of every group as of one instant", no_multi=True),
-    _manage("redraft|backup-news", 2, _ADMIN,
+    _manage("redraft|backup-news", -2, _ADMIN, usage="[STAMP]",
             summary="Returns a log index for each group that covers all acknowledged writes",
             no_multi=True),
     _manage("redraft|backup-end", 3, _ADMIN, usage="backup",

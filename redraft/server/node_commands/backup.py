@@ -88,14 +88,19 @@ def read_groups(node: NodeApi, groups: list[int]) -> dict[int, Answer]:
 
 
 @in_task
-def _news(connection: Session, _args: list[bytes]) -> Value:
+def _news(connection: Session, args: list[bytes]) -> Value:
     """Reply with an entry of each group that is after all writes which were acknowledged so far.
 
-    The process of a replication stream also gets the messages that were published until then.
+    The process of a replication stream also gets the messages that were published until then.  With STAMP,
+    each group first logs an entry, whose time tells a standby that no earlier write can follow.
     """
+    if [word.upper() for word in args[2:]] not in ([], [b"STAMP"]):
+        raise CommandError("ERR syntax error")
     node, messages = connection.front.node, connection.front.rdb_sync.messages_for(connection)
     require_semantics(connection, semantics.RELEASE_0_2, b"redraft backup-news")
     begin_wait(connection)
+    if args[2:]:
+        send_all(node.submit, {each.group_id: _PREVIOUS_INDEX for each in node.groups}, write=True).result()
     count = len(messages)
     indexes = _read_indexes(node, [TOPOLOGY_GROUP, *(group.group_id for group in node.groups)])
     pairs: list[Value] = [[group, index] for group, index in indexes.items()]

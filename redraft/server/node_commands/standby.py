@@ -110,11 +110,11 @@ def _at(owner: str, instant_ms: int, role: ClusterRole) -> ClusterRole:
 
 
 def _promoted(expected: list[str], role: ClusterRole) -> ClusterRole:
-    if expected not in ([], [role.owner]):
+    if role.is_standby and expected not in ([], [role.owner]):
         raise CommandError(_NOT_OWNER)
     if role.is_loading:
         raise CommandError("ERR The standby is being loaded, so it has only a part of the data")
-    return replace(role, epoch=role.epoch + 1, is_standby=False) if role.is_standby else role
+    return replace(role, epoch=role.epoch + 1, is_standby=False, owner="") if role.is_standby else role
 
 
 # ---- changes ----

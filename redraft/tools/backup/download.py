@@ -137,20 +137,16 @@ def take_backup(
 
 @contextmanager
 def pinned_backup(
-    endpoint: Endpoint, directory: Path, connect: Callable[[Endpoint], Client], sleep: Callable[[float], None]
-) -> Iterator[tuple[Sources, str]]:
-    """Write a backup; within this, the nodes keep the logs after it under the name that is yielded.
-
-    Its reader goes on with these logs, so it takes from the endpoint's node all that that one has.
-    """
-    directory.mkdir(0o700)
-    with closing(Sources(endpoint, connect)) as sources:
-        download = _Download(sources, directory, endpoint.timeout_s, sleep, since=None, spreads=False)
-        try:
-            download.run(_no_progress)
-            yield sources, download.name
-        finally:
-            sources.release(download.name)
+    sources: Sources, directory: Path, timeout_s: float, sleep: Callable[[float], None], *, spreads: bool
+) -> Iterator[str]:
+    """Write or complete a backup; within this, the nodes keep the later logs under the yielded name."""
+    directory.mkdir(0o700, exist_ok=True)
+    download = _Download(sources, directory, timeout_s, sleep, since=None, spreads=spreads)
+    try:
+        download.run(_no_progress)
+        yield download.name
+    finally:
+        sources.release(download.name)
 
 
 def _check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:

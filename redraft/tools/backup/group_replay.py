@@ -19,8 +19,9 @@ from redraft.replica.snapshot_conversion import SnapshotLoader
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.value_record import STRINGS, body_of, deadline_of, payload
 from redraft.storage.keyspace.budget import Budget
+from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.snapshot.format import Item
-from redraft.tools.transfer.records import KeyRecord
+from redraft.tools.transfer.records import STANDBY_KEY, KeyRecord
 
 _WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.CONFIGURATION)
 
@@ -57,6 +58,13 @@ class GroupReplay:
             offset_ms = decode_clock_offset(entry.data)
         return decode_header(entry.data).clock_ms - offset_ms
 
+    @property
+    def floor_ms(self) -> int:
+        """No later entry executes a write before this Unix time.  A transaction has the time of its locks."""
+        votes = self.keyspace.transactions.votes.values()
+        locked = (vote.clock_ms for vote in votes if vote.phase in {Phase.LOCKED, Phase.PREPARED})
+        return min([self.applier.clock_ms, *locked]) - self.applier.clock_offset_ms
+
     def step(self) -> bool:
         """Apply the next entry; False if there is none."""
         if self._next is None:
@@ -87,7 +95,7 @@ class GroupReplay:
         for slot in filter(keyspace.engine.slot_size, slots):
             context.slot = slot
             for key, record in keyspace.engine.items(slot):
-                if is_stored_upload(slot, key, record):
+                if is_stored_upload(slot, key, record) or key == STANDBY_KEY:
                     continue
                 deadline_ms, body = deadline_of(record), body_of(record)
                 if deadline_ms is not None and (deadline_ms := context.to_unix(deadline_ms)) <= unix_ms:

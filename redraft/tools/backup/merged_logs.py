@@ -59,12 +59,15 @@ class _Item(NamedTuple):
     entry: int
     size: int
     event: list[Effect] | Handover | _Step
+    floor_ms: int
+    """This was the group's `GroupReplay.floor_ms` before the entry."""
 
 
 class _Group:
-    def __init__(self, replay: GroupReplay) -> None:
+    def __init__(self, replay: GroupReplay, *, for_redraft: bool) -> None:
         self.replay = replay
-        self.propagation = Propagation(replay.keyspace)
+        self.floor_ms = replay.floor_ms
+        self.propagation = Propagation(replay.keyspace, for_redraft=for_redraft)
         self.items: deque[_Item] = deque()
         self.size = 0
         self.prepared: dict[TransactionId, _JointCommit] = {}
@@ -73,9 +76,11 @@ class _Group:
 class MergedLogs:
     """Applies the entries that the replays were given, as far as needed."""
 
-    def __init__(self, split_off: Callable[[GroupReplay, int, int], GroupReplay]) -> None:
+    def __init__(
+        self, split_off: Callable[[GroupReplay, int, int], GroupReplay], *, for_redraft: bool
+    ) -> None:
         """`split_off` takes a parent, a migration and the new group, and returns that with its entries."""
-        self._split_off = split_off
+        self._split_off, self._for_redraft = split_off, for_redraft
         self._groups: dict[int, _Group] = {}
         self._transactions: dict[TransactionId, _JointCommit] = {}
         """Those that are not over, and that not all groups have executed."""
@@ -92,7 +97,7 @@ class MergedLogs:
 
     def add(self, group: int, replay: GroupReplay) -> None:
         """Begin with a group's next entry; no transaction or migration may be half done."""
-        self._groups[group] = _Group(replay)
+        self._groups[group] = _Group(replay, for_redraft=self._for_redraft)
         self._note(group, 0)
 
     def remove(self, group: int) -> bool:
@@ -102,6 +107,11 @@ class MergedLogs:
         if self._groups.pop(group).replay.keyspace.served:
             raise StreamError(f"Group {group} was merged away before its log was read.")
         return True
+
+    @property
+    def floor_ms(self) -> int:
+        """No unit that is still to come was executed before this Unix time."""
+        return min((group.items[0] if group.items else group).floor_ms for group in self._groups.values())
 
     def has_passed(self, indexes: Mapping[int, int]) -> bool:
         """Whether the sequence has all that these entries, and those before them, have done."""
@@ -196,7 +206,7 @@ class MergedLogs:
             self.add(child, self._split_off(replay, migration, child))
             for each in (group, child):
                 self._groups[each].items.append(
-                    _Item(unix_ms, entry, 0, Handover(migration, 0, each == child))
+                    _Item(unix_ms, entry, 0, Handover(migration, 0, each == child), replay.floor_ms)
                 )
         return True
 
@@ -207,7 +217,7 @@ class MergedLogs:
 
         def add(event: list[Effect] | Handover | _Step, effects: Iterable[Effect] = ()) -> None:
             size = WORD_BYTES + sum(len(word) + WORD_BYTES for each in effects for word in each.words)
-            group.items.append(_Item(unix_ms, entry, size, event))
+            group.items.append(_Item(unix_ms, entry, size, event, group.floor_ms))
             group.size += size
 
         for event in group.propagation.take_events():
@@ -228,6 +238,7 @@ class MergedLogs:
                 transaction = self._transactions.setdefault(each, _JointCommit(vote.groups))
                 group.prepared[each] = transaction
                 add(_Step(transaction, is_vote=True))
+        group.floor_ms = group.replay.floor_ms
 
 
 def _combined(parts: list[list[Effect]]) -> list[Effect]:

@@ -70,8 +70,8 @@ class Propagation:
 
     slots = range(SLOTS)
 
-    def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace = keyspace
+    def __init__(self, keyspace: Keyspace, *, for_redraft: bool = False) -> None:
+        self._keyspace, self._for_redraft = keyspace, for_redraft
         self._reader = Context(keyspace)
         self._effects: list[Effect] | None = None
         """Those of the request that is being executed."""
@@ -180,7 +180,7 @@ class Propagation:
             new = self._keyspace.engine.get(slot, key)
             if (old or new) and not is_upload(key):
                 own = members.get((slot, collection_id(new)), {}) if new is not None else {}
-                changes.append((slot, KeyDifference(key, name_of(key), old, new, own)))
+                changes.append((slot, KeyDifference(key, name_of(key), old, new, own, self._for_redraft)))
         return changes
 
     def _has_expired(self, record: bytes | None) -> bool:

@@ -3,6 +3,7 @@
 This process loads a backup and goes on applying the logs to it, as one more replica of every group would.
 Committed entries are the same on all nodes, so a failover changes nothing here.  It reads no faster than
 the replica does.  Where it can't go on without a gap it raises, and the replica has to start again.
+A standby gets the same `UnitStream` (`redraft.tools.standby.following`).
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -25,12 +26,12 @@ from redraft.tools.backup.download import pinned_backup
 from redraft.tools.backup.export import exported_records
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.manifest import read_manifest
-from redraft.tools.backup.merged_logs import WORD_BYTES, MergedLogs
+from redraft.tools.backup.merged_logs import WORD_BYTES, MergedLogs, StreamError
 from redraft.tools.backup.propagation import Effect
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.sources import Sources
 from redraft.tools.backup.state import BackupState, open_backup
-from redraft.tools.client import Client, Endpoint, TransferError, UnavailableError
+from redraft.tools.client import Client, Endpoint, RefusedError, TransferError, UnavailableError, Word
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -42,6 +43,8 @@ LAG_S_MAX: Final = 5.0
 """A node that lacks a committed entry for so long is not asked any more."""
 RENEW_S: Final = PIN_MS / 1000 / 10
 """How often the nodes are told that their logs are still needed."""
+MISSES_MAX: Final = 7
+"""A log is gone after this many nodes in turn have said so.  One node may have kept what others lack."""
 
 T = TypeVar("T")
 
@@ -74,8 +77,11 @@ def open_stream(
 ) -> Iterator[ReplicationStream]:
     """Write the RDB file; the copy of the keys is kept beside it.  Raises a RedraftError or OSError."""
     backup = path.with_name("backup")
-    with pinned_backup(endpoint, backup, connect, sleep) as (sources, name):
-        cluster = _Cluster(sources, name, read_manifest(backup).indexes, endpoint.timeout_s, sleep)
+    with (
+        closing(Sources(endpoint, connect)) as sources,
+        pinned_backup(sources, backup, endpoint.timeout_s, sleep, spreads=False) as name,
+    ):
+        cluster = LogReader(sources, name, backup, endpoint.timeout_s, sleep)
         with repeating(cluster.renew_pins, RENEW_S), open_backup(backup, path.parent) as state:
             shutil.rmtree(backup)
             state.unix_ms = 0  # the groups may still prolong a key that has expired by this clock
@@ -84,22 +90,25 @@ def open_stream(
             yield ReplicationStream(state, cluster, recipient)
 
 
-class _Cluster:
+class LogReader:
     """Reads logs from whichever node has them."""
 
     def __init__(
         self,
         sources: Sources,
         name: str,
-        indexes: dict[int, int],
+        backup: Path,
         timeout_s: float,
         sleep: Callable[[float], None],
+        on_outage: Callable[[UnavailableError], None] = lambda _error: None,
     ) -> None:
         self._sources = sources
         self._name = name
         self._timeout_s = timeout_s
-        self._sleep = sleep
-        self._needed_after = dict(indexes)
+        self._sleep, self._on_outage = sleep, on_outage
+        self._needed_after = dict(read_manifest(backup).indexes)
+        self._ahead: dict[int, list[Entry]] = {}
+        """These entries were read before anybody asked for them."""
         self._connections_lock = threading.Lock()
         self._failure: TransferError | None = None
         """Of a renewal; the next read raises it."""
@@ -109,15 +118,29 @@ class _Cluster:
         with self._connections_lock:
             try:
                 if self._failure is None:
-                    self._renew_pins()
+                    self._read_each(self._needed_after)
             except TransferError as error:
                 self._failure = error
 
-    def _renew_pins(self) -> None:
-        for group in self._needed_after.keys() & self._sources.groups:
-            node, after = self._sources.node_of(group), self._needed_after[group]
-            with suppress(UnavailableError):  # another node is asked next time
-                self._sources.call(node, "BACKUP-LOG", self._name, group, after, after)
+    def _read_each(self, lasts: dict[int, int]) -> None:
+        after = self._needed_after
+        requests: dict[int, tuple[Word, ...]] = {
+            group: ("BACKUP-LOG", self._name, group, after[group], last) for group, last in lasts.items()
+        }
+        for group, (index, body) in self._sources.call_each(requests).items():
+            if index > after[group]:
+                self._ahead[group], after[group] = entries_of(body, after[group] + 1), index
+
+    def read_ahead(self, known: dict[int, int]) -> None:
+        """Ask for the next entries of all groups in one round trip.  `entries` deals with any failure."""
+        behind = (group for group, after in self._needed_after.items() if after < known.get(group, 0))
+        with self._connections_lock:
+            self._read_each({group: known[group] for group in behind if group not in self._ahead})
+
+    def indexes(self, *, stamps: bool) -> dict[int, int]:
+        """Return the indexes of `news` from any node.  If it `stamps`, each group logs its time first."""
+        sources, words = self._sources, ["BACKUP-NEWS", "STAMP"] if stamps else ["BACKUP-NEWS"]
+        return dict(self._retry(lambda: sources.call(sources.node_of(TOPOLOGY_GROUP), *words))[0])
 
     def news(self) -> tuple[dict[int, int], list[list[bytes]]]:
         """Return an entry of each group that is after all acknowledged writes, and the published messages."""
@@ -126,16 +149,25 @@ class _Cluster:
 
     def entries(self, group: int, after: int, last: int) -> list[Entry]:
         """Return the next ones."""
-        return self._retry(partial(self._read_entries, group, after, last))
+        if group in self._ahead:
+            return self._ahead.pop(group)
+        for _ in range(MISSES_MAX):
+            try:
+                return self._retry(partial(self._read_entries, group, after, last))
+            except RefusedError as error:
+                if not error.reply.startswith("GONE"):
+                    raise
+                self._sources.avoid(self._sources.node_of(group), group)
+        raise StreamError(f"The log of group {group} was compacted beyond entry {after + 1}.")
 
     def _read_entries(self, group: int, after: int, last: int) -> list[Entry]:
-        if group not in self._sources.groups:
-            self._sources.refresh()
-        self._needed_after[group] = after
+        if group not in self._sources.groups and group not in self._sources.refresh():
+            raise StreamError(f"Group {group} was merged away before its log was read.")
         node, deadline = self._sources.node_of(group), time.monotonic() + LAG_S_MAX
         while time.monotonic() < deadline:
             _, body = self._sources.call(node, "BACKUP-LOG", self._name, group, after, last)
             if entries := entries_of(body, after + 1):
+                self._needed_after[group] = entries[-1].index
                 return entries
             self._sleep(ROUND_S)
         self._sources.avoid(node)
@@ -151,30 +183,78 @@ class _Cluster:
                     if has_failed:
                         self._sources.refresh()
                     return attempt()
-            except UnavailableError:
+            except UnavailableError as error:
                 if time.monotonic() >= deadline:
                     raise
+                self._on_outage(error)
             has_failed = True
             self._sleep(4 * ROUND_S)
 
 
-class ReplicationStream:
-    """The commands after the RDB file."""
+class UnitStream:
+    """The atomic units after a backup, in rounds.
 
-    def __init__(self, state: BackupState, cluster: _Cluster, recipient: Recipient) -> None:
+    A round has the writes that were committed when the round before began, as far as they have ended.
+    Whatever was acknowledged before one of them began is known by now, so it can be put first.
+    """
+
+    def __init__(self, state: BackupState, cluster: LogReader, *, for_redraft: bool) -> None:
         self._state = state
         self._cluster = cluster
-        self._logs = MergedLogs(self._split_off)
-        self._encoder = Encoder(recipient)
-        self._libraries = state.libraries_by_name()
+        self.logs = MergedLogs(self._split_off, for_redraft=for_redraft)
         self._known: dict[int, int] = {}
         """By group, the last entry that is known to be committed."""
-        self._messages: list[list[bytes]] = []
-        """They follow the writes that were acknowledged before they were published."""
-        self._logs.follow(state.topology)
+        self.due: dict[int, int] = {}
+        """These entries were known in the round before."""
+        self.logs.follow(state.topology)
         for group, replay in state.groups.items():
             if group != TOPOLOGY_GROUP:
-                self._logs.add(group, replay)
+                self.logs.add(group, replay)
+
+    def begin_round(self, known: dict[int, int]) -> bool:
+        """Add and remove groups, and return whether the topology group has applied entries."""
+        state, self.due, self._known = self._state, self._known, known
+        self._cluster.read_ahead(known)
+        topology = state.groups[TOPOLOGY_GROUP]
+        before = topology.applier.applied_index
+        topology.follow(self._entries(TOPOLOGY_GROUP, before))
+        while topology.step():
+            self.logs.follow(state.topology)
+        for record in state.new_groups():
+            self.logs.add(record.group_id, state.add_group(record))
+        for group in state.dropped_groups():
+            if self.logs.remove(group):
+                del state.groups[group]
+        return topology.applier.applied_index != before
+
+    def units(self) -> Iterator[list[Effect]]:
+        """Yield the units of this round."""
+        for group, replay in list(self._state.groups.items()):
+            if replay.next_ms is None:
+                replay.follow(self._entries(group, replay.applier.applied_index))
+        yield from self.logs.units(self.due)
+
+    def _split_off(self, parent: GroupReplay, migration: int, group: int) -> GroupReplay:
+        child = self._state.split_off(parent, migration, group)
+        child.follow(self._entries(group, child.applier.applied_index))
+        return child
+
+    def _entries(self, group: int, after: int) -> Iterator[Entry]:
+        while after < (last := self._known.get(group, 0)):
+            entries = self._cluster.entries(group, after, last)
+            after = entries[-1].index
+            yield from entries
+
+
+class ReplicationStream(UnitStream):
+    """The commands after the RDB file."""
+
+    def __init__(self, state: BackupState, cluster: LogReader, recipient: Recipient) -> None:
+        super().__init__(state, cluster, for_redraft=False)
+        self._encoder = Encoder(recipient)
+        self._libraries = state.libraries_by_name()
+        self._messages: list[list[bytes]] = []
+        """They follow the writes that were acknowledged before they were published."""
 
     def send(self, write: Callable[[bytes], object], flush: Callable[[], object]) -> None:
         """Go on until something fails."""
@@ -191,53 +271,23 @@ class ReplicationStream:
             time.sleep(max(0.0, began_at + ROUND_S - time.monotonic()))
 
     def round(self) -> Iterator[bytes]:
-        """Yield the writes that were committed when the round before began, as far as they have ended.
-
-        Whatever was acknowledged before one of them began is known by now, so it can be put first.
-        """
-        due, (self._known, messages) = self._known, self._cluster.news()
-        yield from map(self._encoder.encode, self._follow_topology())
-        for group, replay in list(self._state.groups.items()):
-            if replay.next_ms is None:
-                replay.follow(self._entries(group, replay.applier.applied_index))
-        yield from map(self._encoder.encode, self._logs.units(due))
-        if self._logs.has_passed(due):
+        """Yield the changes of functions, the writes and the published messages of one round."""
+        known, messages = self._cluster.news()
+        if self.begin_round(known) and (unit := self._changed_functions()):
+            yield self._encoder.encode(unit)
+        yield from map(self._encoder.encode, self.units())
+        if self.logs.has_passed(self.due):
             yield from (self._encoder.encode([Effect(None, words)]) for words in self._messages)
             self._messages = messages
         elif sum(len(word) + WORD_BYTES for words in self._messages for word in words) <= PUBLISHED_BYTES_MAX:
             self._messages += messages
 
-    def _split_off(self, parent: GroupReplay, migration: int, group: int) -> GroupReplay:
-        child = self._state.split_off(parent, migration, group)
-        child.follow(self._entries(group, child.applier.applied_index))
-        return child
-
-    def _entries(self, group: int, after: int) -> Iterator[Entry]:
-        while after < (last := self._known.get(group, 0)):
-            entries = self._cluster.entries(group, after, last)
-            after = entries[-1].index
-            yield from entries
-
-    def _follow_topology(self) -> Iterator[list[Effect]]:
-        """Add and remove groups, and yield the changes of functions."""
-        state = self._state
-        topology = state.groups[TOPOLOGY_GROUP]
-        before = topology.applier.applied_index
-        topology.follow(self._entries(TOPOLOGY_GROUP, before))
-        while topology.step():
-            self._logs.follow(state.topology)
-        for record in state.new_groups():
-            self._logs.add(record.group_id, state.add_group(record))
-        for group in state.dropped_groups():
-            if self._logs.remove(group):
-                del state.groups[group]
-        if topology.applier.applied_index != before:
-            old, new = self._libraries, state.libraries_by_name()
-            self._libraries = new
-            commands = [[b"DELETE", name] for name, code in old.items() if new.get(name) != code]
-            commands += [[b"LOAD", code] for name, code in new.items() if old.get(name) != code]
-            if commands:
-                yield [Effect(None, [b"FUNCTION", *words]) for words in commands]
+    def _changed_functions(self) -> list[Effect]:
+        old, new = self._libraries, self._state.libraries_by_name()
+        self._libraries = new
+        commands = [[b"DELETE", name] for name, code in old.items() if new.get(name) != code]
+        commands += [[b"LOAD", code] for name, code in new.items() if old.get(name) != code]
+        return [Effect(None, [b"FUNCTION", *words]) for words in commands]
 
 
 class Encoder:

@@ -27,13 +27,13 @@ _LAYOUT: Final = "controller_layout"
 """It protects the placements of the old cluster, which are not restored."""
 
 
-def check_is_empty(client: Client) -> None:
+def check_is_empty(client: Client, verb: str = "Restore into") -> None:
     """Raise BackupError if the cluster has keys."""
     _name, databases = _call(client, "CONFIG", "GET", "databases")
     for database in range(int(databases)):
         if count := client.call_in(database, [("DBSIZE",)])[0]:
             raise BackupError(
-                f"The cluster is not empty: database {database} has {counted(count, 'key')}. Restore into a "
+                f"The cluster is not empty: database {database} has {counted(count, 'key')}. {verb} a "
                 "new cluster, or use --flush to delete all keys in this one."
             )
 
@@ -84,7 +84,7 @@ def restore(
             client.call_in(0, [("FT.ALIASUPDATE", alias, index.name) for alias in index.aliases])
         _configure(client, settings, after_keys=True)
         if users:
-            _set_users(client, users)
+            set_users(client, users)
     return count
 
 
@@ -105,7 +105,7 @@ def _configure(client: Client, settings: Mapping[str, str], *, after_keys: bool)
             _call(client, "CONFIG", "SET", name.replace("_", "-"), value)
 
 
-def _set_users(client: Client, users: Iterable[UserRecord]) -> None:
+def set_users(client: Client, users: Iterable[UserRecord]) -> None:
     """The client's own user comes last, as it may lose its rights.  No password is ever taken away."""
     own = _call(client, "ACL", "WHOAMI")
     for user in sorted(users, key=lambda user: user.name == own):

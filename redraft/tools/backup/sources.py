@@ -17,6 +17,7 @@ from redraft.tools.client import (
     TransferError,
     UnavailableError,
     Word,
+    encode,
     encode_command,
 )
 from redraft.tools.status import Report
@@ -42,13 +43,16 @@ class Sources:
     open from the moment its node has said who it is, and is replaced once its connection has failed.
     """
 
-    def __init__(self, endpoint: Endpoint, connect: Callable[[Endpoint], Client]) -> None:
+    def __init__(
+        self, endpoint: Endpoint, connect: Callable[[Endpoint], Client], cluster_id: str = ""
+    ) -> None:
+        """With `cluster_id`, `refresh` raises if the endpoint belongs to another cluster."""
         self._endpoint = replace(endpoint, timeout_s=min(endpoint.timeout_s, SILENCE_MAX_S))
         self._connect = connect
         client = connect(self._endpoint)
         self._status = _status_of(client)
         self._first_login = client.endpoint.login
-        self.cluster_id, self.semantics = self._status.cluster_id, self._status.semantics
+        self.cluster_id, self.semantics = cluster_id or self._status.cluster_id, self._status.semantics
         self._first = self._status.node
         self._clients = {self._first: client}
         self._streams: dict[int, Client] = {}
@@ -121,6 +125,20 @@ class Sources:
             (reply,) = client.pipeline([("REDRAFT", *words)])
         with self._avoiding(node, group):
             return client.checked(reply)
+
+    def call_each(self, requests: dict[int, tuple[Word, ...]]) -> dict[int, Any]:
+        """Send REDRAFT for several groups in one round trip, and return the replies that are no errors."""
+        groups_of: dict[int, list[int]] = {}
+        for group in requests:
+            groups_of.setdefault(self.node_of(group), []).append(group)
+        for node, groups in groups_of.items():
+            with suppress(UnavailableError), self._using(self._clients, node) as client:
+                client.send(encode([("REDRAFT", *requests[group]) for group in groups]))
+        replies: dict[int, Any] = {}
+        for node in groups_of.keys() & self._clients.keys():  # A failure has removed the node's client.
+            with suppress(UnavailableError), self._using(self._clients, node) as client:
+                replies.update(zip(groups_of[node], client.receive(len(groups_of[node])), strict=True))
+        return {group: reply for group, reply in replies.items() if not isinstance(reply, Exception)}
 
     def post(self, node: int, *words: Word) -> None:
         """Send REDRAFT with these words; `reply` or `drop_reply` must follow before the node's next one."""

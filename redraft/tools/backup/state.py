@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import chain
 from pathlib import Path
@@ -17,6 +17,8 @@ from typing import Final
 import hiredis
 import msgspec
 
+from redraft.accel.scan import key_slot
+from redraft.base.databases import prefix_of
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import MIB
 from redraft.replica import stored_scripts
@@ -35,6 +37,7 @@ from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.manifest import log_path
 from redraft.tools.transfer.records import KeyRecord
 from redraft.topology.records import GroupRecord, Topology, decode_topology
+from redraft.topology.role import ROLE_KEY, ClusterRole
 from redraft.topology.scripts import LibraryRecord
 from redraft.topology.slots import SLOTS, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -55,7 +58,8 @@ def open_backup(backup: Path | Chain, work_directory: Path | None = None) -> Ite
         yield BackupState(backup if isinstance(backup, Chain) else Chain(backup), work_directory, stack)
 
 
-def _default_work_directory() -> str | None:
+def default_work_directory() -> str | None:
+    """Return where large temporary files go; None stands for the system's choice."""
     return DISK_TEMP if "TMPDIR" not in os.environ and os.access(DISK_TEMP, os.W_OK) else None
 
 
@@ -107,7 +111,7 @@ class BackupState:
     def _open_engine(self, stack: ExitStack, *, fits: bool, sharers: int) -> Engine:
         if fits and self._work_directory is None:
             return stack.enter_context(closing(HashEngine()))
-        directory = self._work_directory or _default_work_directory()
+        directory = self._work_directory or default_work_directory()
         path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
         memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_SHARE // sharers, ENGINE_MEMORY_BYTES_MIN)
         return stack.enter_context(closing(DiskEngine(opener("rocksdb")(path), memory_bytes)))
@@ -167,6 +171,13 @@ class BackupState:
         for replay, slots in self._groups_in_turn() if self._unloaded else self._slots():
             yield from replay.records(slots, self.unix_ms)
 
+    def key_finder(self) -> Callable[[int, bytes], bool]:
+        """Return a function that says whether a database has a key.  It is valid until the next entry."""
+        engines = {slot: replay.keyspace.engine for replay, slots in self._slots() for slot in slots}
+        return lambda database, key: (
+            engines[slot := key_slot(key)].get(slot, prefix_of(database) + key) is not None
+        )
+
     def _groups_in_turn(self) -> Iterator[tuple[GroupReplay, list[int]]]:
         """Yield what `_slots` returns, but keep a group open only while it is read, or has frozen slots."""
         served: list[int] = []
@@ -203,6 +214,11 @@ class BackupState:
             msgspec.msgpack.decode(each, type=Definition)
             for each in self._read(b"HVALS", stored_scripts.INDEXES)
         ]
+
+    def standby_owner(self) -> str:
+        """Return who may write to the cluster if it is a standby, and otherwise ""."""
+        _, encoded = stored_scripts.versioned(stored_scripts.record_of(self._topology.keyspace, ROLE_KEY))
+        return msgspec.msgpack.decode(encoded, type=ClusterRole).owner if encoded else ""
 
     def scripts(self) -> list[bytes]:
         """Return the source of each script that SCRIPT LOAD has stored."""

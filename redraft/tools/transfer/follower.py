@@ -46,7 +46,7 @@ OWN_COMMANDS: Final = (
 """What following a source and releasing its deadlines need besides the source's own commands."""
 
 _DELETIONS: Final = (key_commands.delete, hash_commands.hdel)
-_OVER_A_LIMIT: Final = (KEYS_TOO_LARGE.decode(), TRANSACTION_TOO_LARGE.decode(), EXCEEDED.decode())
+OVER_A_LIMIT: Final = (KEYS_TOO_LARGE.decode(), TRANSACTION_TOO_LARGE.decode(), EXCEEDED.decode())
 """The cluster has executed nothing of a transaction whose error contains one of these."""
 
 Key = tuple[int, bytes]
@@ -220,7 +220,7 @@ class Follower:
             try:
                 self._apply_adapted(self._adapt(batch))
             except RefusedError as error:
-                if not any(text in error.reply for text in _OVER_A_LIMIT):
+                if not any(text in error.reply for text in OVER_A_LIMIT):
                     raise
                 if len(batch) > 1:
                     batches += reversed(_halves([step for step in batch if step.end > self.position.offset]))

@@ -14,6 +14,7 @@ from itertools import chain
 from typing import Any, Final
 
 from redraft.base.resp import CommandError
+from redraft.search.model.schema import Definition
 from redraft.search.model.schema_parser import parse_create
 from redraft.tools.client import Client
 from redraft.tools.transfer.records import quoted
@@ -83,7 +84,7 @@ def _copy_index(source: Client, name: bytes, cluster: Client, say: Callable[[str
         return
     if wanted != create_command(*cluster.pipeline_in(0, [("FT.INFO", name)])):
         with suppress(CommandError):  # An index that the cluster will reject leaves its substitute in place.
-            parse_create([word if isinstance(word, bytes) else str(word).encode() for word in wanted])
+            definition_of(wanted)
             drop_indexes(cluster, lambda each: each == name)
         change_index(cluster, 0, wanted, say)
     if isinstance(aliases, list):
@@ -150,6 +151,11 @@ def create_command(reply: Any) -> list[Any] | None:
         ]
     except (AttributeError, LookupError, TypeError, ValueError):
         return None
+
+
+def definition_of(command: list[Any]) -> Definition:
+    """Parse what `create_command` has returned; raises CommandError."""
+    return parse_create([word if isinstance(word, bytes) else str(word).encode() for word in command])
 
 
 def _field_words(field: dict[bytes, Any]) -> Iterator[Any]:

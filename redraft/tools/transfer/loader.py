@@ -13,10 +13,10 @@ from contextlib import ExitStack, closing
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 from redraft.base.limits import CLIENT_READ_BYTES, MIB
-from redraft.tools.client import Client, Command, Endpoint, encode_command
+from redraft.tools.client import Client, Command, Endpoint, T, encode_command
 from redraft.tools.transfer.records import KeyRecord, quoted
 from redraft.tools.transfer.values import commands_for
 
@@ -81,13 +81,17 @@ def by_database(window: list[KeyRecord]) -> Iterator[tuple[int, list[KeyRecord]]
         yield database, list(alike)
 
 
-def windows(records: Iterable[KeyRecord], share: int = 1) -> Iterator[list[KeyRecord]]:
-    """Yield the records in windows, of which `share` together have the usual size."""
-    window: list[KeyRecord] = []
+def windows(
+    records: Iterable[T],
+    share: int = 1,
+    size_of: Callable[[Any], int] = lambda record: len(record.key) + len(record.payload),
+) -> Iterator[list[T]]:
+    """Yield the records in windows, of which `share` together have the usual size.  It never reads ahead."""
+    window: list[T] = []
     size = 0
     for record in records:
         window.append(record)
-        size += len(record.key) + len(record.payload)
+        size += size_of(record)
         if size * share >= WINDOW_BYTES or len(window) * share >= WINDOW_KEYS_MAX:
             yield window
             window, size = [], 0

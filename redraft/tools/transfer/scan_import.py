@@ -78,7 +78,7 @@ def _copy_differing(source: Source, target: Target, reporter: Reporter) -> int:
                 for wanted in read_source(source, database, keys):
                     found = _read(target.client, database, list(wanted))
                     copied += target.load(
-                        each for key, each in wanted.items() if _differ(each, found.get(key))
+                        each for key, each in wanted.items() if differ(each, found.get(key))
                     )
                 done += len(keys)
                 meter.update(done)
@@ -98,17 +98,25 @@ def _delete_surplus(source: Source, target: Target, reporter: Reporter) -> int:
     return deleted
 
 
-def _differ(wanted: KeyRecord, found: KeyRecord | None) -> bool:
+def differ(wanted: KeyRecord, found: KeyRecord | None) -> bool:
+    """Whether a key is missing, or has another value or expiry time."""
     return found is None or wanted.expires_at_ms != found.expires_at_ms or not have_same_value(wanted, found)
 
 
 def read_source(source: Source, database: int, keys: list[bytes]) -> Iterator[dict[bytes, KeyRecord]]:
+    """Do `read_keys` with the commands that the source has."""
+    return read_keys(source.client, database, keys, is_before_7=source.major_version < 7)
+
+
+def read_keys(
+    client: Client, database: int, keys: list[bytes], *, is_before_7: bool = False
+) -> Iterator[dict[bytes, KeyRecord]]:
     """Yield those of some keys that exist, in portions of a limited size."""
-    client, read = source.client, _read if source.major_version >= 7 else _read_before_7
+    read = _read_before_7 if is_before_7 else _read
     sizes = client.pipeline_in(database, [("MEMORY", "USAGE", key) for key in keys])
     start = total = 0
     for end, size in enumerate(sizes, 1):
-        total += size if isinstance(size, int) else UNKNOWN_KEY_BYTES
+        total += UNKNOWN_KEY_BYTES if isinstance(size, Exception) else size or 0
         if total >= DUMPED_BYTES or end == len(keys):
             yield read(client, database, keys[start:end])
             start, total = end, 0

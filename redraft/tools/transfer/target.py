@@ -81,19 +81,91 @@ class Position(msgspec.Struct, frozen=True):
     database: int = 0
     holds_fields: bool = False
     """Whether fields of hashes may have suspended deadlines (`redraft.tools.transfer.suspended_expiry`)."""
+    indexes: dict[int, int] = {}
+    """A standby has applied the log of each group of its source through this entry."""
 
 
 class TakenOverError(TransferError):
     """Another process continues the import."""
 
 
-class Target:
+class PositionKey:
+    """The key that makes the transactions of an import or of a standby take effect exactly once."""
+
+    def __init__(self, client: Client, name: bytes) -> None:
+        self.client, self._name = client, name
+        self._owner = secrets.token_hex(8).encode()
+        self._commits = 0
+
+    def own(self) -> None:
+        """Become the owner, so that no transaction of an earlier one takes effect any more."""
+        self.client.call_in(0, [("HSET", self._name, "owner", self._owner)])
+
+    def position(self) -> Position | None:
+        """Return that of the unfinished import, if there is one."""
+        if self._has_namesake():
+            return None
+        [stored] = self.client.call_in(0, [("HGET", self._name, "position")])
+        try:
+            return msgspec.json.decode(stored, type=Position) if stored else None
+        except msgspec.DecodeError:
+            raise TransferError(
+                f"The key {self._name.decode()} does not contain a valid import position. {START_AGAIN}"
+            ) from None
+
+    def _has_namesake(self) -> bool:
+        """Whether the cluster has a key of this name that no import has written."""
+        exists, owner = self.client.pipeline_in(0, [("EXISTS", self._name), ("HGET", self._name, "owner")])
+        return exists == 1 and not _is_owner(owner)
+
+    def check_owner(self) -> None:
+        """Raise if this process is no longer the owner."""
+        self._check_owner(self.client.call_in(0, [("HGET", self._name, "owner")])[0])
+
+    def _check_owner(self, owner: bytes | None) -> None:
+        if owner is None:
+            raise TransferError("Another client has finished the import or deleted the cluster's keys.")
+        if owner != self._owner:
+            raise TakenOverError("Another `redraft import` has taken over.")
+
+    def commit(self, position: Position, commands: Sequence[Command] = ()) -> list[Any]:
+        """Execute commands exactly once and store the position; return their replies, none if lost."""
+        client = self.client
+        self._commits += 1
+        token = b"%b:%d" % (self._owner, self._commits)
+        fields = ("owner", self._owner, "commit", token, "position", msgspec.json.encode(position))
+        # The key is deleted first, or SWAPDB would take it along, and again in case a command has made it.
+        queue = [
+            ("DEL", self._name),
+            *commands,
+            ("SELECT", 0),
+            ("DEL", self._name),
+            ("HSET", self._name, *fields),
+            ("EXEC",),
+        ]
+
+        def attempt() -> list[Any]:
+            client.select(0)
+            opening = [("WATCH", self._name), ("HMGET", self._name, "owner", "commit"), ("MULTI",)]
+            owner, last = client.call_all(opening)[1]
+            self._check_owner(owner)
+            if last == token:
+                client.call("DISCARD")
+                return []
+            replies: list[Any] | None = client.call_all(queue)[-1]
+            if replies is None:
+                raise UnavailableError(f"The key {self._name.decode()} keeps changing.")
+            client.checked(replies[-1])
+            return replies[1:-3]
+
+        return client.retry(attempt)
+
+
+class Target(PositionKey):
     """The cluster; the endpoint of `client` has CLIENT_NAME."""
 
     def __init__(self, client: Client) -> None:
-        self.client = client
-        self._owner = secrets.token_hex(8).encode()
-        self._commits = 0
+        super().__init__(client, POSITION_KEY)
         self.spare_name = b""
         """If it is set, a source's key named POSITION_KEY is not refused, but has this name until the end."""
         info = client.retry(partial(client.info, "server", "memory"))
@@ -155,30 +227,11 @@ class Target:
                 f"The cluster is not empty (keys: {keys:,}, function libraries: {len(libraries)}). {advice}"
             )
 
-    def position(self) -> Position | None:
-        """Return that of the unfinished import, if there is one."""
-        if self._has_namesake():
-            return None
-        [stored] = self.client.call_in(0, [("HGET", POSITION_KEY, "position")])
-        try:
-            return msgspec.json.decode(stored, type=Position) if stored else None
-        except msgspec.DecodeError:
-            raise TransferError(
-                f"The key {POSITION_KEY.decode()} does not contain a valid import position. {START_AGAIN}"
-            ) from None
-
-    def _has_namesake(self) -> bool:
-        """Whether the cluster has a key named POSITION_KEY that no import has written."""
-        exists, owner = self.client.pipeline_in(
-            0, [("EXISTS", POSITION_KEY), ("HGET", POSITION_KEY, "owner")]
-        )
-        return exists == 1 and not _is_owner(owner)
-
     def claim(self, *, take_over: bool = False) -> None:
         """Become the owner; only with `take_over` in place of a process that is running."""
         if not take_over:
             self.wait_until_alone()
-        self.client.call_in(0, [("HSET", POSITION_KEY, "owner", self._owner)])
+        self.own()
         self.wait_until_alone()
 
     def wait_until_alone(self) -> None:
@@ -196,41 +249,6 @@ class Target:
                     "if its machine is lost, use CLIENT KILL ID."
                 )
             time.sleep(0.05)
-
-    def check_owner(self) -> None:
-        """Raise if this process is no longer the owner."""
-        self._check_owner(self.client.call_in(0, [("HGET", POSITION_KEY, "owner")])[0])
-
-    def _check_owner(self, owner: bytes | None) -> None:
-        if owner is None:
-            raise TransferError("Another client has finished the import or deleted the cluster's keys.")
-        if owner != self._owner:
-            raise TakenOverError("Another `redraft import` has taken over.")
-
-    def commit(self, position: Position, commands: Sequence[Command] = ()) -> list[Any]:
-        """Execute commands exactly once and store the position; return their replies, none if lost."""
-        client = self.client
-        self._commits += 1
-        token = b"%b:%d" % (self._owner, self._commits)
-        fields = ("owner", self._owner, "commit", token, "position", msgspec.json.encode(position))
-        # The key is deleted first, or SWAPDB would take it along.
-        queue = [("DEL", POSITION_KEY), *commands, ("SELECT", 0), ("HSET", POSITION_KEY, *fields), ("EXEC",)]
-
-        def attempt() -> list[Any]:
-            client.select(0)
-            opening = [("WATCH", POSITION_KEY), ("HMGET", POSITION_KEY, "owner", "commit"), ("MULTI",)]
-            owner, last = client.call_all(opening)[1]
-            self._check_owner(owner)
-            if last == token:
-                client.call("DISCARD")
-                return []
-            replies: list[Any] | None = client.call_all(queue)[-1]
-            if replies is None:
-                raise UnavailableError(f"The key {POSITION_KEY.decode()} keeps changing.")
-            client.checked(replies[-1])
-            return replies[1:-2]
-
-        return client.retry(attempt)
 
     def begin(self, position: Position, libraries: Iterable[bytes], *, flush: bool) -> None:
         """Become the owner and load libraries; with `flush`, in place of all keys, functions and indexes.

@@ -17,9 +17,8 @@ from typing import Final, TypeVar
 
 from redraft.base.limits import KIB, REQUEST_MEMORY_BYTES_MIN
 from redraft.commands.arguments import INT64_MAX
-from redraft.commands.data_type import DataType
+from redraft.commands.data_type import PART, DataType
 from redraft.commands.generic.data_types import BY_RDB_TYPE
-from redraft.commands.generic.dump_restore import PART
 from redraft.commands.hashes import hash_payload
 from redraft.commands.hashes.table import HASHES
 from redraft.commands.lists import list_payload

@@ -1,0 +1,131 @@
+"""`redraft standby`: keeps a second cluster up to date, and promotes it."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import tempfile
+import time
+from contextlib import nullcontext
+from pathlib import Path
+
+import click
+import msgspec
+
+from redraft.base.address import Address
+from redraft.base.errors import DirectoryError
+from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.node_client import node_endpoint
+from redraft.cli.client.options import at_option, timeout_option
+from redraft.cli.client.progress import Progress
+from redraft.cli.data.source_options import source_endpoint, source_options
+from redraft.tools.backup.manifest import show_time
+from redraft.tools.backup.state import default_work_directory
+from redraft.tools.client import Client
+from redraft.tools.standby.following import follow
+from redraft.tools.standby.promotion import cancel_switch, promote_alone, switch
+from redraft.tools.standby.role import FENCED, RETIRED, role_of
+from redraft.tools.transfer.reporter import Reporter
+
+
+@click.group()
+def standby() -> None:
+    """Keep a standby cluster up to date, and promote it.
+
+    SOURCE is a node of the primary, as redis://[USER@]HOST[:PORT] (rediss:// for TLS). --at is a node of the
+    standby.
+    """
+
+
+@standby.command("follow")
+@click.argument("source")
+@click.option(
+    "--flush", is_flag=True, help="Replace the data of a cluster that is not yet a standby of SOURCE."
+)
+@click.option(
+    "--confirm",
+    metavar="NUMBER",
+    help="Replace a cluster that was promoted or has another source. Without it, the command prints NUMBER.",
+)
+@click.option(
+    "--work-dir",
+    type=LocalPath(),
+    metavar="DIR",
+    help="Where to keep a copy of the source's data. Default: a new directory in TMPDIR or /var/tmp.",
+)
+@source_options
+@at_option
+@timeout_option(20.0)
+def follow_command(
+    *,
+    source: str,
+    flush: bool,
+    confirm: str | None,
+    work_dir: Path | None,
+    address: Address,
+    timeout_s: float,
+) -> None:
+    """Make a cluster a standby of SOURCE, and keep it up to date until it is promoted."""
+    endpoints = source_endpoint(source, timeout_s, source_options.given), node_endpoint(address, timeout_s)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    try:
+        with (
+            nullcontext(work_dir)
+            if work_dir
+            else tempfile.TemporaryDirectory(dir=default_work_directory()) as parent
+        ):
+            follow(
+                *endpoints,
+                Path(parent, "redraft-standby"),
+                Reporter(click.echo, Progress),
+                flush=flush,
+                confirmation=confirm,
+            )
+    except OSError as error:
+        raise DirectoryError(f"The work directory can't be used: {error}. See --work-dir.") from None
+
+
+@standby.command()
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@at_option
+@timeout_option(10.0)
+def status(*, as_json: bool, address: Address, timeout_s: float) -> None:
+    """Show whether a cluster is a standby, and how far it is behind."""
+    with Client(node_endpoint(address, timeout_s)) as client:
+        role = role_of(client)
+    if as_json:
+        click.echo(msgspec.json.encode(role))
+    elif role.follows and role.instant_ms and not role.loading:
+        click.echo(
+            f"Cluster {role.cluster_id} is a standby of {role.source}. It has all writes before "
+            f"{show_time(role.instant_ms)} (lag: {max(0, time.time() - role.instant_ms / 1000):.1f} s)."
+        )
+    else:
+        states = {"": "a primary", FENCED: "fenced by an unfinished switch", RETIRED: "retired by a switch"}
+        click.echo(
+            f"Cluster {role.cluster_id} is {states.get(role.owner, 'a standby that is being loaded')}."
+        )
+
+
+@standby.command()
+@click.argument("source", required=False)
+@click.option(
+    "--cancel", is_flag=True, help="Undo an interrupted switch, so that SOURCE accepts writes again."
+)
+@click.option("--without-source", is_flag=True, help="Promote with the writes so far, if the source is lost.")
+@click.option("--force", is_flag=True, help="With --without-source, promote even a half-loaded standby.")
+@source_options
+@at_option
+@timeout_option(20.0)
+def promote(
+    *, source: str | None, cancel: bool, without_source: bool, force: bool, address: Address, timeout_s: float
+) -> None:
+    """Make the standby the primary. With SOURCE, stop the writes there first, so that none is lost."""
+    if without_source == bool(source) or (cancel if without_source else force):
+        raise click.UsageError("Give either SOURCE [--cancel], or --without-source [--force].")
+    with Client(node_endpoint(address, timeout_s)) as node:
+        if not source:
+            click.echo(promote_alone(node, force=force))
+            return
+        with Client(source_endpoint(source, timeout_s, source_options.given)) as old:
+            click.echo(cancel_switch(old, node) if cancel else switch(old, node, click.echo))

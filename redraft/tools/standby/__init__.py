@@ -1,0 +1,1 @@
+"""A standby cluster: following a primary one, and taking its place."""

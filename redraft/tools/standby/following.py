@@ -1,0 +1,214 @@
+"""Keeps a standby equal to an earlier state of its source: a backup, and then the replication stream.
+
+These rules hold whichever process or node stops, and whenever the link breaks:
+
+1. Readers see whole units of the stream, in order and each once, or they get -LOADING.
+2. No write that is still to come is older than the announced instant.  The standby expires keys by that
+   instant, so it never drops a key whose life the source has extended.
+3. The stored position names log indexes only after their writes and definitions have been applied.
+4. There is one way to start and to recover.  A new backup is compared with the standby, which stays readable
+   and can be promoted meanwhile.  Only the differences are written, in one transaction if they fit.
+5. Otherwise they are written under LOADING, which needs nothing more from the source.  The backup is kept
+   until the end, so a restarted follower can finish too.
+6. A cluster's data is replaced only if it is a standby of this very source, or if the operator says so.
+7. A follower becomes the owner once.  After a promotion or a takeover, it changes nothing more.
+"""
+
+from __future__ import annotations
+
+import math
+import pickle
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import IO, Final, NoReturn
+
+from redraft.base.errors import RedraftError
+from redraft.base.limits import MIB
+from redraft.base.units import format_size
+from redraft.tools.backup.download import InterruptedBackupError, locked, pinned_backup
+from redraft.tools.backup.manifest import MANIFEST, BackupError, read_manifest, show_time
+from redraft.tools.backup.merged_logs import StreamError
+from redraft.tools.backup.replication_stream import RENEW_S, ROUND_S, LogReader, UnitStream, repeating
+from redraft.tools.backup.restore import check_is_empty
+from redraft.tools.backup.sources import Sources
+from redraft.tools.backup.state import BackupState, open_backup
+from redraft.tools.client import Client, Endpoint, TransferError, UnavailableError
+from redraft.tools.standby.differences import Definitions, differing_keys
+from redraft.tools.standby.role import FENCED, Role, check_consent, check_is_source, role_of
+from redraft.tools.standby.writer import BATCH_SHARE, PatientClient, Write, Writer, size_of
+from redraft.tools.transfer.loader import windows
+from redraft.tools.transfer.rehearsal import Rehearsal
+from redraft.tools.transfer.reporter import Reporter
+from redraft.tools.transfer.target import Phase, Position
+from redraft.topology.state import TOPOLOGY_GROUP
+
+STAMP_S: Final = 1.0
+"""Each group of the source logs its time this often, so the instant advances without writes too."""
+ATOMIC_BYTES_MAX: Final = 16 * MIB
+"""Larger differences are not tried as one transaction."""
+PAUSE_S_MAX: Final = 60.0
+"""The pause between backups that lead nowhere doubles up to this time."""
+COMPLAINT_S: Final = 30.0
+"""An outage is reported again after this time."""
+
+
+def follow(
+    source: Endpoint,
+    standby: Endpoint,
+    directory: Path,
+    reporter: Reporter,
+    *,
+    flush: bool,
+    confirmation: str | None,
+) -> NoReturn:
+    """Follow until a promotion, which raises DismissedError.  Nothing else may use `directory`."""
+    with Client(standby) as client:
+        role = role_of(client)
+    check_consent(role, role.source, confirmation)
+    follower = _Follower(source, standby, directory, reporter)
+    with closing(follower.writer.client), locked(directory):
+        try:
+            follower.finish_loading(role)
+            with closing(follower.connect(role, flush=flush, confirmation=confirmation)) as sources:
+                follower.run(sources)
+        except TransferError:
+            follower.writer.client.close()  # It may be within MULTI.
+            follower.writer.check_owner()
+            raise
+
+
+class _Follower:
+    def __init__(self, source: Endpoint, standby: Endpoint, directory: Path, reporter: Reporter) -> None:
+        self._source, self._standby, self._reporter = source, standby, reporter
+        self._backup, self._keys = directory / "backup", directory / "keys"
+        self._complained_at = -math.inf
+        self._definitions = Definitions()
+        self.writer = Writer(standby, self._complain)
+
+    def _complain(self, error: RedraftError) -> None:
+        if time.monotonic() - self._complained_at >= COMPLAINT_S:
+            self._complained_at = time.monotonic()
+            self._reporter.say(f"{error} Trying again.")
+
+    def _on_source_outage(self, error: RedraftError) -> None:
+        self._complain(error)
+        self.writer.check_owner()
+
+    def finish_loading(self, role: Role) -> None:
+        """Clean up after the previous follower, and complete the load in which it was stopped."""
+        shutil.rmtree(self._keys, ignore_errors=True)
+        self._keys.mkdir(0o700)
+        if role.loading and (self._backup / MANIFEST).exists():
+            self.writer.take_over(role, role.source)
+            if (position := self.writer.key.position()) and position.history == read_manifest(
+                self._backup
+            ).checksum:
+                with open_backup(self._backup, self._keys) as state:
+                    self._equalize(state)
+        shutil.rmtree(self._backup, ignore_errors=True)
+
+    def connect(self, role: Role, *, flush: bool, confirmation: str | None) -> Sources:
+        """Check both clusters and take the standby over.  Only an existing standby waits for its source."""
+        connect = partial(PatientClient, on_outage=self._on_source_outage)
+        with closing(connect(self._source)) if role.follows else Client(self._source) as client:
+            primary = role_of(client)
+            if primary.cluster_id == role.cluster_id:
+                raise TransferError("SOURCE and --at are the same cluster, which can't follow itself.")
+            check_is_source(primary.owner)
+            check_consent(role, primary.cluster_id, confirmation)
+            if not flush and (role.follows != primary.cluster_id or role.owner == FENCED):
+                check_is_empty(self.writer.client, "Use")
+            if not self.writer.clock_ms or role.source != primary.cluster_id:
+                self.writer.take_over(role, primary.cluster_id)
+            return client.retry(partial(Sources, self._source, connect, primary.cluster_id))
+
+    def run(self, sources: Sources) -> NoReturn:
+        """Start from a backup, and again whenever the stream can't go on."""
+        pause_s = STAMP_S
+        while True:
+            before_ms = self.writer.instant_ms
+            try:
+                self._copy_and_stream(sources)
+            except InterruptedBackupError as error:
+                self._on_source_outage(UnavailableError(error.cause))
+            except (StreamError, BackupError, UnavailableError) as error:
+                self._reporter.say(f"{error} Comparing the standby with a new backup.")
+                pause_s = min(2 * pause_s, PAUSE_S_MAX) if self.writer.instant_ms == before_ms else STAMP_S
+                time.sleep(pause_s)
+                self.writer.check_owner()
+                shutil.rmtree(self._backup, ignore_errors=True)
+
+    def _copy_and_stream(self, sources: Sources) -> NoReturn:
+        with pinned_backup(sources, self._backup, self._source.timeout_s, time.sleep, spreads=True) as name:
+            logs = LogReader(sources, name, self._backup, math.inf, time.sleep, self._on_source_outage)
+            with repeating(logs.renew_pins, RENEW_S), open_backup(self._backup, self._keys) as state:
+                self._equalize(state)
+                shutil.rmtree(self._backup)
+                self._reporter.say(f"Following the {self._source}.")
+                self._stream(state, logs)
+
+    def _equalize(self, state: BackupState) -> None:
+        """Make the standby equal to a backup."""
+        writer, phase = self.writer, self._reporter.phase
+        instant_ms = min(
+            each.floor_ms for n, each in state.groups.items() if n != TOPOLOGY_GROUP and each.keyspace.served
+        )
+        if instant_ms < writer.clock_ms:
+            raise StreamError(
+                f"The source's clock is {writer.clock_ms - instant_ms:,} ms behind the standby's."
+            )
+        state.unix_ms = 0  # The source may still extend a key that has expired by the backup's time.
+        writer.position = Position(Phase.SNAPSHOT, state.manifest.cluster_id, state.manifest.checksum)
+        writer.commit()
+        self._write_definitions(state)
+        with tempfile.TemporaryFile(dir=self._keys) as spool:
+            with phase("Comparing", state.key_count, "keys") as meter:
+                spool.writelines(map(pickle.dumps, differing_keys(state, writer, meter)))
+            if (size := spool.tell()) > ATOMIC_BYTES_MAX or not writer.commit(_spooled(spool, size)):
+                with phase("Checking", state.key_count, "keys") as meter:
+                    Rehearsal(writer.capacity).run(state.records(), meter.update)
+                self._reporter.say(f"Loading {format_size(size)}. The standby serves no reads meanwhile.")
+                writer.load(_spooled(spool, size))
+        writer.announce(instant_ms)
+        self._reporter.say(f"The standby has the source's data as of {show_time(instant_ms)}.")
+
+    def _write_definitions(self, state: BackupState) -> None:
+        check_is_source(state.standby_owner())
+        definitions = Definitions.of(state)
+        definitions.write(self.writer.client, self._definitions, self._reporter.say)
+        self._definitions = definitions
+
+    def _stream(self, state: BackupState, logs: LogReader) -> NoReturn:
+        writer, stream, stamped_at = self.writer, UnitStream(state, logs, for_redraft=True), -math.inf
+        while True:
+            if stamps := (began_at := time.monotonic()) - stamped_at >= STAMP_S:
+                stamped_at = began_at
+            if stream.begin_round(logs.indexes(stamps=stamps)):
+                self._write_definitions(state)
+            for batch in windows(
+                ([(each.database or 0, each.words) for each in unit] for unit in stream.units()),
+                BATCH_SHARE,
+                size_of,
+            ):
+                writer.apply(batch)
+                self._announce(stream.logs.floor_ms)
+            self._announce(stream.logs.floor_ms)
+            if stream.due != writer.position.indexes and stream.logs.has_passed(stream.due):
+                writer.position = Position(Phase.FOLLOW, state.manifest.cluster_id, indexes=stream.due)
+                writer.commit()
+            time.sleep(max(0.0, began_at + ROUND_S - time.monotonic()))
+
+    def _announce(self, instant_ms: int) -> None:
+        if instant_ms - self.writer.instant_ms >= 1000 * STAMP_S / 2:
+            self.writer.announce(instant_ms)
+
+
+def _spooled(file: IO[bytes], size: int) -> Iterator[Write]:
+    file.seek(0)
+    while file.tell() < size:
+        yield pickle.load(file)  # noqa: S301 - this process has written the file, which has no name
