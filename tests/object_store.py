@@ -68,7 +68,7 @@ class SeaweedFS:
             self.process = subprocess.Popen(
                 [self._program, "-logtostderr", "server", *flags.split(), *ports],
                 cwd=self._directory,
-                # A new master waits 15 seconds before it adds a second volume.
+                # One volume is enough, and a new master may wait before it adds more.
                 env={"HOME": str(self._directory), "WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"},
                 stdout=log,
                 stderr=log,
