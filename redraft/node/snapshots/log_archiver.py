@@ -5,14 +5,17 @@ another's.  `LogArchiver` chooses the frames; `ship` has a thread write them, so
 
 A *hole* is counted only where entries are known to be missing.  A group's archive may begin with any entry:
 its replica came from a split or a snapshot, or is older than the archive.
+
+Requests to a bucket cost money, so a node without new entries *rests*: it writes its watermarks only rarely.
+A restore needs recent watermarks of every group, so the nodes that do write include those of all groups.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
-from itertools import chain
+from math import inf
 from typing import Final
 
 import msgspec
@@ -28,11 +31,17 @@ from redraft.storage.archive.frames import Frame, Kind, Watermark, encode_entrie
 from redraft.storage.archive.writer import ArchiveWriter
 
 INTERVAL_S: Final = 0.5
+BUCKET_INTERVAL_S: Final = 1.0
+RESTING_INTERVAL_MS: Final = 60_000
+RESTING_GROUPS_MAX: Final = 64
+"""With more groups, asking all of them would cost too much, so a node asks only its own and never rests."""
+ANSWER_S: Final = 0.15
+"""Watermarks are requested this long before a write.  A later answer goes into the next write."""
 RETRY_S: Final = 2.0
 FRAME_BYTES: Final = 256 * KIB
 """Entries that are read in one turn of the event loop."""
 SYNC_BYTES: Final = 8 * MIB
-"""Entries that are written with one sync."""
+"""Entries that are written with one sync or one upload."""
 
 log = logging.getLogger("redraft.node")
 
@@ -51,6 +60,11 @@ class LogArchiver:
         self._submit = submit
         self._asked: set[int] = set()
         self._watermarks: dict[int, Watermark] = {}
+        self._watermarks_asked_ms: dict[int, float] = {}
+        self._entries_ms = self._covered_ms = -inf
+        """These tell when entries were last found, and when the last written watermarks were requested."""
+        self._withheld: list[Frame] = []
+        """A resting node keeps its latest watermarks, because the next may name entries that get lost."""
         self.positions: dict[int, int] = {}
         """By group, the last entry that is durable in the archive."""
         self.complete_ms = context.now_ms()
@@ -63,10 +77,10 @@ class LogArchiver:
         """Return the entry after which a group's log is still needed."""
         return self.positions.get(group, 0) if self._context.config.archive_dir else None
 
-    def ask_for_watermarks(self) -> None:
-        """Begin a read in each group; the next `frames` have the answers."""
+    def ask_for_watermarks(self, other_groups: Collection[int] = ()) -> None:
+        """Begin a read in each hosted group and in the others; the next `frames` have the answers."""
         if self._context.semantics >= semantics.RELEASE_0_2:
-            for group in sorted(self._replicas.keys() - self._asked):
+            for group in sorted({*self._replicas, *other_groups} - self._asked):
                 self._asked.add(group)
                 self._submit(
                     Question(
@@ -83,6 +97,7 @@ class LogArchiver:
             read = decode_answer(answer.reply)  # by the leader's clock, as entries are
             unix_ms = read.clock_ms - read.clock_offset_ms - (self._context.now_ms() - asked_ms)
             self._watermarks[group] = Watermark(group, read.index, int(unix_ms))
+            self._watermarks_asked_ms[group] = asked_ms
 
     def frames(self) -> Iterator[Frame]:
         """Yield what the archive lacks as of now.  The node may go on between two frames."""
@@ -120,16 +135,23 @@ class LogArchiver:
     def _lag_s(self) -> float:
         return (self._context.now_ms() - self.complete_ms) / 1000
 
-    async def ship(self, writer: ArchiveWriter, wake: Callable[[], None]) -> None:
+    async def ship(
+        self, writer: ArchiveWriter, wake: Callable[[], None], all_groups: Callable[[], Collection[int]]
+    ) -> None:
         """Keep the archive up to date; `wake` makes the node flush."""
+        interval_s = BUCKET_INTERVAL_S if writer.is_in_bucket else INTERVAL_S
         while True:
             try:
                 self.positions = await trio.to_thread.run_sync(writer.recover, abandon_on_cancel=True)
                 while True:
-                    self.ask_for_watermarks()
+                    next_round = trio.current_time() + interval_s
+                    may_rest = writer.is_in_bucket and len(all_groups()) <= RESTING_GROUPS_MAX
+                    groups = {*self._replicas, *all_groups()} if may_rest else ()
+                    self.ask_for_watermarks(groups)
                     wake()
-                    await trio.sleep(INTERVAL_S)
-                    await self._write_all(writer)
+                    await trio.sleep(ANSWER_S)
+                    await self._write_all(writer, groups)
+                    await trio.sleep_until(next_round)
             except OSError as error:
                 if (why := error.strerror or str(error)) != self.failure:
                     directory = self._context.config.archive_dir
@@ -137,22 +159,32 @@ class LogArchiver:
                 self.failure = why
                 await trio.sleep(RETRY_S)
 
-    async def _write_all(self, writer: ArchiveWriter) -> None:
+    async def _write_all(self, writer: ArchiveWriter, groups: Collection[int]) -> None:
+        """Write what is new.  The node rests once `groups`, if any, have watermarks after its entries."""
         began_ms, size = self._context.now_ms(), 0
+        covered_ms = min((self._watermarks_asked_ms.pop(group, -inf) for group in groups), default=-inf)
         gathered: list[Frame] = []
-        for frame in chain(self.frames(), [None]):
-            if frame is not None:
-                gathered.append(frame)
-                size += len(frame.body)
-                await trio.lowlevel.checkpoint()
-            if gathered and (frame is None or size >= SYNC_BYTES):
-                self.positions = await trio.to_thread.run_sync(
-                    writer.append, gathered, abandon_on_cancel=True
-                )
+        for frame in self.frames():
+            if size >= SYNC_BYTES:
+                await self._write(writer, gathered)
                 gathered, size = [], 0
+            if frame.kind == Kind.ENTRIES:
+                self._entries_ms = self._context.now_ms()
+            gathered.append(frame)
+            size += len(frame.body)
+            await trio.lowlevel.checkpoint()
+        if self._covered_ms > max(self._entries_ms, began_ms - RESTING_INTERVAL_MS):
+            self._withheld = gathered
+        elif gathered:
+            await self._write(writer, gathered)
+            self._covered_ms = covered_ms
         if self.failure:
             log.info("log archiving has resumed")
         self.complete_ms, self.failure = began_ms, ""
+
+    async def _write(self, writer: ArchiveWriter, frames: list[Frame]) -> None:
+        frames, self._withheld = [*self._withheld, *frames], []
+        self.positions = await trio.to_thread.run_sync(writer.append, frames, abandon_on_cancel=True)
 
     def info(self) -> dict[str, object]:
         """Return the fields of INFO persistence."""

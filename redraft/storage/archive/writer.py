@@ -1,10 +1,8 @@
-"""Appends one node's frames to the log archive.
+"""Writes one node's frames to the log archive, whose files `storage.archive.layout` names.
 
-    ARCHIVE/CLUSTER-ID/node-N/NUMBER-TIME.log
-
-Each node has its own files, so nodes may share a directory without locks.  A file begins with the node's
-positions, so any older one may be deleted.  After a restart or a failure a new file is begun.  All methods
-wait for the disk, and raise OSError.
+In a directory, the writer appends to a file, and begins a new one after a restart or a failure.  In a bucket,
+each write is a whole file.  An upload that failed may still arrive later, and then only repeats entries.
+All methods block, and raise OSError.
 """
 
 from __future__ import annotations
@@ -13,6 +11,7 @@ import os
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -20,37 +19,48 @@ import msgspec
 
 from redraft.base.files import fsync_path
 from redraft.base.limits import MIB
+from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
+from redraft.storage.archive.layout import file_name, files_from, last_number
+from redraft.storage.archive.locations import Location, ObjectPath
 
 FILE_BYTES: Final = 64 * MIB
 FILE_SECONDS: Final = 600
-"""A new file is begun after so many bytes, or seconds."""
-FILE_PATTERN: Final = "[0-9]" * 8 + "-*.log"
+"""A new local file is begun after this many bytes or seconds."""
+REQUEST_RETRY_S: Final = 2.0
+"""A request to a bucket is repeated only briefly, so that the node soon reports a failure."""
+DAMAGED_FILES_MAX: Final = 100
+"""A restart goes back over this many files to find intact positions."""
 
 
 class ArchiveWriter:
     """One thread at a time may use it."""
 
-    def __init__(self, archive: Path, cluster_id: str, node_id: int) -> None:
-        self._directory = archive / cluster_id / f"node-{node_id}"
+    def __init__(self, archive: Location, cluster_id: str, node_id: int, keys: Keys = NO_KEYS) -> None:
+        self.is_in_bucket = isinstance(archive, ObjectPath)
+        root = replace(archive, retry_s=REQUEST_RETRY_S) if isinstance(archive, ObjectPath) else archive
+        self._directory = root / cluster_id / f"node-{node_id}"
+        self._keys = keys
         self._positions: dict[int, int] = {}
         self._number = 0
-        self._path: Path | None = None
+        self._path: Location | None = None
         self._size = 0
         self._began = 0.0
 
     def recover(self) -> dict[int, int]:
         """Return the last archived entry of each group; call it first, and after a failure."""
-        for directory in (self._directory.parents[1], self._directory.parent, self._directory):
-            if not directory.is_dir():
+        if self.is_in_bucket and self._path:  # a failure doesn't affect the objects that were stored
+            return self._positions.copy()
+        for directory in (self._directory.parent.parent, self._directory.parent, self._directory):
+            if isinstance(directory, Path) and not directory.is_dir():
                 directory.mkdir(0o700, exist_ok=True)
                 fsync_path(directory.parent)
         self._path, self._positions = None, {}
-        paths = sorted(self._directory.glob(FILE_PATTERN))
-        self._number = int(paths[-1].name[:8]) if paths else 0
+        self._number = last_number(self._directory)
+        paths = list(files_from(self._directory, self._number - DAMAGED_FILES_MAX))
         while paths and not self._positions:
-            path = paths.pop()
-            fsync_path(path)
+            if isinstance(path := paths.pop(), Path):
+                fsync_path(path)
             for frame in intact_frames(path):
                 if frame.kind == Kind.POSITIONS:
                     self._positions = msgspec.msgpack.decode(frame.read(), type=dict[int, int])
@@ -60,27 +70,37 @@ class ArchiveWriter:
 
     def append(self, frames: Sequence[Frame]) -> dict[int, int]:
         """Make frames durable; return the last archived entry of each group."""
-        if self._path is None or self._size >= FILE_BYTES or time.monotonic() - self._began >= FILE_SECONDS:
+        is_full = self._size >= FILE_BYTES or time.monotonic() - self._began >= FILE_SECONDS
+        if self._path is None or self.is_in_bucket or is_full:
             self._number += 1
-            name = time.strftime(f"{self._number:08d}-%Y%m%dT%H%M%SZ.log", time.gmtime())
-            self._path, self._size, self._began = self._directory / name, 0, time.monotonic()
+            self._path, self._size, self._began = (
+                self._directory / file_name(self._number),
+                0,
+                time.monotonic(),
+            )
             frames = (Frame(Kind.POSITIONS, msgspec.msgpack.encode(self._positions)), *frames)
-        data = b"".join(map(Frame.encode, frames))
+        data = b"".join(frame.encode(self._keys) for frame in frames)
+        if isinstance(self._path, Path):
+            self._append_to(self._path, data)
+        else:
+            self._path.write_bytes(data)
+        self._size += len(data)
+        self._positions |= {frame.group: frame.last for frame in frames if frame.kind == Kind.ENTRIES}
+        return self._positions.copy()
+
+    def _append_to(self, path: Path, data: bytes) -> None:
         try:
-            with open_to_append(self._path) as file:
+            with open_to_append(path) as file:
                 if file.tell() != self._size:
-                    raise OSError(f"{self._path} was deleted or changed while it was written")
+                    raise OSError(f"{path} was deleted or changed while it was written")
                 file.write(data)
                 file.flush()
                 os.fdatasync(file.fileno())
             if not self._size:
-                fsync_path(self._directory)
+                fsync_path(path.parent)
         except OSError:
-            self._cut_back(self._path)
+            self._cut_back(path)
             raise
-        self._size += len(data)
-        self._positions |= {frame.group: frame.last for frame in frames if frame.kind == Kind.ENTRIES}
-        return self._positions.copy()
 
     def _cut_back(self, path: Path) -> None:
         """Remove what a failed write has left: after a failed sync it can be read, and is not on the disk."""

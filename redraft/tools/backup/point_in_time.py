@@ -14,10 +14,14 @@ They apply only entries that were written before one that is in the state, or wi
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Sequence
+from math import inf
 from typing import Final
 
 from redraft.replica.state.group_transactions import encode_step
+from redraft.storage.archive.encryption import NO_KEYS, Keys
+from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
 from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
 from redraft.tools.backup.manifest import BackupError, show_time
@@ -29,6 +33,24 @@ STEP_MS: Final = 1000
 """How far one group is ahead of the others during the replay: it limits the transactions to remember."""
 SKEW_MAX_MS: Final = 10_000
 """By how much the groups' clocks, and the ends of their archived logs, may differ."""
+READ_BEYOND_MS: Final = 60_000
+"""The archive is read this far beyond the requested time, for the entries that `Replay.settle` may need."""
+
+
+def read_archive(
+    state: BackupState, directories: Sequence[Location], to_ms: int | None, keys: Keys = NO_KEYS
+) -> Archive:
+    """Check the part of an archive that leads from a backup to a Unix time, or to the end."""
+    living = {each.group_id for each in state.topology.groups}
+    dropped = dict.fromkeys(set(range(state.topology.next_group_id)) - living, sys.maxsize)
+    return Archive(
+        directories,
+        state.manifest.cluster_id,
+        dropped | state.manifest.indexes,
+        from_ms=state.unix_ms,
+        until_ms=inf if to_ms is None else to_ms + READ_BEYOND_MS,
+        keys=keys,
+    )
 
 
 class Replay:
@@ -100,7 +122,11 @@ class Replay:
     def _is_cut_short(self, group: int) -> bool:
         """Whether the archive lacks entries of a group, and does not simply end there."""
         log, last_ms = self._logs[group], max(each.complete_ms for each in self._logs.values())
-        return bool(log.resumes_at) or last_ms - self._state.unix_ms > SKEW_MAX_MS
+        return (
+            bool(log.resumes_at)
+            or self._archive.is_damaged_after(self._state.unix_ms)
+            or last_ms - self._state.unix_ms > SKEW_MAX_MS
+        )
 
     def _next_ms(self) -> int | None:
         times = (replay.next_ms for replay in self._state.groups.values())
@@ -169,6 +195,8 @@ class Replay:
         log, time = self._logs[group], show_time(self._state.unix_ms)
         if log.resumes_at:
             what = f"has a hole in group {group}, from entry {log.last_index + 1} to {log.resumes_at - 1}"
+        elif self._archive.is_damaged_after(self._state.unix_ms):
+            what = "has damage that no other node's files are known to replace"
         else:
             what = f"ends with entry {log.last_index} of group {group}"
         return BackupError(
