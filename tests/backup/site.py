@@ -8,11 +8,11 @@ import hiredis
 
 from redraft.base.address import Address
 from redraft.commands.rdb.payload import PayloadReader
-from redraft.storage.archive.reader import Archive
+from redraft.storage.archive.encryption import NO_KEYS
 from redraft.storage.archive.writer import ArchiveWriter
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.download import take_backup
-from redraft.tools.backup.point_in_time import Replay
+from redraft.tools.backup.point_in_time import Replay, read_archive
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.replication_stream import open_stream
 from redraft.tools.backup.state import open_backup
@@ -80,11 +80,11 @@ class Site(ServedCluster):
             self.run(40)
             archiver.positions = self.writers[number].append(list(archiver.frames()))
 
-    def restored(self, to_ms=0, work_dir=None):
+    def restored(self, to_ms=0, work_dir=None, keys=NO_KEYS):
         """Return the strings as of the backup, of a time, or of the archive's end (None)."""
         with open_backup(self.backup_dir, work_dir) as state:
             if to_ms != 0:
-                replay = Replay(state, Archive([self.archive_dir], "in memory", state.manifest.indexes))
+                replay = Replay(state, read_archive(state, [self.archive_dir], to_ms, keys))
                 replay.advance(to_ms)
                 replay.settle()
             records = list(state.records())

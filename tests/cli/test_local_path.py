@@ -29,7 +29,14 @@ def test_every_parameter_refuses_a_url():
             assert each.type.convert(path, each, None).parts
 
 
-@pytest.mark.parametrize("name", [each.name for each in dataclasses.fields(Settings) if "Path" in each.type])
+@pytest.mark.parametrize(
+    "name",
+    [
+        each.name
+        for each in dataclasses.fields(Settings)
+        if "Path" in each.type and each.name != "archive_dir"
+    ],
+)
 def test_every_setting_refuses_a_url(name):
     with pytest.raises(ConfigError, match="A URL"):
         load_config({name: "s3://bucket/monday"})

@@ -168,9 +168,12 @@ def _log_format(value: str) -> str:
     return "text" if word in ("legacy", "logfmt") else word  # Valkey's names
 
 
+_URL = re.compile(r"\s*([A-Za-z][A-Za-z0-9+.:-]*://)")
+
+
 def local_path(text: str) -> Path:
     """Return a path, or raise ConfigError for a URL.  The error omits the URL, which may have a password."""
-    if url := re.match(r"\s*([A-Za-z][A-Za-z0-9+.:-]*://)", text):
+    if url := _URL.match(text):
         raise ConfigError(
             f"A URL ({url[1]}...) can't be used here. Give a path on a local or mounted file system."
         )
@@ -271,6 +274,12 @@ OPTIONAL_ANNOUNCED = SettingType(
 )
 PATH = SettingType("a path", "DIR", lambda text: local_path(text).expanduser())
 OPTIONAL_PATH = SettingType("a path", "FILE", _optional_path, _show_optional)
+OPTIONAL_DIRECTORY_OR_URL = SettingType(
+    "a path or a URL",
+    "DIR|URL",
+    lambda text: text if _URL.match(text) else _optional_path(text),
+    _show_optional,
+)
 OPTIONAL_DIRECTORY = OPTIONAL_PATH._replace(placeholder="DIR")
 
 

@@ -26,6 +26,7 @@ from redraft.base.configuration.setting_types import (
     OPTIONAL_ADDRESS,
     OPTIONAL_ANNOUNCED,
     OPTIONAL_DIRECTORY,
+    OPTIONAL_DIRECTORY_OR_URL,
     OPTIONAL_OWN_ADDRESS,
     OPTIONAL_PATH,
     OWN_ADDRESS,
@@ -901,11 +902,18 @@ class Settings(KeyspaceSettings):
         snapshot of the group with the largest log.""",
         low=1 * MIB,
     )
-    archive_dir: Path | None = setting(
+    archive_dir: Path | str | None = setting(
         None,
-        OPTIONAL_PATH,
+        OPTIONAL_DIRECTORY_OR_URL,
         LOG,
-        "The directory to which the node copies its committed log for point-in-time restores.",
+        """The directory, or a URL such as `s3://bucket/archive`, to which the node copies its committed log
+        for point-in-time restores.""",
+    )
+    archive_recipients: tuple[str, ...] = setting(
+        (),
+        NAMES,
+        LOG,
+        "Encrypt the archive for these age public keys. The private key of any one of them can restore it.",
     )
     snapshot_log_bytes: int = setting(
         64 * MIB,

@@ -19,12 +19,14 @@ from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
 from redraft.cli.data.key_options import identity_option, recipient_option
+from redraft.cli.data.path_or_url import PathOrUrl
 from redraft.storage.archive.encryption import Keys, show_encryption
+from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
 from redraft.tools.backup.chain import Chain, Link
 from redraft.tools.backup.download import InterruptedBackupError, take_backup
 from redraft.tools.backup.manifest import BackupError, show_time
-from redraft.tools.backup.point_in_time import Replay
+from redraft.tools.backup.point_in_time import Replay, read_archive
 from redraft.tools.backup.restore import check_is_empty, check_restorable, restore
 from redraft.tools.backup.rotation import rotate_backups
 from redraft.tools.backup.state import BackupState, open_backup
@@ -38,10 +40,10 @@ _DIRECTORY: Final = LocalPath(file_okay=False)
 _archive_option = click.option(
     "--archive",
     "archives",
-    type=_DIRECTORY,
+    type=PathOrUrl(file_okay=False),
     multiple=True,
     metavar="DIR",
-    help="The nodes' archive directory. Repeat the option if each node has its own.",
+    help="The nodes' archive directory or URL. Repeat the option if each node has its own.",
 )
 work_dir_option = click.option(
     "--work-dir",
@@ -195,7 +197,7 @@ def _say_needed(links: Sequence[Link]) -> None:
 def verify(
     directory: Path,
     parents: Sequence[Path],
-    archives: Sequence[Path],
+    archives: Sequence[Location],
     identities: Sequence[Path],
     work_dir: Path | None,
 ) -> None:
@@ -210,7 +212,7 @@ def verify(
         if chain.links[1:]:
             _say_needed(chain.links[1:])
         if archives:
-            archive = _replay(state, archives, None)
+            archive = _replay(state, archives, None, keys)
             check_restorable(state, _REPORTER)
             click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
             if archive.damage:
@@ -251,7 +253,7 @@ def restore_command(
     address: Address,
     to: str | None,
     parents: Sequence[Path],
-    archives: Sequence[Path],
+    archives: Sequence[Location],
     identities: Sequence[Path],
     flush: bool,
     data_only: bool,
@@ -275,15 +277,17 @@ def restore_command(
             check_is_empty(client)
     with file_errors(directory), open_backup(_chain(directory, parents, keys), work_dir) as state:
         if archives:
-            _replay(state, archives, to_ms)
+            _replay(state, archives, to_ms, keys)
         count = restore(state, endpoint, flushes=flush, with_configuration=not data_only, reporter=_REPORTER)
         click.echo(f"Restored {counted(count, 'key')} as of {show_time(state.unix_ms)}.")
         if state.topology.acl.version and not data_only:
             click.echo("The backup's users were restored too; ACL LIST shows all users.")
 
 
-def _replay(state: BackupState, directories: Sequence[Path], to_ms: int | None) -> Archive:
-    archive = Archive(directories, state.manifest.cluster_id, state.manifest.indexes)
+def _replay(state: BackupState, directories: Sequence[Location], to_ms: int | None, keys: Keys) -> Archive:
+    archive = read_archive(state, directories, to_ms, keys)
+    if keys.identities and archive.has_plain_entries:
+        click.echo("Warning: the archive has entries that are not encrypted.", err=True)
     for sentence in archive.damage.values():
         click.echo(sentence, err=True)
     replay, from_ms = Replay(state, archive), state.unix_ms

@@ -40,6 +40,8 @@ from redraft.node.startup.data_directory import address_of, other_owner
 from redraft.node.startup.machine_directory import check_alone
 from redraft.node.transport.security import Security
 from redraft.server.ports import open_files
+from redraft.storage.archive.encryption import Keys
+from redraft.storage.archive.locations import location_of
 
 _Watch = Callable[[trio.Event], Awaitable[None]]
 """Sets the event when the process that started this one wants it to stop, or has ended."""
@@ -99,6 +101,7 @@ def server(
             raise DirectoryError(
                 f"{config.dir} is a directory of `redraft local`: use that command, or choose another --dir."
             )
+        _check_archive(config)
         if config.processes:
             Security(config)  # A mistake in the certificates is reported once, not by each process.
             with _running():
@@ -133,6 +136,15 @@ def _configure(
     names = ("listen", "advertise", "previous_address")
     chosen = {name: SETTING_BY_NAME[name].show(getattr(config, name)) for name in names}
     return config, flags | chosen, partial(_print_ports, config)
+
+
+def _check_archive(config: Config) -> None:
+    """Reject a wrong URL or key before anything can show it.  The store is not asked: it may be down."""
+    try:
+        location_of(str(config.archive_dir or ""))
+        Keys(config.archive_recipients)
+    except ConfigError as error:
+        raise ConfigError(f"Check archive_dir and archive_recipients. {error}") from None
 
 
 def _print_ports(config: Config) -> None:

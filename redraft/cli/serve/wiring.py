@@ -57,6 +57,8 @@ from redraft.server.clients.blocked_clients import LAST_REPORTS_MS
 from redraft.server.frontend import FrontEnd
 from redraft.server.monitoring.observer import Observer
 from redraft.server.node_commands.config import take_changes
+from redraft.storage.archive.encryption import Keys
+from redraft.storage.archive.locations import location_of
 from redraft.storage.archive.writer import ArchiveWriter
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
@@ -420,8 +422,13 @@ async def _run(
             nursery.start_soon(peers.search, _new_addresses(node.context.config))
             nursery.start_soon(_until_removed, node, peers)
             if archive := node.context.config.archive_dir:
-                writer = ArchiveWriter(archive, node.topology.cluster.cluster_id, node.context.node_id)
-                nursery.start_soon(node.archiver.ship, writer, reactor.wake)
+                writer = ArchiveWriter(
+                    location_of(str(archive)),
+                    node.topology.cluster.cluster_id,
+                    node.context.node_id,
+                    Keys(node.context.config.archive_recipients),
+                )
+                nursery.start_soon(node.archiver.ship, writer, reactor.wake, node.gateways.keys())
             _log_ports(node.context.config)
             serving()
             if supervision is not None:

@@ -136,17 +136,17 @@ class LogArchiver:
         return (self._context.now_ms() - self.complete_ms) / 1000
 
     async def ship(
-        self, writer: ArchiveWriter, wake: Callable[[], None], all_groups: Callable[[], Collection[int]]
+        self, writer: ArchiveWriter, wake: Callable[[], None], all_groups: Collection[int]
     ) -> None:
-        """Keep the archive up to date; `wake` makes the node flush."""
+        """Keep the archive up to date; `wake` makes the node flush, and `all_groups` is a live view."""
         interval_s = BUCKET_INTERVAL_S if writer.is_in_bucket else INTERVAL_S
         while True:
             try:
                 self.positions = await trio.to_thread.run_sync(writer.recover, abandon_on_cancel=True)
                 while True:
                     next_round = trio.current_time() + interval_s
-                    may_rest = writer.is_in_bucket and len(all_groups()) <= RESTING_GROUPS_MAX
-                    groups = {*self._replicas, *all_groups()} if may_rest else ()
+                    may_rest = writer.is_in_bucket and len(all_groups) <= RESTING_GROUPS_MAX
+                    groups = all_groups if may_rest else ()
                     self.ask_for_watermarks(groups)
                     wake()
                     await trio.sleep(ANSWER_S)
