@@ -1,4 +1,4 @@
-"""Syncs, replaces and locks small files.  All functions raise OSError."""
+"""Syncs, replaces and locks small files, and places temporary ones.  All functions raise OSError."""
 
 from __future__ import annotations
 
@@ -7,6 +7,14 @@ import os
 import shutil
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
+
+DISK_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory
+
+
+def default_work_directory() -> str | None:
+    """Return where large temporary files go; None stands for the system's choice."""
+    return DISK_TEMP if "TMPDIR" not in os.environ and os.access(DISK_TEMP, os.W_OK) else None
 
 
 def fsync_path(path: Path) -> None:

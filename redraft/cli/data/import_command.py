@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-from pathlib import Path
 
 import click
 
@@ -12,6 +11,7 @@ from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
 from redraft.cli.data.source_options import is_server, source_endpoint, source_options
+from redraft.storage.archive.locations import location_of
 from redraft.tools.client import Client
 from redraft.tools.transfer.file_import import import_file
 from redraft.tools.transfer.live_import import LiveImport, finish_without_source
@@ -66,8 +66,9 @@ def import_command(
 ) -> None:
     """Import an RDB file, an append-only file, or a running Redis or Valkey.
 
-    SOURCE is a file, an appendonlydir, or redis://[USER@]HOST[:PORT] (rediss:// for TLS). To resume an
-    interrupted import, run the same command again without --flush.
+    SOURCE is a file, an appendonlydir, or redis://[USER@]HOST[:PORT] (rediss:// for TLS). Files can be
+    in a bucket: s3://BUCKET/PATH. To resume an interrupted import, run the same command again without
+    --flush.
 
     \b
     redraft import dump.rdb
@@ -88,7 +89,7 @@ def import_command(
         target = Target(node)
         try:
             if server is None:
-                import_file(Path(source), target, reporter, flush=flush, replace=replace)
+                import_file(location_of(source), target, reporter, flush=flush, replace=replace)
             elif without_source:
                 finish_without_source(target, reporter)
             else:

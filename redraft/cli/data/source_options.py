@@ -38,8 +38,10 @@ source_options: Final = KeptOptions({f"--source-{name}": details for name, detai
 
 
 def is_server(source: str) -> bool:
-    """Whether SOURCE is a URL, or HOST:PORT and no file."""
-    return "://" in source or (bool(re.fullmatch(r"[^/]+:\d+", source)) and not os.path.lexists(source))
+    """Whether SOURCE is a URL other than that of a bucket, or HOST:PORT and no file."""
+    return bool(re.match(r"(?is)(?!\s*(s3|gs|az)://).*://", source)) or (
+        bool(re.fullmatch(r"[^/]+:\d+", source)) and not os.path.lexists(source)
+    )
 
 
 def source_endpoint(source: str, timeout_s: float, options: dict[str, Any]) -> Endpoint:

@@ -14,13 +14,13 @@ import msgspec
 
 from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
+from redraft.base.files import default_work_directory
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
 from redraft.cli.data.source_options import source_endpoint, source_options
 from redraft.tools.backup.manifest import show_time
-from redraft.tools.backup.state import default_work_directory
 from redraft.tools.client import Client
 from redraft.tools.standby.following import follow
 from redraft.tools.standby.promotion import cancel_switch, promote_alone, switch

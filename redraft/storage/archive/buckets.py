@@ -25,7 +25,12 @@ FIRST_RETRY_S: Final = 1.0
 FIRST_REQUEST_S_MAX: Final = 5.0
 """The first request has shorter limits, so that a wrong endpoint is reported quickly."""
 
-_ENDPOINT: Final = (r"https?://([\w.-]+|\[[\w:]+\])(:\d{1,5})?(/[\w./-]*)?", "a URL like https://HOST:PORT")
+_ENDPOINT: Final = (
+    r"https?://([\w.-]+|\[[\w:]+\])"
+    r"(:([0-5]?\d{1,4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?"  # a port up to 65535
+    r"(/[\w./-]*)?",
+    "a URL like https://HOST:PORT",
+)
 _VARIABLES: Final = {
     **dict.fromkeys(("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_STS"), _ENDPOINT),
     **dict.fromkeys(("AWS_REGION", "AWS_DEFAULT_REGION"), (r"[\w.-]+", "a name like eu-west-1")),

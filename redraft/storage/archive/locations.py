@@ -15,7 +15,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, NamedTuple, TypeVar
@@ -25,7 +25,7 @@ from redraft.base.limits import KIB, MIB
 from redraft.storage.archive.buckets import RETRY_S, bucket_for
 
 if TYPE_CHECKING:
-    from obstore import ObjectMeta
+    from obstore import GetOptions, ObjectMeta
     from obstore.store import ObjectStore
 
 BLOCK_BYTES: Final = 2 * MIB
@@ -54,7 +54,7 @@ class ObjectPath:
     key: str
     retry_s: float = field(default=RETRY_S, compare=False)
     version: ObjectStat | None = field(default=None, compare=False)
-    """A listed path knows this, so `stat` and `open` need no request."""
+    """A listed path knows this, so `exists`, `stat` and `open` need no request."""
 
     def __str__(self) -> str:
         return f"{self.root}/{self.key}"
@@ -79,42 +79,42 @@ class ObjectPath:
         """Return the path itself, because a bucket has no links."""
         return self
 
-    def bucket(self) -> AbstractContextManager[ObjectStore]:
-        """Give the bucket's client, and turn its errors into OSErrors about this path."""
-        return bucket_for(self.root, self.key, self.retry_s)
+    def request(self, send: Callable[[ObjectStore], _T]) -> Future[_T]:
+        """Call obstore in a thread, because Ctrl-C can't interrupt it."""
+
+        def work() -> _T:
+            with bucket_for(self.root, self.key, self.retry_s) as bucket:
+                return send(bucket)
+
+        return in_background(work)
 
     def stat(self) -> ObjectStat:
         """Return the object's size and time."""
-        return self.version or self._head()
-
-    def _head(self) -> ObjectStat:
-        with self.bucket() as bucket:
-            return _stat_of(bucket.head(self.key))
+        return self.version or _stat_of(self.request(lambda bucket: bucket.head(self.key)).result())
 
     def exists(self) -> bool:
         """Whether an object has exactly this key.  Use `is_dir` for a directory."""
         with suppress(FileNotFoundError):
-            return bool(self.key and self._head())
+            return bool(self.key and self.stat())
         return False
 
     is_file = exists
 
     def is_dir(self) -> bool:
         """Whether any object is below it."""
-        return any(self.objects())
+        return any(self.iterdir())
 
     def iterdir(self) -> list[ObjectPath]:
         """Return the objects and directories directly below it."""
-        with self.bucket() as bucket:
-            found = bucket.list_with_delimiter(self.key)
+        found = self.request(lambda bucket: bucket.list_with_delimiter(self.key)).result()
         files = [self._at(each["path"], each) for each in found["objects"] if each["path"] != self.key]
         return [*files, *map(self._at, found["common_prefixes"])]
 
     def objects(self, after: str = "") -> Iterator[ObjectPath]:
         """Yield the objects at any depth below it, or only those whose relative names sort after `after`."""
-        with self.bucket() as bucket:
-            for page in bucket.list(self.key, offset=(self / after).key if after else None):
-                yield from (self._at(each["path"], each) for each in page if each["path"] != self.key)
+        offset = (self / after).key if after else None
+        found = self.request(lambda bucket: bucket.list(self.key, offset=offset).collect()).result()
+        return (self._at(each["path"], each) for each in found if each["path"] != self.key)
 
     def open(self, _mode: Literal["rb"]) -> BinaryIO:
         """Open one version of the object.  Reading goes through a cache, so reopening is cheap."""
@@ -122,14 +122,16 @@ class ObjectPath:
 
     def read_bytes(self) -> bytes:
         """Return the current contents, with one request."""
-        with self.bucket() as bucket:
-            return bytes(bucket.get(self.key).bytes())
+        return self.request(lambda bucket: bytes(bucket.get(self.key).bytes())).result()
 
     def write_bytes(self, data: bytes, *, exclusive: bool = False) -> None:
         """Store it with one request.  If `exclusive`, raise FileExistsError instead of changing an object."""
         try:
-            with self.bucket() as bucket:
-                bucket.put(self.key, data, mode="create" if exclusive else "overwrite", use_multipart=False)
+            self.request(
+                lambda bucket: bucket.put(
+                    self.key, data, mode="create" if exclusive else "overwrite", use_multipart=False
+                )
+            ).result()
         except FileExistsError:
             if self.read_bytes() != data:  # a repeated request may find its own first attempt
                 raise
@@ -149,8 +151,8 @@ def location_of(text: str) -> Location:
     root, key = f"{url[1].lower()}://{url[2]}", url[3].rstrip("/")
     if not re.fullmatch(r"(s3|gs|az)://\w[\w.-]*", root, re.ASCII):
         raise ConfigError(
-            "A URL must be s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. The endpoint and the "
-            "credentials come from the environment."
+            f"A URL ({url[1]}://...) must be s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. "
+            "The endpoint and the credentials come from the environment."
         )
     if key and re.search(r"/\.{0,2}/|[\x00-\x1f\x7f\ud800-\udfff]", f"/{key}/"):
         raise ConfigError("A URL's path must be UTF-8 without control characters, `//`, `/./` or `/../`.")
@@ -172,8 +174,7 @@ def list_files(directory: Location) -> list[Location]:
 def delete_files(paths: Sequence[Location]) -> None:
     """Delete local files, or objects of one bucket in batches and in any order.  They may be missing."""
     if objects := [each for each in paths if isinstance(each, ObjectPath)]:
-        with objects[0].bucket() as bucket:
-            bucket.delete([each.key for each in objects])
+        objects[0].request(lambda bucket: bucket.delete([each.key for each in objects])).result()
     for path in (each for each in paths if isinstance(each, Path)):
         path.unlink(missing_ok=True)
 
@@ -190,7 +191,7 @@ def read_ahead(paths: Sequence[Location]) -> Iterator[Location]:
     """Yield listed files, while the first blocks of the next ones are being fetched."""
     for at, path in enumerate(paths):
         for each in paths[at : at + FILES_AHEAD]:
-            if isinstance(each, ObjectPath) and each.version:
+            if isinstance(each, ObjectPath) and each.version and each.version.st_size:
                 _cache.request(each, 0)
         yield path
 
@@ -229,7 +230,8 @@ class _BlockCache:
         with self._lock:
             block, counted = self._blocks.pop(key, (None, 0))
             if block is None or (block.done() and block.exception()):
-                block = in_background(lambda: _fetch(path, start, size) if size else b"")
+                options: GetOptions = {"range": (start, start + size), "if_match": path.stat().e_tag}
+                block = path.request(lambda bucket: bytes(bucket.get(path.key, options=options).bytes()))
             self._blocks[key] = (block, size + BLOCK_OVERHEAD_BYTES)
             self._bytes += size + BLOCK_OVERHEAD_BYTES - counted
             while self._bytes > CACHE_BYTES_MAX:
@@ -238,12 +240,6 @@ class _BlockCache:
 
 
 _cache: Final = _BlockCache()
-
-
-def _fetch(path: ObjectPath, start: int, size: int) -> bytes:
-    with path.bucket() as bucket:
-        reply = bucket.get(path.key, options={"range": (start, start + size), "if_match": path.stat().e_tag})
-        return bytes(reply.bytes())
 
 
 class _Reader(io.RawIOBase):

@@ -18,16 +18,17 @@ from redraft.base.errors import CorruptionError, RedraftError
 from redraft.base.progress import BYTES
 from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.frames import Kind, frames_of
+from redraft.storage.archive.locations import Location, location_of
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.snapshot.format import Decoder, Footer, Item, SnapshotCorruptionError
 from redraft.tools.backup.fingerprints import FingerprintSet, fingerprints_of, split_fingerprints
 from redraft.tools.backup.group_file import NO_BASE, GroupFile, rows_of, unpack_state
 from redraft.tools.backup.manifest import (
-    MANIFEST,
     BackupError,
     Manifest,
     Parent,
     check_files,
+    files_of,
     log_path,
     read_manifest,
     show_time,
@@ -47,7 +48,7 @@ EXPANSION: Final = 4
 class Link(NamedTuple):
     """One backup of a chain."""
 
-    directory: Path
+    directory: Location
     manifest: Manifest
 
 
@@ -62,7 +63,11 @@ class Chain:
     """Methods raise CorruptionError and OSError."""
 
     def __init__(
-        self, directory: Path, places: Sequence[Path] = (), reporter: Reporter = SILENT, keys: Keys = NO_KEYS
+        self,
+        directory: Location,
+        places: Sequence[Location] = (),
+        reporter: Reporter = SILENT,
+        keys: Keys = NO_KEYS,
     ) -> None:
         """Find the parents, also in `places`, and compare all files with their checksums.
 
@@ -75,19 +80,23 @@ class Chain:
         """The newest first."""
         while parent := self.links[-1].manifest.parent:
             self.links.append(_find_parent(self.links[-1].directory, parent, places))
-        files = {
-            link.directory / name: checksum
-            for link in self.links
-            for name, checksum in link.manifest.files.items()
-        }
+        files = {path: checksum for link in self.links for path, checksum in files_of(*link).items()}
+        self._stored: dict[Location, list[Location]] = {}
+        """This maps a name without its random suffix to the files that hold it."""
+        for path in files:
+            self._stored.setdefault(path.parent / path.name.partition("_")[0], []).append(path)
         with reporter.phase("checksums", None, BYTES) as meter:
             check_files(files, meter.update)
         size = OPEN_GROUPS_MAX * len(self.links)
         self._rows_of = lru_cache(2 * size)(rows_of)
         self._file = lru_cache(size)(self._open)
 
+    def _snapshot(self, level: int, group: int) -> Location:
+        path = snapshot_path(self.links[level].directory, group)
+        return self._stored.get(path, [path])[0]
+
     def _open(self, level: int, group: int) -> GroupFile:
-        return GroupFile(snapshot_path(self.links[level].directory, group), self._rows_of, self.keys)
+        return GroupFile(self._snapshot(level, group), self._rows_of, self.keys)
 
     def _lineage(self, group: int, part: int) -> Iterator[GroupFile]:
         """Yield the files that a part is made of, the newest first."""
@@ -99,7 +108,7 @@ class Chain:
     # ---- for a later backup ----
 
     @cached_property
-    def _groups_by_part(self) -> dict[int, int]:
+    def groups_by_part(self) -> dict[int, int]:
         """A slot that was migrating or being split off may be in two snapshots: the fuller one counts."""
         best: dict[int, tuple[int, int]] = {}
         for group in self.manifest.indexes.keys() - {TOPOLOGY_GROUP}:
@@ -109,7 +118,7 @@ class Chain:
 
     def base_of(self, group: int, part: int) -> tuple[int, FingerprintSet]:
         """See `tools.backup.group_file.Earlier`.  The topology group has keys of its own in any slot."""
-        base = group if group == TOPOLOGY_GROUP else self._groups_by_part.get(part, NO_BASE)
+        base = group if group == TOPOLOGY_GROUP else self.groups_by_part.get(part, NO_BASE)
         fingerprints = FingerprintSet()
         for file in reversed(list(self._lineage(base, part))) if base != NO_BASE else ():
             for (joined,) in file.rows(Kind.REMOVED, part):
@@ -127,11 +136,15 @@ class Chain:
 
     # ---- for a restore ----
 
+    def log_files(self, group: int) -> list[Location]:
+        """Return the files with a group's entries, in order."""
+        return self._stored.get(self.directory / log_path(Path(), group).name, [])
+
     def extent(self, group: int) -> Extent:
         """Return it without reading keys; format 1 tells only the memory."""
-        logged = EXPANSION * log_path(self.directory, group).stat().st_size
+        logged = EXPANSION * sum(path.stat().st_size for path in self.log_files(group))
         if not self.manifest.salt:
-            size = max((frame.last for frame in frames_of(snapshot_path(self.directory, group))), default=0)
+            size = max((frame.last for frame in frames_of(self._snapshot(0, group))), default=0)
             return Extent(0, EXPANSION * size + logged)
         contents = self._file(0, group).contents()
         size = contents.size + ITEM_BYTES * sum(contents.counts.values())
@@ -140,7 +153,7 @@ class Chain:
     def items(self, group: int) -> Iterator[Item]:
         """Yield the items of a group's snapshot."""
         if not self.manifest.salt:
-            yield from _items_of_format_1(snapshot_path(self.directory, group), self.keys)
+            yield from _items_of_format_1(self._snapshot(0, group), self.keys)
             return
         contents = self._file(0, group).contents()
         yield from Decoder().feed(self.state_of(group))
@@ -151,7 +164,7 @@ class Chain:
                 yield chunk
             if found != count:
                 raise CorruptionError(
-                    f"{snapshot_path(self.directory, group)} and its parents have {found} keys or members "
+                    f"{self._snapshot(0, group)} and its parents have {found} keys or members "
                     f"of slot {part // 2}, instead of {count}."
                 )
         yield Footer(0, 0)
@@ -170,25 +183,30 @@ class Chain:
                     removed.add(split_fingerprints(joined))
 
 
-def parent_of(directory: Path, earlier: Chain) -> Parent:
+def parent_of(directory: Location, earlier: Chain) -> Parent:
     """Return how a backup in `directory` names an earlier one."""
-    path = os.path.relpath(earlier.directory.resolve(), directory.resolve())
+    here, there = directory.resolve(), earlier.directory.resolve()
+    path = os.path.relpath(str(there), str(here)) if here.root == there.root else str(there)
     return Parent(earlier.manifest.checksum, earlier.manifest.unix_ms, path)
 
 
-def _find_parent(directory: Path, parent: Parent, places: Sequence[Path]) -> Link:
+def _find_parent(directory: Location, parent: Parent, places: Sequence[Location]) -> Link:
     """Look where it was, relative to its child; then in `places` and beside the child, under any name."""
-    expected = Path(os.path.normpath(directory.resolve() / parent.path))
+    is_relative = "://" not in parent.path and not parent.path.startswith("/")
+    expected = (directory.resolve() / parent.path).resolve() if is_relative else location_of(parent.path)
     candidates = [expected, *places]
     for place in (*places, directory.resolve().parent):
         with suppress(OSError):
-            candidates += sorted(path.parent for path in place.glob(f"*/{MANIFEST}"))
+            candidates += sorted(place.iterdir(), key=str)
     why = f"{expected} does not exist."
     for candidate in candidates:
         try:
             manifest = read_manifest(candidate)
         except (RedraftError, OSError) as error:
-            why = str(error) if candidate is expected and os.path.exists(expected) else why
+            if isinstance(error, OSError) and candidate in (expected, *places):
+                why = f"{candidate}: {error.strerror}."
+            elif candidate is expected and expected.is_dir():
+                why = str(error)
             continue
         if manifest.checksum == parent.checksum:
             return Link(candidate, manifest)
@@ -200,7 +218,7 @@ def _find_parent(directory: Path, parent: Parent, places: Sequence[Path]) -> Lin
     )
 
 
-def _items_of_format_1(path: Path, keys: Keys) -> Iterator[Item]:
+def _items_of_format_1(path: Location, keys: Keys) -> Iterator[Item]:
     decoder = Decoder()
     try:
         for frame in frames_of(path, keys=keys):

@@ -3,18 +3,23 @@
 The instant is chosen last, so it does not matter how long the snapshots take, or which slots migrate
 meanwhile.  A complete snapshot and its log outlast a failed node and an interrupted run; one that was being
 copied is begun anew.
+
+A bucket has no locks, so several runs may write to one directory.  None of them overwrites a group's object
+or deletes one before the manifest exists, and only one can create the manifest.
 """
 
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import logging
 import os
 import secrets
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -22,23 +27,31 @@ import msgspec
 from msgspec import UNSET
 
 from redraft.base.files import fsync_path
-from redraft.base.limits import KIB
+from redraft.base.limits import KIB, MIB
 from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
 from redraft.storage.archive.encryption import NO_KEYS, Keys, show_encryption
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
+from redraft.storage.archive.locations import (
+    Location,
+    ObjectPath,
+    delete_files,
+    in_background,
+)
 from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.chain import Chain, parent_of
 from redraft.tools.backup.group_file import SYNC_BYTES, GroupWriter, PlainWriter
 from redraft.tools.backup.manifest import (
     FORMAT,
     MANIFEST,
+    NEWEST_FORMAT,
     UNFINISHED,
     BackupError,
     Manifest,
     log_path,
+    read_manifest,
     sha256_of,
     snapshot_path,
     write_json,
@@ -58,6 +71,8 @@ LOG_S_MAX: Final = 10.0
 """How long the logs are copied before the instant is chosen, and how long a node may lag."""
 FOLLOWED_BYTES_MIN: Final = 64 * KIB
 """A shorter reply means that the end of a log is near."""
+UNSENT_BYTES_MAX: Final = 16 * MIB
+"""An object can't be appended to, so this much of all logs is collected before it goes to a bucket."""
 RESTARTS_MAX: Final = 3
 """How often a group is copied anew because its node has not kept what was needed."""
 GROWTHS_MAX: Final = 16
@@ -70,13 +85,16 @@ OnProgress = Callable[[int, int, str], None]
 """Takes the keys that were read so far, about how many there are, and a note."""
 
 
-class _Snapshot(msgspec.Struct, frozen=True):
+class _Snapshot(msgspec.Struct):
     """A complete one."""
 
     node: int
     index: int
+    """This is its last entry, or the last one in `objects`."""
     keys: int
     sha256: str
+    objects: dict[str, str] = {}
+    """In a bucket, this has the SHA-256 of the snapshot and of each piece of its log, by name."""
 
 
 class _Unfinished(msgspec.Struct):
@@ -106,7 +124,7 @@ class InterruptedBackupError(BackupError):
 
 def take_backup(
     endpoint: Endpoint,
-    directory: Path,
+    directory: Location,
     on_progress: OnProgress = _no_progress,
     *,
     since: Chain | None = None,
@@ -126,6 +144,7 @@ def take_backup(
     with closing(Sources(endpoint, connect)) as sources:
         if since is not None:
             _check_parent(since, sources.cluster_id, keys)
+            _ = since.groups_by_part  # this reads the parent, for which an open snapshot would not wait
         with locked(directory):
             download = _Download(
                 sources, directory, endpoint.timeout_s, sleep, since=since, spreads=spreads, keys=keys
@@ -165,8 +184,11 @@ def _check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
 
 
 @contextmanager
-def locked(directory: Path) -> Iterator[None]:
-    """Make a directory if necessary, and keep other backups out of it; raises BackupError."""
+def locked(directory: Location) -> Iterator[None]:
+    """Make a local directory if necessary, and keep other backups out of it; raises BackupError."""
+    if isinstance(directory, ObjectPath):
+        yield
+        return
     directory.mkdir(0o700, parents=True, exist_ok=True)
     fd = os.open(directory, os.O_RDONLY)
     try:
@@ -181,14 +203,14 @@ def locked(directory: Path) -> Iterator[None]:
         os.close(fd)
 
 
-def _begin_or_resume(directory: Path, sources: Sources, since: Chain | None, keys: Keys) -> _Unfinished:
+def _begin_or_resume(directory: Location, sources: Sources, since: Chain | None, keys: Keys) -> _Unfinished:
     cluster_id = sources.cluster_id
     no_parent = None if keys.recipients else ""
     path, parent = directory / UNFINISHED, since.manifest.checksum if since else no_parent
     if (directory / MANIFEST).exists():
         raise BackupError(f"{directory} already contains a complete backup: choose a new directory.")
     if not path.exists():
-        if set(os.listdir(directory)) - {"lost+found", path.with_suffix(".new").name}:
+        if {each.name for each in directory.iterdir()} - {"lost+found", "unfinished.new"}:
             raise BackupError(f"{directory} is not empty: choose a new directory.")
         salt = secrets.token_bytes(16) if sources.semantics >= RELEASE_0_3 else b""  # it may yet go back
         salt = (since.manifest.salt if since else None) or salt
@@ -223,11 +245,39 @@ def _cut_after_intact(path: Path) -> int:
     return last[0].last if last else 0
 
 
+def _resumed_indexes(directory: Location, snapshots: dict[int, _Snapshot]) -> Iterator[tuple[int, int]]:
+    """Yield each group whose files an interrupted run has left, with the last entry in them."""
+    names = {path.name for path in directory.iterdir()}
+    for group, snapshot in snapshots.items():
+        if isinstance(directory, Path) and snapshot_path(directory, group).name in names:
+            yield group, _cut_after_intact(log_path(directory, group)) or snapshot.index
+        elif isinstance(directory, ObjectPath) and snapshot.objects and snapshot.objects.keys() <= names:
+            yield group, snapshot.index
+
+
+def _new_file(directory: Location, name: str) -> Location:
+    return directory / (name if isinstance(directory, Path) else f"{name}_{secrets.token_hex(8)}")
+
+
+def _commit(directory: Location, manifest: Manifest) -> None:
+    """Write the manifest unless another run has, and delete the files that the backup doesn't need."""
+    listed = {path.name: path for path in directory.iterdir()}
+    if MANIFEST not in listed and manifest.files.keys() <= listed.keys():
+        with suppress(FileExistsError):
+            write_json(directory / MANIFEST, manifest, exclusive=True)
+    stored = read_manifest(directory)
+    delete_files(
+        [listed[name] for name in listed.keys() - stored.files if name.startswith(("group-", UNFINISHED))]
+    )
+    if stored != manifest:
+        raise BackupError(f"Another run has completed its backup in {directory} first, which is kept.")
+
+
 class _Download:
     def __init__(
         self,
         sources: Sources,
-        directory: Path,
+        directory: Location,
         timeout_s: float,
         sleep: Callable[[float], None],
         *,
@@ -245,11 +295,9 @@ class _Download:
         self._on_progress: OnProgress = _no_progress
         self._state = _begin_or_resume(directory, sources, since, keys)
         self.name = self._state.name
-        self._indexes = {
-            group: _cut_after_intact(log_path(directory, group)) or snapshot.index
-            for group, snapshot in self._state.snapshots.items()
-            if snapshot_path(directory, group).exists()
-        }
+        self._unsent: dict[int, bytearray] = {}
+        """These frames of each group's log have yet to go to the bucket."""
+        self._indexes = dict(_resumed_indexes(directory, self._state.snapshots))
         """By group with a complete snapshot, the last entry that its files have."""
         sources.holders = {group: self._state.snapshots[group].node for group in self._indexes}
         self._copies: dict[int, SnapshotCopy] = {}
@@ -269,8 +317,7 @@ class _Download:
         finally:
             for copy in self._copies.values():
                 copy.close()
-        write_json(self._directory / MANIFEST, manifest)
-        (self._directory / UNFINISHED).unlink()
+        _commit(self._directory, manifest)
         return manifest
 
     def _retry(self) -> Manifest:
@@ -293,21 +340,29 @@ class _Download:
             raise UnavailableError("The groups keep changing.")
         for group, index in indexes.items():
             self._copy_log_through(group, index)
-        files = {}
-        for group in indexes:
-            fsync_path(path := log_path(self._directory, group))
-            files[snapshot_path(self._directory, group).name] = self._state.snapshots[group].sha256
-            files[path.name] = sha256_of(path)
-        for path in self._directory.glob("group-*"):
-            if path.name not in files:  # of a group that was dropped while it was being copied
-                path.unlink()
-        fsync_path(self._directory.absolute().parent)
+        files, version = self._finish_files()
         parent = parent_of(self._directory, self._since) if self._since else UNSET
-        state, version = self._state, FORMAT if self._state.salt else 1
+        state = self._state
         manifest = Manifest(
             version, state.cluster_id, unix_ms, topology, indexes, files, "", state.salt or UNSET, parent
         )
         return (manifest.encrypted(self._keys) if self._keys.recipients else manifest).sealed()
+
+    def _finish_files(self) -> tuple[dict[str, str], int]:
+        """Make all files durable; return their checksums by name, and the format that they have."""
+        snapshots = {group: self._state.snapshots[group] for group in sorted(self._indexes)}
+        if isinstance(self._directory, ObjectPath):
+            self._send_logs()
+            return dict(pair for each in snapshots.values() for pair in each.objects.items()), NEWEST_FORMAT
+        files = {}
+        for group, snapshot in snapshots.items():
+            open_to_append(path := log_path(self._directory, group)).close()
+            fsync_path(path)
+            files[snapshot_path(self._directory, group).name] = snapshot.sha256
+            files[path.name] = sha256_of(path)
+        fsync_path(self._directory)
+        fsync_path(self._directory.absolute().parent)
+        return files, FORMAT if self._state.salt else 1
 
     # ---- snapshots ----
 
@@ -349,7 +404,7 @@ class _Download:
             if (node := next((each for each in nodes if each not in self._copies), None)) is not None:
                 self._waiting.remove(group)
                 self._discard(group)
-                path, salt = snapshot_path(self._directory, group), self._state.salt
+                path, salt = _new_file(self._directory, snapshot_path(Path(), group).name), self._state.salt
                 writer = (
                     GroupWriter(path, group, salt, self._since, self._keys)
                     if salt
@@ -376,8 +431,9 @@ class _Download:
     def _finish(self, copy: SnapshotCopy) -> None:
         group, sha256 = copy.group, copy.writer.finish()
         self._copies.pop(copy.node).close()
-        self._state.snapshots[group] = _Snapshot(copy.node, copy.index, copy.writer.keys, sha256)
-        open_to_append(log_path(self._directory, group)).close()
+        self._state.snapshots[group] = _Snapshot(
+            copy.node, copy.index, copy.writer.keys, sha256, {copy.writer.path.name: sha256}
+        )
         write_json(self._directory / UNFINISHED, self._state)
         self._indexes[group], self._sources.holders[group] = copy.index, copy.node
 
@@ -418,14 +474,34 @@ class _Download:
         self._sources.holders[group] = node
         if index == after:
             return 0
-        with open_to_append(path := log_path(self._directory, group)) as file:
-            size = file.write(Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys))
-            needs_sync = file.tell() % SYNC_BYTES < size
-        if needs_sync:
-            fsync_path(path)
         self._bytes += len(body)
         self._indexes[group] = index
+        self._append_to_log(group, Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys))
         return len(body)
+
+    def _append_to_log(self, group: int, data: bytes) -> None:
+        if isinstance(self._directory, ObjectPath):
+            self._unsent.setdefault(group, bytearray()).extend(data)
+            if sum(map(len, self._unsent.values())) >= UNSENT_BYTES_MAX:
+                self._send_logs()
+        else:
+            with open_to_append(path := log_path(self._directory, group)) as file:
+                size = file.write(data)
+                needs_sync = file.tell() % SYNC_BYTES < size
+            if needs_sync:
+                fsync_path(path)
+
+    def _send_logs(self) -> None:
+        while groups := list(self._unsent)[:COPIES_MAX]:
+            for sent in [in_background(partial(self._send_log, group)) for group in groups]:
+                sent.result()
+        write_json(self._directory / UNFINISHED, self._state)
+
+    def _send_log(self, group: int) -> None:
+        path, data = _new_file(self._directory, log_path(Path(), group).name), bytes(self._unsent.pop(group))
+        path.write_bytes(data)
+        self._state.snapshots[group].objects[path.name] = hashlib.sha256(data).hexdigest()
+        self._state.snapshots[group].index = self._indexes[group]
 
     # ---- starting over ----
 
@@ -452,5 +528,6 @@ class _Download:
         if self._state.snapshots.pop(group, None):
             write_json(self._directory / UNFINISHED, self._state)  # before another file takes the name
         self._indexes.pop(group, None)
-        for path_of in (log_path, snapshot_path):
-            path_of(self._directory, group).unlink(missing_ok=True)
+        self._unsent.pop(group, None)
+        if isinstance(self._directory, Path):
+            delete_files([log_path(self._directory, group), snapshot_path(self._directory, group)])

@@ -32,6 +32,8 @@ from redraft.base.errors import CorruptionError
 from redraft.base.limits import KIB, MIB
 from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.frames import Frame, Kind, StoredFrame, frames_of, open_to_append
+from redraft.storage.archive.locations import Location
+from redraft.storage.archive.upload import Upload
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.snapshot.format import Encoder, Footer, Item
 from redraft.tools.backup.fingerprints import FingerprintSet, fingerprints_of
@@ -79,10 +81,9 @@ class Earlier(Protocol):
 class FrameFile:
     """Appends frames to a new file, and syncs it in steps.  Methods raise OSError."""
 
-    def __init__(self, path: Path, keys: Keys) -> None:
+    def __init__(self, path: Location, keys: Keys) -> None:
         self.keys = keys
-        path.unlink(missing_ok=True)
-        self._file = open_to_append(path)
+        self._file = open_to_append(path) if isinstance(path, Path) else Upload(path)
         self._sha256 = hashlib.sha256()
         self._unsynced_bytes = 0
 
@@ -92,14 +93,17 @@ class FrameFile:
         self._file.write(data)
         self._sha256.update(data)
         self._unsynced_bytes += len(data)
-        if self._unsynced_bytes >= SYNC_BYTES:
+        if self._unsynced_bytes >= SYNC_BYTES and not isinstance(self._file, Upload):
             self.sync()
 
     def sync(self) -> str:
-        """Make it durable; return its SHA-256."""
-        self._file.flush()
-        os.fdatasync(self._file.fileno())
-        os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # a node may share the cache
+        """Make it durable, which ends an upload; return its SHA-256."""
+        if isinstance(self._file, Upload):
+            self._file.finish()
+        else:
+            self._file.flush()
+            os.fdatasync(self._file.fileno())
+            os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # a node may share the cache
         self._unsynced_bytes = 0
         return self._sha256.hexdigest()
 
@@ -111,8 +115,8 @@ class FrameFile:
 class PlainWriter:
     """Does what `GroupWriter` does in format 1, which 0.2 restores: the snapshot's bytes in frames."""
 
-    def __init__(self, path: Path, group: int, keys: Keys) -> None:
-        self._file, self._group = FrameFile(path, keys), group
+    def __init__(self, path: Location, group: int, keys: Keys) -> None:
+        self.path, self._file, self._group = path, FrameFile(path, keys), group
         self._offset = self.keys = 0
 
     def take(self, data: bytes, items: Iterable[Item]) -> None:
@@ -134,9 +138,9 @@ class GroupWriter:
     """Takes the items of a snapshot as they arrive.  Methods raise OSError."""
 
     def __init__(
-        self, path: Path, group: int, salt: bytes, earlier: Earlier | None, keys: Keys = NO_KEYS
+        self, path: Location, group: int, salt: bytes, earlier: Earlier | None, keys: Keys = NO_KEYS
     ) -> None:
-        self._file = FrameFile(path, keys)
+        self.path, self._file = path, FrameFile(path, keys)
         self._group, self._salt, self._earlier = group, salt, earlier
         self._contents = Contents()
         self._state: list[Item] = []
@@ -264,7 +268,7 @@ class _Span(NamedTuple):
 class GroupFile:
     """Reads one, a part at a time.  Raises CorruptionError and OSError."""
 
-    def __init__(self, path: Path, cached_rows_of: Callable[[StoredFrame], Rows], keys: Keys) -> None:
+    def __init__(self, path: Location, cached_rows_of: Callable[[StoredFrame], Rows], keys: Keys) -> None:
         self.path = path
         self._cached_rows_of = cached_rows_of
         self._runs: dict[int, list[list[_Span]]] = {}

@@ -5,6 +5,9 @@
     manifest.json       written last: a backup without it is not complete
     unfinished.json     until then: what an interrupted backup needs to go on
 
+In a bucket, the name of each group file ends with `_` and random digits, so that two runs never write the
+same object.  A log is any number of such objects, in the order of the manifest.
+
 Group 0 is the topology group.  The names of fields are a format.
 """
 
@@ -24,10 +27,11 @@ from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
 from redraft.base.files import replace_file
 from redraft.base.limits import MIB
 from redraft.storage.archive.encryption import AGE_MAGIC, Keys
+from redraft.storage.archive.locations import Location, read_ahead
 
 FORMAT: Final = 2
-ENCRYPTED_FORMAT: Final = 3
-"""Only encrypted backups have this format, so release 0.3 refuses them and reads the others."""
+NEWEST_FORMAT: Final = 3
+"""Only encrypted backups and those in a bucket have this format, so release 0.3 still reads the others."""
 MANIFEST: Final = "manifest.json"
 UNFINISHED: Final = "unfinished.json"
 
@@ -43,7 +47,7 @@ class Parent(msgspec.Struct, frozen=True):
     """Of its manifest."""
     unix_ms: int
     path: str
-    """Where it was, relative to the later one."""
+    """Where it was, relative to the later one; its whole path or URL if they were in different stores."""
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -68,7 +72,7 @@ class Manifest(msgspec.Struct, frozen=True):
 
     def encrypted(self, keys: Keys) -> Manifest:
         """Encrypt the topology, and bind all other fields to it, the files' checksums among them."""
-        labeled = msgspec.structs.replace(self, format=ENCRYPTED_FORMAT, recipients=keys.labels)
+        labeled = msgspec.structs.replace(self, format=NEWEST_FORMAT, recipients=keys.labels)
         ciphertext = keys.encrypt(self.initial_topology, labeled._context())
         return msgspec.structs.replace(labeled, initial_topology=ciphertext)
 
@@ -92,7 +96,7 @@ class Manifest(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, checksum=hashlib.sha256(encoded).hexdigest())
 
 
-def snapshot_path(directory: Path, group: int) -> Path:
+def snapshot_path(directory: Location, group: int) -> Location:
     """Return the file with a group's snapshot."""
     return directory / f"group-{group}.snapshot"
 
@@ -108,13 +112,16 @@ def sha256_of(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def write_json(path: Path, content: msgspec.Struct) -> None:
-    """Replace a file atomically and durably."""
+def write_json(path: Location, content: msgspec.Struct, *, exclusive: bool = False) -> None:
+    """Replace a file atomically and durably.  `exclusive` applies to a bucket, which has no locks."""
     text = msgspec.json.format(msgspec.json.encode(content)) + b"\n"
-    replace_file(path, text, draft=path.with_suffix(".new"))
+    if isinstance(path, Path):
+        replace_file(path, text, draft=path.with_suffix(".new"))
+    else:
+        path.write_bytes(text, exclusive=exclusive)
 
 
-def read_manifest(directory: Path) -> Manifest:
+def read_manifest(directory: Location) -> Manifest:
     """Return the manifest of a backup; see `check_files` too."""
     path = directory / MANIFEST
     if not path.exists():
@@ -125,7 +132,7 @@ def read_manifest(directory: Path) -> Manifest:
         raise BackupError(f"{directory} is not a backup: {path} does not exist.")
     try:
         fields = json.loads(path.read_bytes())  # also as an editor may have saved it
-        if fields["format"] > ENCRYPTED_FORMAT:
+        if fields["format"] > NEWEST_FORMAT:
             raise OutdatedError(
                 f"The backup in {directory} was written by a newer release: use that release."
             )
@@ -137,18 +144,24 @@ def read_manifest(directory: Path) -> Manifest:
     return manifest
 
 
-def check_files(checksums: Mapping[Path, str], on_progress: Callable[[int, int], None]) -> None:
+def files_of(directory: Location, manifest: Manifest) -> dict[Location, str]:
+    """Return the SHA-256 of each file of a backup.  One listing saves a bucket a request for each size."""
+    listed = {path.name: path for path in directory.iterdir()}
+    return {listed.get(name, directory / name): checksum for name, checksum in manifest.files.items()}
+
+
+def check_files(checksums: Mapping[Location, str], on_progress: Callable[[int, int], None]) -> None:
     """Raise CorruptionError unless each file has its SHA-256; `on_progress` gets bytes done and in all."""
     if missing := [path for path in checksums if not path.exists()]:
         raise CorruptionError(f"The backup in {missing[0].parent} is damaged: {missing[0]} is missing.")
     done, total = 0, sum(path.stat().st_size for path in checksums)
-    for path, expected in checksums.items():
+    for path in read_ahead(list(checksums)):
         digest = hashlib.sha256()
         with path.open("rb") as file:
             while data := file.read(MIB):
                 digest.update(data)
                 on_progress(done := done + len(data), total)
-        if digest.hexdigest() != expected:
+        if digest.hexdigest() != checksums[path]:
             raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
 
 

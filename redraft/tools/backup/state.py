@@ -6,7 +6,6 @@ of a large backup are read one group at a time, unless somebody asks for all `gr
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -20,6 +19,7 @@ import msgspec
 from redraft.accel.scan import key_slot
 from redraft.base.databases import prefix_of
 from redraft.base.errors import CorruptionError
+from redraft.base.files import default_work_directory
 from redraft.base.limits import MIB
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
@@ -27,6 +27,7 @@ from redraft.replica.division import divide
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.search.model.schema import Definition
 from redraft.storage.archive.frames import decode_entries, frames_of
+from redraft.storage.archive.locations import Location, read_ahead
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
@@ -34,7 +35,6 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores.registry import opener
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.group_replay import GroupReplay
-from redraft.tools.backup.manifest import log_path
 from redraft.tools.transfer.records import KeyRecord
 from redraft.topology.records import GroupRecord, Topology, decode_topology
 from redraft.topology.role import ROLE_KEY, ClusterRole
@@ -47,20 +47,14 @@ MEMORY_BYTES_MAX: Final = 192 * MIB
 ENGINE_MEMORY_SHARE: Final = 6
 """An engine on disk takes up to so many times the size of its memtable."""
 ENGINE_MEMORY_BYTES_MIN: Final = MIB // 4
-DISK_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory
 _NOT_EACH_SLOT_ONCE: Final = "The groups of the backup do not have each slot exactly once."
 
 
 @contextmanager
-def open_backup(backup: Path | Chain, work_directory: Path | None = None) -> Iterator[BackupState]:
+def open_backup(backup: Location | Chain, work_directory: Path | None = None) -> Iterator[BackupState]:
     """Verify a backup and open it; with `work_directory`, all keys are unpacked there, and none in memory."""
     with ExitStack() as stack:
         yield BackupState(backup if isinstance(backup, Chain) else Chain(backup), work_directory, stack)
-
-
-def default_work_directory() -> str | None:
-    """Return where large temporary files go; None stands for the system's choice."""
-    return DISK_TEMP if "TMPDIR" not in os.environ and os.access(DISK_TEMP, os.W_OK) else None
 
 
 class BackupState:
@@ -96,13 +90,20 @@ class BackupState:
                 self.add_group(record)
 
     def _load(self, replay: GroupReplay, group: int) -> None:
-        path = log_path(self._backup.directory, group)
+        frames = (
+            each
+            for path in read_ahead(self._backup.log_files(group))
+            for each in frames_of(path, keys=self._backup.keys)
+        )
         replay.load(self._backup.items(group))
-        replay.follow(chain.from_iterable(map(decode_entries, frames_of(path, keys=self._backup.keys))))
+        replay.follow(chain.from_iterable(map(decode_entries, frames)))
         while replay.step():
             pass
         if replay.applier.applied_index != self.manifest.indexes[group]:
-            raise CorruptionError(f"{path} does not end with entry {self.manifest.indexes[group]}.")
+            raise CorruptionError(
+                f"The log of group {group} in {self._backup.directory} does not end with "
+                f"entry {self.manifest.indexes[group]}."
+            )
 
     def _new_engine(self) -> Engine:
         """Return one for a group that is open together with all others."""

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from redraft.base.configuration.redis_conf_syntax import directives_in
 from redraft.base.errors import ConfigError
 from redraft.commands.command import Words
+from redraft.storage.archive.locations import Location
 from redraft.tools.client import TransferError
 
 _PART_NAME: Final = re.compile(r".+\.\d+\.(base\.rdb|base\.aof|incr\.aof)")
@@ -40,7 +41,7 @@ class _CutOffError(Exception):
     """The file ends within a command."""
 
 
-def listed_files(path: Path) -> list[Path] | None:
+def listed_files(path: Location) -> list[Location] | None:
     """Return the files of a manifest or an appendonlydir, None for another file; raises OSError too."""
     if path.is_dir():
         manifests = _manifests_in(path)
@@ -52,28 +53,28 @@ def listed_files(path: Path) -> list[Path] | None:
         listed = _read_manifest(manifests[0])
         _check_none_follows(listed[-1])
         return listed
-    return _read_manifest(path) if path.suffix == ".manifest" else None
+    return _read_manifest(path) if path.name.endswith(".manifest") else None
 
 
-def is_part(path: Path) -> bool:
+def is_part(path: Location) -> bool:
     """Whether a file is one of several that make up an append-only file, by its name or a manifest."""
     if _PART_NAME.fullmatch(path.name):
         return True
-    manifest = path.with_name(f"{path.name}.manifest")  # a file of Redis 6 keeps its name as the base
+    manifest = path.parent / f"{path.name}.manifest"  # a file of Redis 6 keeps its name as the base
     return manifest.is_file() and path in _read_manifest(manifest)
 
 
-def _manifests_in(directory: Path) -> list[Path]:
+def _manifests_in(directory: Location) -> list[Location]:
     """A server leaves `temp-` files after a crash, and macOS adds `._` files to a copy."""
-    found = [each for each in directory.iterdir() if each.suffix == ".manifest"]
+    found = [each for each in directory.iterdir() if each.name.endswith(".manifest")]
     return [each for each in found if not each.name.startswith(("temp-", "._"))]
 
 
-def _check_none_follows(last: Path) -> None:
+def _check_none_follows(last: Location) -> None:
     """Raise if the manifest is older than the files, as in a copy that was made during a rewrite."""
     if not (found := _INCREMENT_NAME.fullmatch(last.name)):
         return
-    following = last.with_name(f"{found[1]}.{int(found[2]) + 1}.incr.aof")
+    following = last.parent / f"{found[1]}.{int(found[2]) + 1}.incr.aof"
     if following.is_file() and following.stat().st_size:
         raise TransferError(
             f"The file {str(following)!r} has later writes, but the manifest does not list it. Copy the "
@@ -81,12 +82,14 @@ def _check_none_follows(last: Path) -> None:
         )
 
 
-def _read_manifest(path: Path) -> list[Path]:
+def _read_manifest(path: Location) -> list[Location]:
     damaged = TransferError(f"The manifest {str(path)!r} is damaged, or lists no file.")
     names: dict[str, list[str]] = {"b": [], "h": [], "i": []}
     numbers: list[int] = []
     try:
-        for line in directives_in(path, path.read_text("utf-8-sig"), lambda _included: ""):
+        for line in directives_in(
+            Path(path.name), path.read_bytes().decode("utf-8-sig"), lambda _included: ""
+        ):
             words = [line.name, *line.words]
             fields = dict(zip(words[::2], words[1::2], strict=True))
             names[fields["type"]].append(fields["file"])

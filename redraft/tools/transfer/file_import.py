@@ -6,21 +6,24 @@ An append-only file is imported like a running server: its keys, and then its co
 from __future__ import annotations
 
 import mmap
+import shutil
 import stat
+import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from itertools import islice
-from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace as replaced
 
 from redraft.accel.crc64 import crc64
+from redraft.base.files import default_work_directory
 from redraft.base.plurals import counted
 from redraft.base.resp import CommandError
 from redraft.commands.command import Words
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.storage.archive.locations import Location, ObjectPath
 from redraft.tools.client import TransferError, encode_command
 from redraft.tools.transfer.append_only import CommandLog, Commands, is_part, listed_files
 from redraft.tools.transfer.follower import OWN_COMMANDS, Follower
@@ -46,7 +49,7 @@ _SEARCH_MODULES: Final = frozenset(("ft_index0", "Vk-Search"))
 """RediSearch and valkey-search store their definitions in an RDB file under these names."""
 
 
-def import_file(path: Path, target: Target, reporter: Reporter, *, flush: bool, replace: bool) -> None:
+def import_file(path: Location, target: Target, reporter: Reporter, *, flush: bool, replace: bool) -> None:
     """Import a file, or the rest of it; raises TransferError."""
     before = None if flush else target.position()
     if before is None and not (flush or replace):
@@ -89,7 +92,7 @@ def open_rdb(data: bytes | mmap.mmap, name: str, target: Target, reporter: Repor
 
 
 def _open(
-    path: Path, stack: ExitStack, target: Target, reporter: Reporter
+    path: Location, stack: ExitStack, target: Target, reporter: Reporter
 ) -> tuple[RdbFile | None, list[Commands]]:
     try:
         listed = listed_files(path)
@@ -102,7 +105,7 @@ def _open(
     for name, data, _ in files:
         check_unconverted(data, name)
     name, data, _ = files[0]
-    if listed and not data and listed[0].suffix != ".rdb":
+    if listed and not data and not listed[0].name.endswith(".rdb"):
         return None, files
     if data[:1] in COMMANDS_BEGIN:
         if not listed and not any(CommandLog(files)):
@@ -123,8 +126,13 @@ def _open(
     return base, files[1:]
 
 
-def _map(path: Path, stack: ExitStack) -> Commands:
+def _map(path: Location, stack: ExitStack) -> Commands:
     name = f"The file {str(path)!r}"
+    if isinstance(path, ObjectPath):  # the parsers need it mapped, and go through it several times
+        copy = stack.enter_context(tempfile.TemporaryFile(dir=default_work_directory()))  # noqa: SIM115
+        shutil.copyfileobj(stack.enter_context(path.open("rb")), copy)
+        copy.flush()
+        return Commands(name, stack.enter_context(mapped(copy)), 0)
     if not stat.S_ISREG(path.stat().st_mode):
         raise TransferError(f"{name} is a pipe or a device: specify a regular file.")
     return Commands(name, stack.enter_context(mapped(stack.enter_context(path.open("rb")))), 0)
