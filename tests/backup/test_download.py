@@ -184,7 +184,7 @@ def test_a_large_backup_is_read_one_group_at_a_time(filled, monkeypatch, tmp_pat
     """On disk, or in memory if each fits."""
     filled.back_up()
     (temp := tmp_path / "temp").mkdir()
-    monkeypatch.setattr(state, "_default_work_directory", lambda: temp)
+    monkeypatch.setattr(state, "default_work_directory", lambda: temp)
     monkeypatch.setattr(state, "MEMORY_BYTES_MAX", memory_bytes)
     with open_backup(filled.backup_dir) as opened:
         assert opened.key_count == len(KEYS)
