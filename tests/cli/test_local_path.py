@@ -10,6 +10,7 @@ import pytest
 from redraft.base.configuration.config_loader import load_config
 from redraft.base.configuration.settings import Settings
 from redraft.base.errors import ConfigError
+from redraft.cli.data.path_or_url import PathOrUrl
 from redraft.cli.main import commands, run
 
 
@@ -24,7 +25,7 @@ def test_every_parameter_refuses_a_url():
     assert len(parameters) > 20
     for each in parameters:
         with pytest.raises(click.BadParameter, match="A URL"):
-            each.type.convert("gs://bucket/monday", each, None)
+            each.type.convert(f"{'ftp' if isinstance(each.type, PathOrUrl) else 'gs'}://b/monday", each, None)
         for path in ("./s3://bucket", "2026-03-01T14:30"):
             assert each.type.convert(path, each, None).parts
 

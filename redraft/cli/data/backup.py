@@ -25,7 +25,7 @@ from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
 from redraft.tools.backup.chain import Chain, Link
 from redraft.tools.backup.download import InterruptedBackupError, take_backup
-from redraft.tools.backup.manifest import BackupError, show_time
+from redraft.tools.backup.manifest import BackupError, files_of, show_time
 from redraft.tools.backup.point_in_time import Replay, read_archive
 from redraft.tools.backup.restore import check_is_empty, check_restorable, restore
 from redraft.tools.backup.rotation import rotate_backups
@@ -36,7 +36,7 @@ from redraft.tools.transfer.reporter import Reporter
 LATEST: Final = "latest"
 
 _REPORTER: Final = Reporter(click.echo, Progress)
-_DIRECTORY: Final = LocalPath(file_okay=False)
+_DIRECTORY: Final = PathOrUrl(file_okay=False)
 _archive_option = click.option(
     "--archive",
     "archives",
@@ -47,7 +47,7 @@ _archive_option = click.option(
 )
 work_dir_option = click.option(
     "--work-dir",
-    type=_DIRECTORY,
+    type=LocalPath(file_okay=False),
     metavar="DIR",
     help="Unpack the keys into temporary files here.  [default: TMPDIR or /var/tmp, if they are too many "
     "for memory]",
@@ -75,6 +75,8 @@ class _WithDefault(click.Group):
 def backup() -> None:
     """Back up a running cluster, or verify a backup.
 
+    DIR and EARLIER are directories, or URLs such as s3://BUCKET/PATH.
+
     \b
     redraft backup DIR --at HOST:PORT    short for: redraft backup save DIR ...
     redraft backup DIR --since EARLIER   store only what has changed
@@ -97,9 +99,9 @@ def backup() -> None:
 @at_option
 @timeout_option(60.0)
 def save(
-    directory: Path,
-    since: Path | None,
-    parents: Sequence[Path],
+    directory: Location,
+    since: Location | None,
+    parents: Sequence[Location],
     recipients: Sequence[str],
     identities: Sequence[Path],
     address: Address,
@@ -118,7 +120,7 @@ def save(
                 manifest = take_backup(endpoint, directory, progress.update, since=earlier, keys=keys)
         except InterruptedBackupError as error:
             raise BackupError(f"{error.cause} Run the same command again to resume this backup.") from None
-        size = sum((directory / name).stat().st_size for name in manifest.files)
+        size = sum(path.stat().st_size for path in files_of(directory, manifest))
     click.echo(
         f"Backed up the cluster as of {show_time(manifest.unix_ms)} to {directory}: {format_size(size)}."
     )
@@ -139,7 +141,7 @@ def save(
 @work_dir_option
 @timeout_option(60.0)
 def rotate(
-    directory: Path,
+    directory: Location,
     keep: int,
     recipients: Sequence[str],
     identities: Sequence[Path],
@@ -177,7 +179,7 @@ def _verify(state: BackupState) -> None:
     click.echo(f"The backup as of {show_time(state.unix_ms)} is intact: {counted(count, 'key')}.")
 
 
-def _chain(directory: Path, parents: Sequence[Path], keys: Keys) -> Chain:
+def _chain(directory: Location, parents: Sequence[Location], keys: Keys) -> Chain:
     chain = Chain(directory, parents, _REPORTER, keys)
     if keys.identities and not chain.manifest.recipients:
         click.echo(f"Warning: the backup in {directory} is not encrypted.", err=True)
@@ -195,8 +197,8 @@ def _say_needed(links: Sequence[Link]) -> None:
 @identity_option
 @work_dir_option
 def verify(
-    directory: Path,
-    parents: Sequence[Path],
+    directory: Location,
+    parents: Sequence[Location],
     archives: Sequence[Location],
     identities: Sequence[Path],
     work_dir: Path | None,
@@ -249,10 +251,10 @@ def parse_time(text: str) -> int | None:
 @work_dir_option
 @timeout_option(60.0)
 def restore_command(
-    directory: Path,
+    directory: Location,
     address: Address,
     to: str | None,
-    parents: Sequence[Path],
+    parents: Sequence[Location],
     archives: Sequence[Location],
     identities: Sequence[Path],
     flush: bool,
@@ -298,7 +300,7 @@ def _replay(state: BackupState, directories: Sequence[Location], to_ms: int | No
 
 
 @contextmanager
-def file_errors(directory: Path) -> Iterator[None]:
+def file_errors(directory: Location) -> Iterator[None]:
     """Turn failures of files and of memory into sentences."""
     try:
         yield
