@@ -105,7 +105,8 @@ end
 function encode(value, proto, depth)
   local kind = type(value)
   if kind == "string" then return bulk(value) end
-  if kind == "number" then return format(":%d\r\n", value) end
+  -- C converts a number that is out of range differently on each processor.  This is the result of x86-64.
+  if kind == "number" then return format(":%d\r\n", value < 2 ^ 63 and value or -2 ^ 63) end
   if kind == "table" then return encode_tagged(value, proto) or encode_aggregate(value, proto, (depth or 0) + 1) end
   if kind == "boolean" and shared.resp == 3 then
     if proto == 3 then return value and "#t\r\n" or "#f\r\n" end
