@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs the tests of the C code on an aarch64 wheel, with Debian 12's arm64 Python under qemu-user.
-# It needs mmdebstrap and qemu-user, and root or user namespaces.  It changes no binfmt setting.
+# It needs mmdebstrap, qemu-user and the cross compiler, and root or user namespaces.  It changes no binfmt setting.
 # Usage: tests/arm64.sh WHEEL [PYTEST_ARGUMENT...]
 set -eu
 
@@ -31,6 +31,10 @@ cd "$work/run"
 unset PYTHONPATH PYTHONDONTWRITEBYTECODE
 "$python" -m redraft version
 if [ "$#" -eq 0 ]; then
-    set -- tests/accel tests/engine/test_native_*.py tests/engine/test_record_heads.py tests/wal/test_write_ahead_log.py
+    # The logs and the data directory in tests/compatibility were written on x86-64.
+    set -- -n "${WORKERS:-$(nproc)}" -m 'not slow' tests/accel tests/engine/test_native_*.py \
+        tests/engine/test_record_heads.py tests/engine/test_cached_disk_engine.py tests/engine/test_preload.py \
+        tests/engine/test_store_threads.py tests/wal/test_write_ahead_log.py tests/compatibility/test_data_directories.py \
+        tests/compatibility/test_entries.py::test_log_of_the_release_has_the_same_results
 fi
 CC=aarch64-linux-gnu-gcc "$python" -m pytest "$@"

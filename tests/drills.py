@@ -23,6 +23,7 @@ SHORT_FORMS = {
     "tests.cluster.layout": "--keys 5000 --stay 3 --split-mb 16",
     "tests.cluster.machine_drill": "",
     "tests.cluster.restore_drill": "--keys 10000 --clock-error 0.5",
+    "tests.cluster.standby_drill": "--round-trip-ms 10 --seconds 0.2 --outage 0.5 --keys 100 --west-nodes 1",
     "tests.cluster.move_in": "--keys 2000 --members 600 --kills 1 --seed 1",
     "tests.programs.celery_restarts": "--only redraft",
 }

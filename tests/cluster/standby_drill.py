@@ -149,19 +149,21 @@ class Drill:
         self.link = SlowLink({each.name: each.network for each in self.sites}, given.round_trip_ms / 2000)
         self.tellers = [Teller(self.east.nodes, number, given.seed) for number in range(len(COUNTERS))]
         self.auditors: list[Auditor] = []
+        self.followers: list[Process] = []
+        """These must keep running."""
         self.reads = 0
 
     def wait(self, condition: Callable[[], object], what: str) -> None:
         def checked() -> object:
             processes = [node.process for site in self.sites for node in site.nodes]
-            for each in (*processes, self.east.follower, self.west.follower, *self.tellers, *self.auditors):
+            for each in (*processes, *self.followers, *self.tellers, *self.auditors):
                 each.check()
             return condition()
 
         wait_until(checked, timeout_s=PHASE_S, what=what, poll_s=POLL_S, expected=(redis.RedisError,))
 
-    def hold(self) -> None:
-        end = time.monotonic() + self.given.seconds
+    def hold(self, seconds: float = 0) -> None:
+        end = time.monotonic() + (seconds or self.given.seconds)
         while time.monotonic() < end:
             self.wait_for_transfers()
 
@@ -200,6 +202,7 @@ class Drill:
         """Start the follower, and audit the standby from its first complete copy on."""
         began = time.monotonic()
         standby.follow(source, *flags)
+        self.followers.append(standby.follower)
         self.wait(lambda: standby.instant() > began, "the standby has a copy")
         print(f"{standby.name} has a copy of {source.name} after {time.monotonic() - began:.1f} s")
         standby.check_refuses_writes()
@@ -212,9 +215,9 @@ class Drill:
         self.reads += sum(len(each.lags_s) for each in self.auditors)
 
     def cause_faults(self) -> None:
-        with self.phase(f"the link breaks for {self.given.seconds:g} s"):
+        with self.phase(f"the link breaks for {self.given.outage:g} s"):
             self.link.is_broken = True
-            self.hold()
+            self.hold(self.given.outage)
             self.link.is_broken = False
         with self.phase("a group splits on each side"):
             for site in self.sites:
@@ -239,7 +242,7 @@ class Drill:
         took_s = time.monotonic() - began
         for teller in self.tellers:
             teller.nodes = standby.nodes
-        assert standby.follower.wait(PHASE_S) == 0, standby.follower.tail()
+        self.followers.clear()  # The follower ends by itself, and must do no harm until then.
         self.wait_for_transfers()
         lost = sorted(each.acknowledged_at for teller in self.tellers for each in teller.lost)
         times = sorted(each.acknowledged_at for teller in self.tellers for each in teller.kept + teller.lost)
@@ -281,6 +284,8 @@ class Drill:
             with self.following(west, east, "--flush"):
                 assert not self.promote("planned promotion of east", east, west.url)
                 west.check_refuses_writes()
+        for site in self.sites:
+            assert site.follower.wait(PHASE_S) == 0, site.follower.tail()
         assert not any(each.lost for each in self.tellers)
         assert east.ask("DBSIZE") == len(ACCOUNTS) + len(COUNTERS) + self.given.keys
         transfers = sum(len(each.kept) for each in self.tellers)
@@ -290,7 +295,8 @@ class Drill:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--round-trip-ms", type=float, default=50, help="between the sites")
-    parser.add_argument("--seconds", type=float, default=10, help="length of calm phases and network faults")
+    parser.add_argument("--seconds", type=float, default=10, help="length of calm phases and of the split")
+    parser.add_argument("--outage", type=float, default=30, help="seconds for which the link is broken")
     parser.add_argument("--keys", type=int, default=20_000, help="number of keys beside the accounts")
     parser.add_argument("--west-nodes", type=int, default=2)
     parser.add_argument("--dir", type=Path, help="keep the data and the logs there")
