@@ -56,17 +56,18 @@ class SeaweedFS:
         """Return the URL of an empty directory."""
         return f"s3://{BUCKET}/{secrets.token_hex(4)}"
 
-    def start(self) -> None:
-        """Return when the bucket takes writes."""
+    def start(self, *, is_full: bool = False) -> None:
+        """Return when the bucket takes writes.  A full server finds no free disk space, and only reads."""
         flags = (
             "-dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none "
-            "-master.volumeSizeLimitMB=1024 -volume.max=100 -volume.minFreeSpace=0 -s3 -s3.config=s3.json "
+            "-master.volumeSizeLimitMB=1024 -volume.max=100 -s3 -s3.config=s3.json "
             "-s3.port.iceberg=0 -s3.localSocket=s3.sock -filer.localSocket=filer.sock"
         )
+        reserve = f"-volume.minFreeSpace={100 if is_full else 0}"  # percent
         ports = [f"-{name}={port}" for name, port in self._ports.items()]
         with (self._directory / "weed.log").open("ab") as log:
             self.process = subprocess.Popen(
-                [self._program, "-logtostderr", "server", *flags.split(), *ports],
+                [self._program, "-logtostderr", "server", *flags.split(), reserve, *ports],
                 cwd=self._directory,
                 # One volume is enough, and a new master may wait before it adds more.
                 env={"HOME": str(self._directory), "WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"},
@@ -74,16 +75,16 @@ class SeaweedFS:
                 stderr=log,
             )
         try:
-            self._write_first_object()
+            self._use_first_object(is_full)
         except BaseException:
             self.kill()
             raise
 
-    def _write_first_object(self) -> None:
+    def _use_first_object(self, only_reads: bool) -> None:
         """SeaweedFS creates a bucket when an administrator writes to it."""
         from obstore.store import S3Store
 
-        S3Store(
+        store = S3Store(
             BUCKET,
             endpoint=self.environment["AWS_ENDPOINT_URL"],
             access_key_id=ACCESS_KEY,
@@ -94,7 +95,11 @@ class SeaweedFS:
                 "retry_timeout": timedelta(seconds=START_S_MAX),
                 "backoff": {"max_backoff": timedelta(seconds=0.1)},
             },
-        ).put("ready", b"yes")
+        )
+        if only_reads:
+            store.head("ready")
+        else:
+            store.put("ready", b"yes")
 
     def kill(self) -> None:
         self.process.kill()

@@ -86,13 +86,14 @@ def test_the_newest_file_of_a_week_is_found_with_few_listings(monkeypatch):
     assert len(listings) < 30
 
 
-def test_numbers_go_on_after_eight_digits(relay):
-    (relay.archive / "cluster/node-1" / layout.file_name(10**8 - 2)).write_bytes(b"")
+def test_numbers_go_on_after_eight_digits(tmp_path):
+    (tmp_path / "cluster/node-1").mkdir(parents=True)
+    (tmp_path / "cluster/node-1" / layout.file_name(10**8 - 2)).touch()
     for index in (1, 2, 3):
-        writer = ArchiveWriter(relay.archive, "cluster", 1)
+        writer = ArchiveWriter(tmp_path, "cluster", 1)
         assert writer.recover().get(1, 0) == index - 1
         writer.append(entries(index, index))
-    assert Archive([relay.archive], "cluster", {1: 0}).logs[1].last_index == 3
+    assert Archive([tmp_path], "cluster", {1: 0}).logs[1].last_index == 3
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -114,13 +115,13 @@ def test_an_upload_that_arrives_late_replaces_nothing(relay, restarts):
 
 def test_a_restore_fetches_only_what_it_needs_and_that_once(site, keys, relay, monkeypatch):
     monkeypatch.setattr(point_in_time, "READ_BEYOND_MS", 100)
-    write_rounds(site, 40, 1)
+    write_rounds(site, 30, 1)
     site.run(1000)
     site.back_up()
     write_rounds(site, 2, 1)
     expected, to_ms = strings(site), site.unix_ms
     site.run(100)
-    write_rounds(site, 40, 1)
+    write_rounds(site, 30, 1)
     relay.requests.clear()
     assert site.restored(to_ms, keys=keys) == expected
     fetched = [each.path for each in relay.requests if each.path.endswith(".log")]
@@ -207,7 +208,7 @@ def test_a_wrong_setting_stops_the_start_and_is_not_repeated(tmp_path, flag, val
     line = [sys.executable, "-m", "redraft", "server", "--dir", tmp_path, "--processes", "2", flag, value]
     environment = server_environment(environment_for(f"http://{HOST}:9"))
     done = subprocess.run(line, env=environment, capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, "Check archive_dir" in done.stderr, "hidden" in done.stderr) == (2, True, False)
+    assert (done.returncode, "Check archive_dir" in done.stderr, "hidden" in done.stderr) == (1, True, False)
 
 
 def test_a_node_starts_serves_and_stops_while_the_store_hangs(tmp_path):

@@ -12,8 +12,8 @@ import posixpath
 import re
 import shutil
 import threading
-from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -187,13 +187,16 @@ def delete_tree(directory: Location) -> None:
         delete_files(list_files(directory))
 
 
-def read_ahead(paths: Sequence[Location]) -> Iterator[Location]:
+def read_ahead(paths: Iterable[Location]) -> Iterator[Location]:
     """Yield listed files, while the first blocks of the next ones are being fetched."""
-    for at, path in enumerate(paths):
-        for each in paths[at : at + FILES_AHEAD]:
-            if isinstance(each, ObjectPath) and each.version and each.version.st_size:
-                _cache.request(each, 0)
-        yield path
+    waiting: deque[Location] = deque()
+    for path in paths:
+        if isinstance(path, ObjectPath) and path.version:
+            _cache.request(path, 0)
+        waiting.append(path)
+        if len(waiting) == FILES_AHEAD:
+            yield waiting.popleft()
+    yield from waiting
 
 
 def in_background(work: Callable[[], _T]) -> Future[_T]:

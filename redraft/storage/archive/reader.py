@@ -155,7 +155,7 @@ class Archive:
         ends: dict[int, int] = {}
         is_complete: dict[int, bool] = {}
         self._last_damaged = None
-        for path in read_ahead(list(paths)):
+        for path in read_ahead(paths):
             with self._noting_damage(path):
                 for frame in frames_of(path, keys=self._keys):
                     if frame.kind == Kind.ENTRIES:
