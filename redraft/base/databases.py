@@ -16,6 +16,8 @@ from typing import Final
 MARK: Final = b"\xffredraft"
 PREFIX_BYTES: Final = len(MARK) + 4
 DATABASES_MAX: Final = 1 << 12
+STANDBY_KEY: Final = b"redraft:standby-position"
+"""This key of database 0 says how far a standby is.  Indexes and copies of the data leave it out."""
 
 
 @cache

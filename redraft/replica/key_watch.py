@@ -11,6 +11,7 @@ from typing import Final
 
 from redraft.accel.by_slot import SlotSet
 from redraft.accel.words import slots_of_keys
+from redraft.base.databases import STANDBY_KEY
 from redraft.commands.generic.database_commands import keys_in
 from redraft.replica.apply import Applier
 from redraft.replica.state.change_recorder import recorder_of
@@ -42,7 +43,9 @@ class KeyWatch:
 
     def matching(self, keys: Iterable[bytes]) -> dict[bytes, None]:
         """Return those of some stored keys that are watched."""
-        return dict.fromkeys(keys_in(0, [key for key in keys if key.startswith(self._prefixes)]))
+        return dict.fromkeys(
+            keys_in(0, [key for key in keys if key.startswith(self._prefixes) and key != STANDBY_KEY])
+        )
 
     def on_keys(self, keys: list[bytes]) -> None:
         """Note that keys were written or removed."""

@@ -71,8 +71,6 @@ class Endpoint:
     """The sentence that follows a refused login."""
     tls_hint: str = "If that is a TLS port, add --tls."
     """The sentence that follows if a plain connection ends before the first reply."""
-    client_name: str = ""
-    """What CLIENT LIST shows for connections to it."""
     cluster_login: tuple[str, ...] | None = field(default=None, repr=False)
     """For the other nodes of its cluster, if `login` is that of a local user; None if there is none."""
     password_file: Path | None = None
@@ -248,8 +246,6 @@ class Client:
         try:
             if endpoint.login:
                 self.call("AUTH", *map(os.fsencode, endpoint.login))
-            if endpoint.client_name:
-                self.call("CLIENT", "SETNAME", endpoint.client_name)
             if endpoint.greeting:
                 self.call(*endpoint.greeting)
         except TransferError:

@@ -11,13 +11,13 @@ from functools import partial
 import greenlet
 
 from redraft.base.address import Address
+from redraft.base.databases import STANDBY_KEY
 from redraft.base.limits import TICK_MS
 from redraft.tools import client as client_module
 from redraft.tools.backup import download, replication_stream, sources
 from redraft.tools.client import Client, Endpoint
 from redraft.tools.standby import following, promotion, writer
 from redraft.tools.standby.role import role_of
-from redraft.tools.transfer.records import STANDBY_KEY
 from redraft.tools.transfer.reporter import SILENT
 from redraft.tools.transfer.scan_import import differ, read_keys
 from tests.node.cluster_in_memory import Cluster

@@ -85,7 +85,9 @@ def import_command(
     if flush and (replace or without_source):
         raise click.UsageError("--flush can't be combined with --replace or --without-source.")
     reporter = Reporter(click.echo, Progress)
-    with Client(dataclasses.replace(node_endpoint(address, timeout_s), client_name=CLIENT_NAME)) as node:
+    with Client(
+        dataclasses.replace(node_endpoint(address, timeout_s), greeting=("CLIENT", "SETNAME", CLIENT_NAME))
+    ) as node:
         target = Target(node)
         try:
             if server is None:

@@ -126,6 +126,6 @@ def promote(
     with Client(node_endpoint(address, timeout_s)) as node:
         if not source:
             click.echo(promote_alone(node, force=force))
-            return
-        with Client(source_endpoint(source, timeout_s, source_options.given)) as old:
-            click.echo(cancel_switch(old, node) if cancel else switch(old, node, click.echo))
+        else:
+            with Client(source_endpoint(source, timeout_s, source_options.given)) as old:
+                click.echo(cancel_switch(old, node) if cancel else switch(old, node, click.echo))

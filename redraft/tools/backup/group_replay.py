@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from redraft.accel.payload import encode_string
-from redraft.base.databases import database_of, name_of
+from redraft.base.databases import STANDBY_KEY, database_of, name_of
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.generic.dump_restore import payload_of
@@ -21,7 +21,7 @@ from redraft.storage.engine.value_record import STRINGS, body_of, deadline_of, p
 from redraft.storage.keyspace.budget import Budget
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.snapshot.format import Item
-from redraft.tools.transfer.records import STANDBY_KEY, KeyRecord
+from redraft.tools.transfer.records import KeyRecord
 
 _WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.CONFIGURATION)
 

@@ -31,7 +31,7 @@ from redraft.tools.backup.propagation import Effect
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.sources import Sources
 from redraft.tools.backup.state import BackupState, open_backup
-from redraft.tools.client import Client, Endpoint, RefusedError, TransferError, UnavailableError, Word
+from redraft.tools.client import Client, Endpoint, RefusedError, TransferError, UnavailableError
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -124,10 +124,9 @@ class LogReader:
 
     def _read_each(self, lasts: dict[int, int]) -> None:
         after = self._needed_after
-        requests: dict[int, tuple[Word, ...]] = {
-            group: ("BACKUP-LOG", self._name, group, after[group], last) for group, last in lasts.items()
-        }
-        for group, (index, body) in self._sources.call_each(requests).items():
+        for group, (index, body) in self._sources.call_each(
+            {group: ("BACKUP-LOG", self._name, group, after[group], last) for group, last in lasts.items()}
+        ).items():
             if index > after[group]:
                 self._ahead[group], after[group] = entries_of(body, after[group] + 1), index
 
@@ -273,21 +272,17 @@ class ReplicationStream(UnitStream):
     def round(self) -> Iterator[bytes]:
         """Yield the changes of functions, the writes and the published messages of one round."""
         known, messages = self._cluster.news()
-        if self.begin_round(known) and (unit := self._changed_functions()):
-            yield self._encoder.encode(unit)
+        if self.begin_round(known) and (new := self._state.libraries_by_name()) != self._libraries:
+            old, self._libraries = self._libraries, new
+            commands = [[b"DELETE", name] for name, code in old.items() if new.get(name) != code]
+            commands += [[b"LOAD", code] for name, code in new.items() if old.get(name) != code]
+            yield self._encoder.encode([Effect(None, [b"FUNCTION", *words]) for words in commands])
         yield from map(self._encoder.encode, self.units())
         if self.logs.has_passed(self.due):
             yield from (self._encoder.encode([Effect(None, words)]) for words in self._messages)
             self._messages = messages
         elif sum(len(word) + WORD_BYTES for words in self._messages for word in words) <= PUBLISHED_BYTES_MAX:
             self._messages += messages
-
-    def _changed_functions(self) -> list[Effect]:
-        old, new = self._libraries, self._state.libraries_by_name()
-        self._libraries = new
-        commands = [[b"DELETE", name] for name, code in old.items() if new.get(name) != code]
-        commands += [[b"LOAD", code] for name, code in new.items() if old.get(name) != code]
-        return [Effect(None, [b"FUNCTION", *words]) for words in commands]
 
 
 class Encoder:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
+from redraft.base.databases import STANDBY_KEY
 from redraft.search.model.schema import Definition
 from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.restore import set_users
@@ -13,7 +14,6 @@ from redraft.tools.client import Client
 from redraft.tools.standby.writer import Write, Writer
 from redraft.tools.transfer.indexes import change_index, create_command, definition_of, drop_indexes
 from redraft.tools.transfer.loader import by_database, windows
-from redraft.tools.transfer.records import STANDBY_KEY
 from redraft.tools.transfer.reporter import Meter
 from redraft.tools.transfer.scan_import import differ, read_keys
 from redraft.tools.transfer.values import commands_for
@@ -49,24 +49,15 @@ class Definitions(NamedTuple):
     indexes: list[Definition] | None = None
     users: frozenset[UserRecord] = frozenset()
 
-    @classmethod
-    def of(cls, state: BackupState) -> Self:
-        """Return the source's definitions."""
-        return cls(
-            state.libraries(),
-            frozenset(state.scripts()),
-            state.indexes(),
-            frozenset(state.topology.acl.users),
-        )
-
     def write(self, client: Client, old: Definitions, say: Callable[[str], None]) -> None:
         """Change what differs from `old`, except the client's own user.  It is safe to repeat."""
         if self.libraries != old.libraries:
             client.call_in(0, [("FUNCTION", "RESTORE", dump_libraries(self.libraries or ()), "FLUSH")])
         if was_flushed := old.scripts - self.scripts:
             client.call_in(0, [("SCRIPT", "FLUSH")])
-        for script in self.scripts if was_flushed else self.scripts - old.scripts:
-            client.call_in(0, [("SCRIPT", "LOAD", script)])
+        client.call_in(
+            0, [("SCRIPT", "LOAD", each) for each in self.scripts if was_flushed or each not in old.scripts]
+        )
         if self.indexes != old.indexes:
             _write_indexes(client, self.indexes or [], old.indexes or [], say)
         if self.users != old.users:

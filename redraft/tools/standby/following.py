@@ -105,9 +105,8 @@ class _Follower:
         self._keys.mkdir(0o700)
         if role.loading and (self._backup / MANIFEST).exists():
             self.writer.take_over(role, role.source)
-            if (position := self.writer.key.position()) and position.history == read_manifest(
-                self._backup
-            ).checksum:
+            position, manifest = self.writer.key.position(), read_manifest(self._backup)
+            if position and position.history == manifest.checksum:
                 with open_backup(self._backup, self._keys) as state:
                     self._equalize(state)
         shutil.rmtree(self._backup, ignore_errors=True)
@@ -179,7 +178,12 @@ class _Follower:
 
     def _write_definitions(self, state: BackupState) -> None:
         check_is_source(state.standby_owner())
-        definitions = Definitions.of(state)
+        definitions = Definitions(
+            state.libraries(),
+            frozenset(state.scripts()),
+            state.indexes(),
+            frozenset(state.topology.acl.users),
+        )
         definitions.write(self.writer.client, self._definitions, self._reporter.say)
         self._definitions = definitions
 

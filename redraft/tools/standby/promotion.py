@@ -12,11 +12,11 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from redraft.base.databases import STANDBY_KEY
 from redraft.tools.backup.manifest import show_time
 from redraft.tools.backup.replication_stream import ROUND_S
 from redraft.tools.client import Client, TransferError
 from redraft.tools.standby.role import FENCED, RETIRED, Role, role_of, tell
-from redraft.tools.transfer.records import STANDBY_KEY
 from redraft.tools.transfer.target import PositionKey
 
 NEAR_S: Final = 5.0

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from itertools import chain
 from typing import Any, Final
 
 import msgspec
 
+from redraft.base.databases import STANDBY_KEY
 from redraft.commands.errors import OVER_MEMORY
 from redraft.tools.backup.merged_logs import WORD_BYTES, StreamError
 from redraft.tools.client import (
@@ -26,7 +27,7 @@ from redraft.tools.standby.role import DismissedError, Role, tell
 from redraft.tools.status import Report
 from redraft.tools.transfer.follower import OVER_A_LIMIT
 from redraft.tools.transfer.loader import windows
-from redraft.tools.transfer.records import STANDBY_KEY, quoted
+from redraft.tools.transfer.records import quoted
 from redraft.tools.transfer.rehearsal import Capacity
 from redraft.tools.transfer.replicated_commands import has_failed
 from redraft.tools.transfer.target import Phase, Position, PositionKey
@@ -37,7 +38,7 @@ _FULL: Final = (OVER_MEMORY.decode(), "MISCONF ")
 
 Write = tuple[int, Command]
 """A write is a database and a command."""
-Unit = list[Write]
+Unit = Sequence[Write]
 """Readers must see all of a unit or nothing."""
 
 
@@ -95,13 +96,12 @@ class Writer:
 
     def take_over(self, before: Role, source_id: str) -> None:
         """Become the owner, unless the role has changed since it was read."""
-        client = self.client
-        status = msgspec.json.decode(client.call_in(0, [("REDRAFT", "STATUS")])[0], type=Report)
-        self.clock_ms = tell(client, "BEGIN", self._owner, source_id, before.owner)
-        own = client.endpoint = replace(
-            client.endpoint, greeting=("REDRAFT", "STANDBY", "ATTACH", self._owner)
+        status = msgspec.json.decode(self.client.call_in(0, [("REDRAFT", "STATUS")])[0], type=Report)
+        self.clock_ms = tell(self.client, "BEGIN", self._owner, source_id, before.owner)
+        own = self.client.endpoint = replace(
+            self.client.endpoint, greeting=("REDRAFT", "STANDBY", "ATTACH", self._owner)
         )
-        client.spares = [
+        self.client.spares = [
             replace(own, address=node.own_address(tls=own.tls is not None), login=own.login_elsewhere)
             for node in status.nodes
             if own.login_elsewhere is not None
@@ -125,7 +125,7 @@ class Writer:
         for batch in windows(([each] for each in writes), size_of=size_of):
             self.apply(batch, is_loading=True)
 
-    def apply(self, units: list[Unit], *, is_loading: bool = False) -> None:
+    def apply(self, units: Sequence[Unit], *, is_loading: bool = False) -> None:
         """Execute units exactly once, so that readers never see a part of one."""
         if self.commit(chain.from_iterable(units)):
             return

@@ -7,8 +7,6 @@ from typing import Final, NamedTuple
 from redraft.commands.rdb.payload import FOOTER_BYTES
 
 SHOWN_BYTES_MAX: Final = 100
-STANDBY_KEY: Final = b"redraft:standby-position"
-"""This key of database 0 says how far a standby is.  No restore, export or other standby gets it."""
 
 
 class KeyRecord(NamedTuple):
