@@ -31,6 +31,8 @@ LIBRARIES: Final = b"{06S}libraries"
 """A hash from name to `LibraryRecord`."""
 INDEXES: Final = b"{06S}indexes"
 """A hash from name to `redraft.search.model.schema.Definition`."""
+LAST_BACKUP: Final = b"{06S}last-backup"
+"""`StoreNewer` keeps the Unix time of the last verified backup here, in milliseconds."""
 VERSION_SUFFIX: Final = b"-version"
 """The changes of each of these two hashes are counted under its key with this suffix."""
 

@@ -101,3 +101,17 @@ def test_alerts_link_to_runbooks_that_exist():
         page, _, anchor = rule["annotations"]["runbook_url"].partition("#")
         text = (ROOT / page).read_text(encoding="utf-8").lower()
         assert not anchor or f"# {anchor.replace('-', ' ')}\n" in text, rule["alert"]
+
+
+def test_every_node_knows_the_age_of_the_last_verified_backup(site):
+    client = site.client(2)
+    assert client.info("backup_age_seconds") == "-1"
+    assert "\nredraft_backup_age_seconds " not in site.text()
+    now_ms = int(site.cluster.nodes[2].heartbeat.wall_ms())
+    for unix_ms, age_s in ((2**62, 0), (now_ms - 50_000, 50)):  # A time in the future hides nothing.
+        assert client.call("REDRAFT", "BACKUP-VERIFIED", unix_ms) == "OK"
+        site.run(2000)
+        for node in (1, 2, 3):
+            assert 1 <= int(site.client(node).info("backup_age_seconds")) - age_s <= 6
+    assert "\nredraft_backup_age_seconds 5" in site.text()
+    assert client.call("DBSIZE") == 0

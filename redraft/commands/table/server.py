@@ -132,6 +132,8 @@ _REDRAFT = (
     _manage("redraft|standby", -3, _ADMIN, summary="Shows or changes whether the cluster is a standby",
             usage="STATE | BEGIN owner source [previous-owner] | ATTACH owner | LOADING owner | "
             "AT owner unix-time-ms | PROMOTE [owner]", no_multi=True),
+    _manage("redraft|backup-verified", 3, _ADMIN, usage="unix-time-milliseconds",
+            summary="Records the time of the last verified backup, for INFO and the metrics", no_multi=True),
     _manage("redraft|remove-node", -3, _ADMIN, summary="Removes one or more nodes",
             usage="node-id [node-id ...] [FORCE]", no_multi=True),
     _manage("redraft|drain-node", -3, _ADMIN,

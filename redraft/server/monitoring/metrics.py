@@ -53,7 +53,7 @@ def all_metrics(observer: Observer) -> Iterator[Family]:
     yield from _snapshots(observer.node)
     yield from _migrations(observer.node)
     yield from _operations(observer.node)
-    yield from _archive(info)
+    yield from _backups(info)
     yield from _standby(info)
 
 
@@ -301,7 +301,11 @@ def _standby(info: Mapping[str, object]) -> Iterator[Family]:
     )
 
 
-def _archive(info: Mapping[str, object]) -> Iterator[Family]:
+def _backups(info: Mapping[str, object]) -> Iterator[Family]:
+    age_s = number_of(info["backup_age_seconds"])
+    yield single(
+        "redraft_backup_age_seconds", "The age of the last verified backup.", None if age_s == -1 else age_s
+    )
     is_enabled = bool(info["archive_enabled"])
     yield single("redraft_archive_enabled", "Whether this node archives its log.", is_enabled)
     yield single(

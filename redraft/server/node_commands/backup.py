@@ -11,14 +11,18 @@ from redraft.commands.errors import LOADING
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.node.runtime.scheduler import sleep
+from redraft.replica.state.group_transactions import CHANGED
 from redraft.replica.state.stored_reads import INDEX_REQUEST, Answer, ConflictError, decode_answer
+from redraft.replica.stored_scripts import LAST_BACKUP, versioned
+from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Value
-from redraft.server.sessions.handler import Handler, begin_wait, in_task, require_semantics
+from redraft.server.sessions.handler import Handler, begin_wait, call_groups, in_task, require_semantics
 from redraft.server.sessions.session import Session
 from redraft.storage.archive.frames import encode_entries
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.topology.cluster_map import Group
 from redraft.topology.records import encode_topology
+from redraft.topology.scripts import StoreNewer
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.commit import Commit
@@ -156,6 +160,19 @@ def _lock_all(commit: Commit, groups: Sequence[Group]) -> dict[int, int]:
     return {group: int(reply[1:]) + 1 for group, (reply,) in replies.items()}
 
 
+@in_task
+def _verified(connection: Session, args: list[bytes]) -> Value:
+    """The latest call wins, so a time from a wrong clock hides failures only until the next backup."""
+    node = connection.front.node
+    require_semantics(connection, semantics.RELEASE_0_4, b"redraft backup-verified")
+    unix_ms = min(arguments.non_negative(args[2]), int(node.wall_ms()))
+    version, _value = versioned(node.script_record(LAST_BACKUP))
+    request = topology_request(StoreNewer(LAST_BACKUP, version + 1, b"%d" % unix_ms))
+    if call_groups(connection, [(TOPOLOGY_GROUP, request)], write=True) == [CHANGED]:
+        raise CommandError("TRYAGAIN Another backup was recorded meanwhile")
+    return OK
+
+
 SUBCOMMANDS: dict[bytes, Handler] = {
     b"backup-end": _end,
     b"backup-instant": _instant,
@@ -163,4 +180,5 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"backup-news": _news,
     b"backup-read": _read,
     b"backup-snapshot": _snapshot,
+    b"backup-verified": _verified,
 }

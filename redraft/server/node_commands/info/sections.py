@@ -26,7 +26,9 @@ from redraft.base.limits import STATUS_SLICE_GROUPS
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX
 from redraft.commands.table.claims import versions
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import pause_if_due
+from redraft.replica.stored_scripts import LAST_BACKUP, versioned
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.info.cluster_probes import cluster_refusal
 from redraft.server.node_commands.info.memory import memory_fields
@@ -220,7 +222,14 @@ def _persistence(connection: Requester) -> Fields:
         "aof_current_rewrite_time_sec": seconds,
         "aof_last_bgrewrite_status": status,
         "aof_rewrites": saves.count,
+        "backup_age_seconds": _backup_age_s(connection.front.node),
     }
+
+
+def _backup_age_s(node: NodeApi) -> int:
+    """Return the age of the last verified backup, or -1 if this node knows of none."""
+    _version, unix_ms = versioned(node.script_record(LAST_BACKUP))
+    return max(0, int(node.wall_ms()) - int(unix_ms)) // 1000 if unix_ms else -1
 
 
 def _commandstats(connection: Requester) -> Fields:
