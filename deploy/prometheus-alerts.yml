@@ -182,4 +182,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not keeping the archive up to date."
-          runbook_url: docs/operating/backup.md
+          runbook_url: docs/operating/runbooks.md#archive-behind
+
+      # The next two rules suit a daily backup. Adapt their 26 hours to your schedule.
+      - alert: RedraftBackupTooOld
+        expr: min by (job) (redraft_backup_age_seconds) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last verified backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+          runbook_url: docs/operating/runbooks.md#backup-overdue
+
+      # The range keeps a restart of all nodes from resetting the wait.
+      - alert: RedraftNeverBackedUp
+        expr: max by (job) (last_over_time(redraft_standby[1h])) == 0 unless on (job) last_over_time(redraft_backup_age_seconds[1h])
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "No scheduled backup of {{ $labels.job }} has ever succeeded."
+          runbook_url: docs/operating/runbooks.md#backup-overdue
+
+      - alert: RedraftStandbyBehind
+        expr: min by (job) (redraft_standby_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.job }} is {{ $value | humanizeDuration }} behind its primary."
+          runbook_url: docs/operating/runbooks.md#standby-behind
