@@ -35,6 +35,11 @@ def tiers_of(locality: str) -> list[str]:
     return locality.split(",") if locality else []
 
 
+def zone_of(locality: str) -> str:
+    """Return the value of the tier `zone`, or "" if there is none."""
+    return dict(tier.split("=") for tier in tiers_of(locality)).get("zone", "")
+
+
 def is_within(locality: str, wanted: str) -> bool:
     """Whether a locality has all tiers of `wanted`."""
     return set(tiers_of(wanted)) <= set(tiers_of(locality))

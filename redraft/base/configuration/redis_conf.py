@@ -50,6 +50,7 @@ _INSTEAD: Final = {
     "cluster-enabled": "cluster clients use the primary and replica ports",
     "cluster-announce-ip": "set announce instead",
     "cluster-announce-hostname": "set announce instead",
+    "availability-zone": "set locality zone=NAME instead",
     "syslog-enabled": "messages go to logfile or stderr",
 }
 _WILDCARDS: Final = {"*": "0.0.0.0", "::*": "::"}  # noqa: S104 - what the file asks for

@@ -25,6 +25,7 @@ from redraft.base.configuration.redis_settings import (
 from redraft.base.configuration.setting_types import SIZE
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError
+from redraft.base.locality import zone_of
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.acl.rules import with_password
@@ -77,6 +78,7 @@ def parameters(connection: Session) -> dict[str, str]:
     shown["hello-version"] = hello_version(connection.front)
     if not logins.needs_password:  # of a password only the hash is known
         shown["requirepass"] = ""
+    shown["availability-zone"] = zone_of(config.locality)
     shown["bind"] = config.host
     shown["port"] = str(config.machine_port if config.plain_ports else 0)
     shown["tls-port"] = str(config.machine_tls_port)

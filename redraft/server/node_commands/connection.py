@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 
+from redraft.base.locality import zone_of
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX, wrong_arity
 from redraft.commands.table.claims import versions
@@ -122,7 +123,7 @@ def hello(connection: Session, args: list[bytes]) -> Value:
         raise CommandError(_HELLO_WITHOUT_LOGIN)
     connection.proto, connection.name = proto, name
     subscriptions.update_subscriber_mode(connection)
-    port = connection.port
+    port, zone = connection.port, zone_of(connection.front.config.locality)
     return {
         "server": "redis",
         "version": hello_version(connection.front),
@@ -131,6 +132,7 @@ def hello(connection: Session, args: list[bytes]) -> Value:
         "mode": port.mode,
         "role": "replica" if port.reported_role == "slave" else port.reported_role,
         "modules": module_list(connection),
+        **({"availability_zone": zone} if zone else {}),
     }
 
 

@@ -23,6 +23,7 @@ from redraft import __version__
 from redraft.base.address import NOT_ANNOUNCED
 from redraft.base.checks import Check, Verdict
 from redraft.base.limits import STATUS_SLICE_GROUPS
+from redraft.base.locality import zone_of
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX
 from redraft.commands.table.claims import versions
@@ -75,6 +76,7 @@ def _server(connection: Requester) -> Fields:
         "atomicvar_api": "c11-builtin",
         "gcc_version": "0.0.0",
         "io_threads_active": 0,
+        "availability_zone": zone_of(front.config.locality),
         **(_machine(connection) if front.siblings.is_machine else {}),
     }
 
