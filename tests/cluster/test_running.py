@@ -6,6 +6,8 @@ import hashlib
 import json
 import os
 import signal
+import socket
+import subprocess
 import sys
 import zipfile
 from collections.abc import Iterator
@@ -76,6 +78,30 @@ def test_sighup_opens_the_log_file_again(single: Cluster) -> None:
     ]
     assert any("masterauth has no effect" in each for each in warnings)
     assert "can't be opened" in warnings[-1]
+
+
+def test_systemd_hears_when_a_single_node_is_ready_and_when_it_stops(tmp_path: Path) -> None:
+    """Clients can connect once it is ready."""
+    command = [
+        sys.executable,
+        "-m",
+        "redraft",
+        "server",
+        "--port=0",
+        f"--dir={tmp_path}/data",
+        "--stop-with-stdin",
+    ]
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(path := str(tmp_path / "notify"))
+        manager.settimeout(60)
+        environment = os.environ | {"NOTIFY_SOCKET": path}
+        with subprocess.Popen(
+            command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        ) as node:
+            assert manager.recv(100) == b"READY=1"
+            with redis.Redis("127.0.0.1", json.loads(node.stdout.readline())["port"]) as client:
+                assert client.ping()
+        assert manager.recv(100) == b"STOPPING=1"
 
 
 def test_debug_has_nothing_of_users(single: Cluster, client: redis.Redis, tmp_path: Path) -> None:

@@ -1,11 +1,12 @@
-"""Ties the life of Trio tasks to a block, to an event, or to the parent process."""
+"""Ties the life of Trio tasks to a block, an event or the parent process, and reports to systemd."""
 
 from __future__ import annotations
 
 import os
+import socket
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import trio
 
@@ -38,3 +39,11 @@ async def until_stdin_closes() -> None:
         await trio.lowlevel.wait_readable(descriptor)
         if not os.read(descriptor, 4096):
             return
+
+
+def notify_systemd(state: str) -> None:
+    """Tell systemd, if the unit has `Type=notify`."""
+    if address := os.environ.get("NOTIFY_SOCKET"):
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+            sock.setblocking(False)
+            sock.sendto(state.encode(), "\0" + address[1:] if address.startswith("@") else address)

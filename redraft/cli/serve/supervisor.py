@@ -22,9 +22,8 @@ import logging
 import os
 import secrets
 import signal
-import socket
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -40,7 +39,7 @@ from redraft.base.errors import AddressError, ConfigError, DirectoryError, Redra
 from redraft.base.limits import PROCESSES_MAX
 from redraft.base.system_cores import usable_cores
 from redraft.cli.serve.child_process import NODE_COMMAND, ChildProcess, describe_exit
-from redraft.cli.serve.lifetimes import background_tasks, until_stdin_closes
+from redraft.cli.serve.lifetimes import background_tasks, notify_systemd, until_stdin_closes
 from redraft.cli.serve.logs import reopen_log_file
 from redraft.cli.serve.port_checks import check_ports
 from redraft.cli.serve.supervision import (
@@ -383,9 +382,9 @@ class Supervisor:
                 each.machine or each.is_new or each.failure or each.removed for each in self._processes
             )
             if self._is_ready:
-                _notify("READY=1")
+                notify_systemd("READY=1")
                 self.on_ready()
-        _notify(f"STATUS={serving} of {self._count} processes serve")
+        notify_systemd(f"STATUS={serving} of {self._count} processes serve")
 
     def _why_none_serves(self) -> RedraftError:
         for process in self._processes:
@@ -399,7 +398,7 @@ class Supervisor:
     def stop(self, reason: str) -> None:
         """Have all processes stop cleanly."""
         log.info("%s: stopping", reason)
-        _notify("STOPPING=1")
+        notify_systemd("STOPPING=1")
         self._stop.set()
         self._notice_change()
 
@@ -425,11 +424,3 @@ class Supervisor:
         await until_stdin_closes()
         if not self._stop.is_set():
             self.stop("the process that started this machine has exited")
-
-
-def _notify(state: str) -> None:
-    """Tell systemd, if the unit has `Type=notify`."""
-    if address := os.environ.get("NOTIFY_SOCKET"):
-        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-            sock.setblocking(False)
-            sock.sendto(state.encode(), "\0" + address[1:] if address.startswith("@") else address)

@@ -28,7 +28,7 @@ from redraft.base.configuration.config import Config
 from redraft.base.container import host_addresses
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
 from redraft.base.system_memory import system_memory
-from redraft.cli.serve.lifetimes import background_tasks, move_on_when
+from redraft.cli.serve.lifetimes import background_tasks, move_on_when, notify_systemd
 from redraft.cli.serve.rejoining import Rejoining, RetiredError
 from redraft.commands import semantics
 from redraft.node.allocator import ProcessHeap
@@ -430,10 +430,12 @@ async def _run(
                 )
                 nursery.start_soon(node.archiver.ship, writer, reactor.wake, node.gateways.keys())
             _log_ports(node.context.config)
+            notify_systemd("READY=1")  # A supervisor hides the socket from its processes.
             serving()
             if supervision is not None:
                 nursery.start_soon(supervision.attend, node, reactor.wake)
             await stop.wait()
+            notify_systemd("STOPPING=1")
             if front.blocked_clients.stop_popping(node.context.now_ms()):
                 await trio.sleep(LAST_REPORTS_MS / 1000)
             await driver.hand_over()
