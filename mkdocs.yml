@@ -86,6 +86,7 @@ nav:
           - operating/kubernetes.md
           - operating/security.md
           - operating/tls.md
+          - operating/audit.md
           - operating/encryption.md
       - Maintain:
           - operating/import-export.md

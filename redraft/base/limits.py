@@ -116,6 +116,14 @@ ACL_BYTES_MAX: Final = 512 * KIB  # all users, encoded; they are a part of the t
 ACL_RULES_MAX: Final = 2048  # in one command, or one line of an ACL file
 ACL_LEASE_MS: Final = 3000  # how long a node relies on users that it has confirmed; alike in all releases
 ACL_CHANGE_WAIT_MS: Final = 3500  # how long a change waits for silent nodes: a lease, by a slower clock
+AUDIT_QUEUE_LINES_MAX: Final = 4096
+"""This many lines of the audit log can wait for the disk.  Refused commands may fill only half of them."""
+AUDIT_ENTRY_BYTES: Final = 8 * KIB
+"""Each audited command of a script counts this much towards the size of its transaction."""
+AUDIT_CLOSE_S: Final = 2.0
+"""A node that exits waits this long for those lines."""
+AUDIT_BACKUPS_MAX: Final = 256
+"""The audit log remembers this many backups, so that it logs only the start of each."""
 ACL_LOG_WORD_BYTES_MAX: Final = KIB
 LOGIN_WAIT_MS: Final = 2000  # for the topology group to confirm the users
 LOGIN_RETRY_MS: Final = 500  # after waiting in vain, logins are refused at once for so long

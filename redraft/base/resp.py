@@ -1,4 +1,4 @@
-"""Requests and errors in RESP, Redis's protocol, as every layer writes them.
+"""Requests and errors in RESP, Redis's protocol, as every layer writes them, and the ends of replies.
 
 Reading requests is `redraft.accel.scan`'s, writing other replies `redraft.commands.reply`'s.
 """
@@ -8,12 +8,29 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Self
 
+ITEMS_PER_ELEMENT = {b"*": 1, b"~": 1, b"%": 2}
 _ONE_LINE: Final = bytes.maketrans(b"\r\n", b"  ")
 
 
 def encode_request(words: Sequence[bytes]) -> bytes:
     """Return a command as clients send it: an array of bulk strings."""
     return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
+
+
+def split_replies(data: bytes, start: int = 0) -> list[bytes]:
+    """Return the complete replies in some bytes."""
+    replies, at, missing = [], start, 1
+    while (end := data.find(b"\r\n", at)) >= 0:
+        kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
+        missing -= 1
+        if kind in ITEMS_PER_ELEMENT:
+            missing += max(int(line), 0) * ITEMS_PER_ELEMENT[kind]
+        elif kind in {b"$", b"="} and line != b"-1":
+            at += int(line) + 2
+        if not missing and at <= len(data):
+            replies.append(data[start:at])
+            start, missing = at, 1
+    return replies
 
 
 class CommandError(Exception):

@@ -7,7 +7,7 @@ and keep no lists of names.  Behaviour is in functions that the row refers to.  
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -95,6 +95,23 @@ class Blocking(NamedTuple):
     """Raises CommandError for a request that must be refused before its keys are divided by group."""
 
 
+class Audit(NamedTuple):
+    """How a command appears in the audit log."""
+
+    shown: Callable[[Words], Container[int]] = lambda _words: ()
+    """Finds the positions of the arguments that may be logged.  All others are redacted."""
+    applies: Callable[[Words], bool] = lambda _words: True
+    """Returns False for a request that only polls.  The request may have too few words."""
+    once_per_backup: bool = False
+    """Whether only a connection's first request for a backup is logged.  The first argument names it."""
+    in_steps: bool = False
+    """Whether a part of its work may be done when a group refuses the rest."""
+
+
+WITH_ARGUMENTS = Audit(lambda words: range(len(words)))
+"""This is for commands whose arguments are all options, numbers or names."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Command:
     """One command or subcommand, as COMMAND INFO and COMMAND DOCS describe it.
@@ -170,6 +187,8 @@ class Command:
     """The words that are channels for which a user needs permission."""
     secrets: KeyFinder | None = None
     """Finds the positions of what may be a password."""
+    audit: Audit | None = None
+    """Set if the audit log has it.  With the flag `admin`, the default is to log it without arguments."""
     reads_all_keys: bool = False
     """Whether a user needs permission to read all keys."""
     no_touch: bool = False
@@ -312,6 +331,7 @@ def make_command(
     """
     words = tuple(flags.split())
     fields.setdefault("no_multi", "no_multi" in words)
+    fields.setdefault("audit", Audit() if "admin" in words else None)
     kinds = [sub.kind for sub in subcommands] or [_KIND_OF_FLAG[f] for f in words if f in _KIND_OF_FLAG]
     return Command(
         name=name.encode(),

@@ -196,6 +196,8 @@ class FrontEnd(Services):
         self.rdb_sync.close()
         for connection in list(self.connections.values()):
             connection.close()
+        for owner in list(self.clients.audit.pending):
+            self.clients.audit.finish(owner, b"")
 
     # ---- cycles and ticks ----
 

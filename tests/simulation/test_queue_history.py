@@ -6,8 +6,9 @@ import math
 
 import pytest
 
+from redraft.base.resp import split_replies
 from redraft.simulation.checkers.queue_history import check_queues
-from redraft.simulation.world.server import items_of, split_replies
+from redraft.simulation.world.server import items_of
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.tools.consistency.history import Outcome
 from redraft.tools.consistency.queues import Pop, Push

@@ -40,7 +40,7 @@ _REFUSED: Final = {
 }
 _PROTECTIVE: Final = (
     "requirepass", "aclfile", "protected-mode", "rename-command", "include", "user", "unixsocketperm",
-    "tls-port", "tls-cluster", "tls-replication", "tls-protocols", "tls-ciphers",
+    "tls-port", "tls-cluster", "tls-replication", "tls-protocols", "tls-ciphers", "audit-log",
 )  # fmt: skip
 """An unknown name that resembles one of these is taken for a typo."""
 _INSTEAD: Final = {

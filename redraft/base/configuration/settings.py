@@ -378,6 +378,13 @@ class Settings(KeyspaceSettings):
     acllog_max_len: int = setting(
         128, COUNT, USERS, "The number of entries that `ACL LOG` keeps.", low=0, live=True
     )
+    audit_log: Path | None = setting(
+        None,
+        OPTIONAL_PATH,
+        USERS,
+        """Append failed logins and administrative commands to this [audit log](../operating/audit.md), which
+        is a file, `/dev/stdout` or `/dev/stderr`.""",
+    )
     enable_debug_command: str = setting(
         "no",
         WORD,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from redraft.commands.command import Command, make_command
+from redraft.commands.command import WITH_ARGUMENTS, Command, make_command
 from redraft.commands.generic import keyspace_commands
 from redraft.commands.semantics import RELEASE_0_3
 
@@ -22,7 +22,7 @@ _CLUSTER = (
              summary="Returns the cluster's epoch, without advancing it", tips=_VARIES),
     _cluster("cluster|count-failure-reports", 3, "admin stale", since="3.0.0",
              summary="Returns 1 if this node cannot reach the given node, otherwise 0", complexity="O(N)",
-             usage="node-id", tips=_VARIES),
+             usage="node-id", tips=_VARIES, audit=None),
     _cluster("cluster|countkeysinslot", 3, "stale", since="3.0.0",
              summary="Returns the number of keys in a slot", usage="slot", handler=keyspace_commands.cluster,
              no_multi=True),
@@ -51,7 +51,8 @@ _CLUSTER = (
     _cluster("cluster|migration", -4, _CHANGES, since="8.4.0", complexity="O(N)",
              summary="Migrates slots to a group that this node leads; lists or cancels migrations",
              usage="<IMPORT start-slot end-slot [start-slot end-slot ...]|CANCEL <ID task-id|ALL>"
-                   "|STATUS <ID task-id|ALL>>", categories="redraft admin slow dangerous", no_multi=True),
+                   "|STATUS <ID task-id|ALL>>", categories="redraft admin slow dangerous", no_multi=True,
+             audit=WITH_ARGUMENTS._replace(applies=lambda words: b"".join(words[2:3]).lower() != b"status")),
     _cluster("cluster|myid", 2, "stale", since="3.0.0",
              summary="Returns the node ID of the port that the client is connected to"),
     _cluster("cluster|myshardid", 2, "stale", since="7.2.0",
@@ -59,7 +60,7 @@ _CLUSTER = (
     _cluster("cluster|nodes", 2, "stale", since="3.0.0", summary="Lists the nodes and their slots",
              complexity="O(N)", tips=_VARIES),
     _cluster("cluster|replicas", 3, "admin stale", since="5.0.0", summary="Lists the replicas of a master",
-             usage="node-id", tips=_VARIES),
+             usage="node-id", tips=_VARIES, audit=None),
     _cluster("cluster|replicate", 3, _CHANGES, since="3.0.0",
              summary="Always an error: replicas belong to groups, not to masters", usage="node-id"),
     _cluster("cluster|reset", -2, "admin noscript stale", since="3.0.0",
@@ -75,7 +76,7 @@ _CLUSTER = (
              summary="Lists the slots and the nodes that serve them, by shard", complexity="O(N)",
              tips=_VARIES),
     _cluster("cluster|slaves", 3, "admin stale", since="3.0.0", summary="Lists the replicas of a master",
-             usage="node-id", tips=_VARIES),
+             usage="node-id", tips=_VARIES, audit=None),
     _cluster("cluster|slot-stats", -4, "loading stale", since="8.2.0", complexity="O(N)",
              summary="Returns the number of keys and bytes in slots", semantics=RELEASE_0_3,
              usage="<SLOTSRANGE start-slot end-slot|ORDERBY metric [LIMIT count] [ASC|DESC]>",

@@ -8,7 +8,7 @@ from functools import partial
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import MARK
 from redraft.commands import costs, semantics
-from redraft.commands.command import ALL_KEYS, ONE_KEY, Command, Merge, make_command
+from redraft.commands.command import ALL_KEYS, ONE_KEY, WITH_ARGUMENTS, Audit, Command, Merge, make_command
 from redraft.commands.generic import (
     database_commands,
     dump_restore,
@@ -211,7 +211,7 @@ GENERIC: tuple[Command, ...] = (
         "[AUTH password | AUTH2 username password] [KEYS key [key ...]]",
         complexity="O(N) where N is the size of the values", tips="nondeterministic_output",
         local=True, semantics=RELEASE_0_2, categories="keyspace write slow dangerous", no_multi=True,
-        secrets=password_positions,
+        secrets=password_positions, audit=Audit(lambda _words: (1, 2), in_steps=True),
     ),
     _generic(
         "restore", -4, "write denyoom", ONE_KEY, "OW update",
@@ -268,14 +268,14 @@ GENERIC: tuple[Command, ...] = (
         since="1.0.0", summary="Deletes all keys", usage="[ASYNC|SYNC]",
         complexity="O(N) where N is the number of keys", all_groups=True, tips=_EVERYWHERE,
         handler=database_commands.flushall, merge=Merge.ALL_SUCCEEDED,
-        categories="keyspace write slow dangerous",
+        categories="keyspace write slow dangerous", audit=WITH_ARGUMENTS,
     ),
     _server(
         "flushdb", -1, "write",
         since="1.0.0", summary="Deletes all keys of the database",
         usage="[ASYNC|SYNC]", complexity="O(N) where N is the number of keys", all_groups=True,
         tips=_EVERYWHERE, handler=database_commands.flushdb, merge=Merge.ALL_SUCCEEDED,
-        categories="keyspace write slow dangerous", cost=costs.COPIES,
+        categories="keyspace write slow dangerous", cost=costs.COPIES, audit=WITH_ARGUMENTS,
     ),
     _server(
         "swapdb", 3, "write fast",
@@ -283,6 +283,6 @@ GENERIC: tuple[Command, ...] = (
         complexity="O(N) where N is the number of their keys", all_groups=True,
         handler=database_commands.swapdb,
         cost=costs.COPIES, semantics=semantics.RELEASE_0_2, merge=Merge.ALL_SUCCEEDED,
-        categories="keyspace write fast dangerous", databases=lambda _words: (1, 2),
+        categories="keyspace write fast dangerous", databases=lambda _words: (1, 2), audit=WITH_ARGUMENTS,
     ),
 )  # fmt: skip

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.commands import semantics
-from redraft.commands.command import Command, make_command
+from redraft.commands.command import WITH_ARGUMENTS, Audit, Command, make_command
 from redraft.commands.key_specs import counted_keys
 
 _scripting = partial(make_command, group="scripting", local=True, semantics=semantics.RELEASE_0_2)
@@ -28,34 +28,36 @@ _SCRIPT = (
                tips="request_policy:all_shards response_policy:agg_logical_and"),
     _scripting("script|flush", -2, "noscript", since="2.6.0", summary="Deletes all scripts of the cluster",
                changes_catalog=True,
-               usage="[ASYNC|SYNC]", tips=_ALL_NODES),
+               usage="[ASYNC|SYNC]", tips=_ALL_NODES, audit=WITH_ARGUMENTS),
     _scripting("script|help", 2, "loading stale", since="5.0.0", summary="Lists the SCRIPT subcommands"),
     _scripting("script|kill", 2, "noscript allow_busy", since="2.6.0",
-               summary="Stops the script running on this node and discards its writes", tips=_ANY_SHARD),
+               summary="Stops the script running on this node and discards its writes", tips=_ANY_SHARD,
+               audit=Audit()),
     _scripting("script|load", 3, "noscript stale", since="2.6.0", summary="Stores a script in the cluster",
-               complexity="O(N)", usage="script", tips=_ALL_NODES),
+               complexity="O(N)", usage="script", tips=_ALL_NODES, audit=Audit()),
     _scripting("script|show", 3, "noscript stale", since="8.0.0", usage="sha1",
                summary="Returns the source of a stored script"),
 )  # fmt: skip
 
 _FUNCTION = (
     _function("function|delete", 3, "write noscript", summary="Deletes a library", usage="library-name",
-              tips=_ALL_SHARDS, no_multi=True),
+              tips=_ALL_SHARDS, no_multi=True, audit=WITH_ARGUMENTS),
     _function("function|dump", 2, "noscript", summary="Returns all libraries, serialized", complexity="O(N)"),
     _function("function|flush", -2, "write noscript", summary="Deletes all libraries", complexity="O(N)",
-              usage="[ASYNC|SYNC]", tips=_ALL_SHARDS, no_multi=True),
+              usage="[ASYNC|SYNC]", tips=_ALL_SHARDS, no_multi=True, audit=WITH_ARGUMENTS),
     _function("function|help", 2, "loading stale", summary="Lists the FUNCTION subcommands"),
     _function("function|kill", 2, "noscript allow_busy",
-              summary="Stops the function running on this node and discards its writes", tips=_ANY_SHARD),
+              summary="Stops the function running on this node and discards its writes", tips=_ANY_SHARD,
+              audit=Audit()),
     _function("function|list", -2, "noscript", summary="Lists the libraries and their functions",
               complexity="O(N)", usage="[LIBRARYNAME library-name-pattern] [WITHCODE]",
               tips="nondeterministic_output_order"),
     _function("function|load", -3, "write denyoom noscript", summary="Stores a library in the cluster",
-              usage="[REPLACE] function-code", tips=_ALL_SHARDS, no_multi=True),
+              usage="[REPLACE] function-code", tips=_ALL_SHARDS, no_multi=True, audit=Audit()),
     _function("function|restore", -3, "write denyoom noscript",
               summary="Restores libraries from a FUNCTION DUMP payload",
               complexity="O(N)", usage="serialized-value [FLUSH|APPEND|REPLACE]", tips=_ALL_SHARDS,
-              no_multi=True),
+              no_multi=True, audit=Audit(lambda _words: (3,))),
     _function("function|stats", 2, "noscript allow_busy",
               summary="Returns the function running on this node and the number of libraries",
               tips="nondeterministic_output request_policy:all_shards response_policy:special"),

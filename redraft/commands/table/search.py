@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from redraft.commands.command import Command, make_command
+from redraft.commands.command import WITH_ARGUMENTS, Audit, Command, make_command
 from redraft.commands.semantics import RELEASE_0_4
 
 _search = partial(
@@ -13,7 +13,13 @@ _search = partial(
 )  # fmt: skip
 _read = partial(_search, flags="readonly noscript")
 _write = partial(_search, flags="write denyoom noscript")
-_drop = partial(_search, flags="write noscript", categories="search write slow dangerous", complexity="O(N)")
+_drop = partial(
+    _search,
+    flags="write noscript",
+    categories="search write slow dangerous",
+    complexity="O(N)",
+    audit=WITH_ARGUMENTS._replace(in_steps=True),
+)
 _FIELDS = "field [AS name] <TAG|NUMERIC|TEXT|VECTOR> [arg [arg ...]]"
 _QUERY = "[VERBATIM] [SCORER scorer] [TIMEOUT timeout] [PARAMS count arg [arg ...]] [DIALECT dialect]"
 
@@ -32,14 +38,19 @@ SEARCH: tuple[Command, ...] = (
     _read("ft._list", 1, summary="Lists the indexes", complexity="O(N)"),
     _read("ft.aggregate", -3, summary="Groups and transforms the matches of a query", complexity="O(N)",
           usage=f"index-name query [step [step ...]] [WITHCURSOR [COUNT count]] {_QUERY}"),
-    _write("ft.aliasadd", 3, summary="Gives an index another name", usage="alias index-name"),
-    _search("ft.aliasdel", 2, "write noscript", summary="Deletes an alias", usage="alias"),
-    _write("ft.aliasupdate", 3, summary="Adds an alias or moves it to an index", usage="alias index-name"),
-    _write("ft.alter", -5, summary="Adds fields to an index", usage=f"index-name SCHEMA ADD {_FIELDS}"),
+    _write("ft.aliasadd", 3, summary="Gives an index another name", usage="alias index-name",
+           audit=WITH_ARGUMENTS),
+    _search("ft.aliasdel", 2, "write noscript", summary="Deletes an alias", usage="alias",
+            audit=WITH_ARGUMENTS),
+    _write("ft.aliasupdate", 3, summary="Adds an alias or moves it to an index", usage="alias index-name",
+           audit=WITH_ARGUMENTS),
+    _write("ft.alter", -5, summary="Adds fields to an index", usage=f"index-name SCHEMA ADD {_FIELDS}",
+           audit=Audit(lambda _words: (1,))),
     _search("ft.config", -2, summary="Shows the settings of search", subcommands=_CONFIG),
     _write("ft.create", -2, summary="Creates an index over hashes or JSON documents",
            usage="index-name [ON <HASH|JSON>] [PREFIX count prefix [prefix ...]] [LANGUAGE language] "
-                 f"[SCORE score] [SCORE_FIELD field] [STOPWORDS count [word [word ...]]] SCHEMA {_FIELDS}"),
+                 f"[SCORE score] [SCORE_FIELD field] [STOPWORDS count [word [word ...]]] SCHEMA {_FIELDS}",
+           audit=Audit(lambda _words: (1,))),
     _search("ft.cursor", -2, summary="Manages the cursors of aggregations",
             complexity="Depends on the subcommand", subcommands=_CURSOR),
     _drop("ft.drop", -2, summary="Deletes an index and its documents", usage="index-name [KEEPDOCS]"),

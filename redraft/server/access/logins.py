@@ -202,10 +202,12 @@ class Logins:
     def _failed(self, connection: Endpoints, name: bytes) -> None:
         count = self._throttle.failed(_origin(connection), name, self._node.now_ms())
         if count.bit_count() == 1:  # ever more rarely
-            # an unknown name may be a password in the wrong field
-            is_known = name in self.users or name == LOCAL_USER
-            who = repr(name.decode(errors="replace")) if is_known else "an unknown user"
+            who = repr(name.decode(errors="replace")) if self.known_name(name) else "an unknown user"
             log.warning("failed login as %s from %s (%d recent failures)", who, connection.address, count)
+
+    def known_name(self, name: bytes) -> bytes | None:
+        """Return a name if it may be logged.  An unknown name may be a password in the wrong field."""
+        return name if name in self.users or name == LOCAL_USER else None
 
     def record(self, client: str, reason: str, subject: bytes, name: bytes, context: str) -> None:
         """Add a refusal to ACL LOG, with a description of the client."""

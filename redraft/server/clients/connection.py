@@ -50,6 +50,7 @@ from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 from redraft.server.clients.client_memory import EVICTED, ClientMemory, Holder
 from redraft.server.clients.request_reader import RequestReader
 from redraft.server.clients.waiting import BlockedOn, Wait, go_on_waiting
+from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.diagnostics.client_counters import ClientCounters
 from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.ports.client_ports import Port
@@ -283,6 +284,8 @@ class Connection:
         self.clients.node.scheduler.cancel_timer(self._timer)
         if wait.end is not None:
             wait.end()
+        if self.state is CLOSED:  # No reply will come.
+            self.clients.audit.finish(self, b"")
 
     # ---- taking commands ----
 
@@ -468,6 +471,8 @@ class Connection:
 
     def send_replies(self, replies: list[bytes], rest: Resumable | None = None) -> None:
         """Send the next replies of a pipeline.  Any `rest` is resumed when the client has read them."""
+        if self.clients.audit.pending and replies:
+            self.clients.audit.finish(self, replies[0])
         if self._wait is not None:
             self._end_wait(self._wait)
         self.blocked_on = None if rest is None else BlockedOn.GROUPS
@@ -659,6 +664,7 @@ class ConnectionSet:
         self.now_ms, self.config = node.now_ms(), node.config
         self.paused = False
         self.turn_bytes = 0  # read since `paused` was last set anew
+        self.audit = AuditLog()
         self.counters = ClientCounters(self.now_ms)
         self.memory: ClientMemory[Connection] = ClientMemory(node, by_number, refused)
         self.reserve_end = 0  # in `memory.held_bytes`, while that is over the limit

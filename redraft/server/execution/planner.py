@@ -44,8 +44,10 @@ from redraft.replica.state.request_slots import reads_other_slots
 from redraft.server.clients.connection import OPEN
 from redraft.server.clients.pipeline import Part, Pipeline
 from redraft.server.clients.waiting import BlockedOn, Postponed
+from redraft.server.diagnostics import audit_log
 from redraft.server.diagnostics.command_stats import KEY_RANGES
 from redraft.server.execution import command_checks, long_commands, queued_commands, script_calls
+from redraft.server.execution.audited_commands import AUDITED, with_audit
 from redraft.server.execution.queued_commands import Way
 from redraft.server.node_commands import HANDLERS, is_memory_stats
 from redraft.server.ports.client_ports import RouteQuery
@@ -260,6 +262,8 @@ class Planner:
             way: Way | Postponed
             if checks_all or command.group <= 0 or number not in _PLAIN or (queue or connection).database:
                 way = self._way(command, follows_request=bool(by_group))
+                if number in AUDITED and audit_log.log.handlers and not isinstance(way, Postponed):
+                    way = with_audit(connection, command, queue, way)
             else:
                 way = command.group if queue is None else queued_commands.enqueue(connection, queue, command)
             if isinstance(way, int):

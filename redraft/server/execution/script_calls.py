@@ -13,6 +13,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.node.transport.node_messages import Published
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.node_commands import HANDLERS, pubsub
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.scripts.calls import Call, Job, ScriptedExec
@@ -94,6 +95,13 @@ class _Caller:
             connection.front.monitors.show(encode_request(words), database, "lua")
         if connection.tracking is not None:
             connection.tracking.on_command(words, in_script=True)
+
+    def audit(self, words: list[bytes], database: int, reply: bytes) -> bool:
+        audit, short = self._connection.clients.audit, next(short_requests(encode_request(words)))
+        entry = audit.entry(self._user.name, self._connection.address, short, db=database, context="script")
+        if entry is not None:  # A command that has succeeded shares the outcome of the commit.
+            audit.pending[self].append(lambda commit: entry(reply if reply.startswith(b"-") else commit))
+        return entry is not None
 
     def publish(self, words: list[bytes]) -> None:
         self._connection.front.publish(Published(words[0].lower() == b"spublish", words[1], words[2]))

@@ -20,10 +20,11 @@ import trio
 from redraft.base.address import Audience
 from redraft.base.limits import TICK_MS
 from redraft.base.local_login import LOCAL_USER
-from redraft.base.resp import CommandError
+from redraft.base.resp import CommandError, error
 from redraft.commands.acl.permissions import User
 from redraft.commands.errors import NOT_CURRENT
 from redraft.server.access.logins import LOGIN_FAILED, NO_LOGIN
+from redraft.server.diagnostics import audit_log
 from redraft.server.monitoring.http_server import HttpClient, HttpError
 from redraft.server.monitoring.observer import Visitor
 from redraft.server.sessions.session import Services
@@ -90,6 +91,7 @@ async def _log_in(visitor: Visitor, name: bytes, password: bytes) -> User:
         raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, NOT_CURRENT) from None
     if user is None:
         _record(visitor, "auth", b"AUTH", name)
+        audit_log.record(front.logins.known_name(name), visitor.address, "http", error(LOGIN_FAILED))
         raise _unauthorized(LOGIN_FAILED)
     return user
 

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 import h11
 import trio
 
+from redraft.server.diagnostics import audit_log
 from redraft.server.ports.client_sockets import format_address
 
 CONNECTIONS_MAX: Final = 64
@@ -109,6 +110,7 @@ class HttpServer:
                     stream = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
                 await self._converse(client, stream)
             except (trio.BrokenResourceError, OSError) as error:
+                audit_log.record_handshake(client.address, error.__cause__)
                 log.debug("lost the HTTP client at %s: %r", client.address, error.__cause__ or error)
             except Exception:
                 log.exception("an HTTP connection failed")

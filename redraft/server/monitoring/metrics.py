@@ -13,6 +13,7 @@ from redraft.base.histogram import Histogram
 from redraft.node.node import Node
 from redraft.node.operations import KINDS
 from redraft.replica.replica import Replica
+from redraft.server.diagnostics import audit_log
 from redraft.server.diagnostics.command_stats import Totals
 from redraft.server.monitoring.exposition import Family, histograms, labelled, single
 from redraft.server.monitoring.observer import Observer
@@ -100,6 +101,11 @@ def _node(observer: Observer) -> Iterator[Family]:
         "Long operations that lost their progress and started over; the log says why.",
         "operation",
         node.context.measurements.restarts,
+    )
+    yield single(
+        "redraft_audit_log_lost_lines_total",
+        "Lines that the audit log could not take.",
+        audit_log.lost_lines(),
     )
     ahead_s = 0 - node.heartbeat.wall_offset_ms / 1000
     yield single(

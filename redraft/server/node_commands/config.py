@@ -143,6 +143,7 @@ def _set(connection: Session, args: list[bytes]) -> Value | Reply:
     [epoch] = call_groups(connection, [(TOPOLOGY_GROUP, topology_request(command))], write=True)
     front.machine_settings.changed(stored)
     _change(connection, own, ignored)
+    front.clients.audit.finish(connection, b"+OK")  # The change holds even if the client leaves now.
     return reply_when(
         connection, BlockedOn.PEERS, partial(_has_spread, front, int(epoch[1:])), lambda: OK, SPREAD_MS_MAX
     )
@@ -241,6 +242,7 @@ def _change(connection: Session, changes: dict[str, object], ignored: dict[str, 
         front.machine_settings.tell()
         return
     for number, error in wait_for(connection, BlockedOn.PEERS, front.machine_settings.tell).items():
+        front.clients.audit.finish(connection, b"")  # The outcome differs between the processes.
         raise CommandError(
             b"%b (in process %d; the others have the new value)" % (error[1:].rstrip(), number)
         )

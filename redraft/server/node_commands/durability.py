@@ -161,6 +161,7 @@ def shutdown(connection: Session, args: list[bytes]) -> Reply:
     if b"safe" in options and b"force" not in options and (group := _group_at_risk(connection)) is not None:
         raise CommandError(f"ERR Errors trying to SHUTDOWN. Group {group} would have no quorum")
     logging.getLogger("redraft.server").warning("SHUTDOWN from %s: stopping", connection.address)
+    connection.clients.audit.finish(connection, b"+OK")
     connection.block(BlockedOn.CLOSE)
     connection.front.stop_node()
     return Reply.LATER

@@ -25,6 +25,7 @@ from redraft.node.transport.certificates import explain
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import TlsSocket
+from redraft.server.diagnostics import audit_log
 from redraft.server.diagnostics.client_counters import ClientCounters
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS
@@ -114,6 +115,7 @@ class TlsHandshakes:
         except BlockingIOError:
             return
         except ssl.SSLError as failure:
+            audit_log.record_handshake(self._clients[tls].address, failure)
             self._refuse(tls, explain(failure, own="this node", other="the client"))
         except OSError:  # not worth a warning: health checks connect and leave
             self._forget(tls)

@@ -67,6 +67,9 @@ class Caller(Protocol):
     def executed(self, words: list[bytes], database: int, /) -> None:
         """A committed script has executed a command."""
 
+    def audit(self, words: list[bytes], database: int, reply: bytes, /) -> bool:
+        """Keep a command for the audit log until the script has ended.  Return whether it was kept."""
+
     def publish(self, words: list[bytes]) -> None:
         """Send the message of a PUBLISH or SPUBLISH."""
 

@@ -10,7 +10,7 @@ from functools import cache, partial
 from typing import Final
 
 from redraft.base.databases import MARK
-from redraft.base.limits import SCRIPT_BATCH_BYTES, SCRIPT_SLICE_MS
+from redraft.base.limits import AUDIT_ENTRY_BYTES, SCRIPT_BATCH_BYTES, SCRIPT_SLICE_MS
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.command import Command, CommandKind
@@ -178,11 +178,16 @@ class ScriptHost(Host):
                 return error(with_reason(b"ERR Unknown Redis command called from script", words[0]))
             if complaint := self._objection(command, words):
                 self._workspace.calls[command.name, REJECTED] += 1
-                return error(complaint)
+                return self._audited(words, error(complaint)) if command.audit else error(complaint)
             if self._caller.is_observed:
                 self._observe(command, words)
         reply = self._execute(command, words, proto)
         self._workspace.calls[command.name, reply.startswith(b"-")] += 1
+        return self._audited(words, reply) if command.audit else reply
+
+    def _audited(self, words: list[bytes], reply: bytes) -> bytes:
+        if self._caller.audit(words, self._database, reply):
+            self._workspace.after_commit(lambda: None, AUDIT_ENTRY_BYTES)  # This only counts the memory.
         return reply
 
     def _execute(self, command: Command, words: list[bytes], proto: int) -> bytes:

@@ -14,7 +14,9 @@ from typing import Final
 from redraft.accel.scan import key_slot
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
+from redraft.commands.reply import OK
 from redraft.replica.state.stored_reads import ConflictError
+from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.scripts.calls import Answer, Call, Job
 from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.host import LongScripts, ScriptHost
@@ -23,7 +25,7 @@ from redraft.storage.engine.overlay import WRITE_BYTES
 from redraft.transactions.batches import RunningBatch
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.optimistic import Batch
-from redraft.transactions.outcomes import Outcome
+from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
 from redraft.transactions.workspace import Workspace
 
 _MAY_WRITE: Final = attrgetter("may_write")
@@ -33,7 +35,13 @@ _THEN: Final = attrgetter("then")
 class ScriptRunner:
     """Runs the scripts of a node's clients."""
 
-    def __init__(self, coordinator: Coordinator, busy_changed: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        busy_changed: Callable[[], None] = lambda: None,
+        audit: AuditLog | None = None,
+    ) -> None:
+        self.audit = audit or AuditLog()
         self.node = node = coordinator.node
         self.interpreters = Interpreters(node)
         self.catalog = Catalog(node, self.interpreters)
@@ -80,6 +88,8 @@ class _ScriptBatch(Batch):
         self.expects_writes = any(map(_MAY_WRITE, calls))
 
     def _new_host(self, workspace: Workspace) -> ScriptHost:
+        for job in self._jobs if self._runner.audit.pending else ():
+            self._runner.audit.pending.pop(job.caller, None)  # An earlier try had no effect.
         return ScriptHost(
             self._runner.interpreters, self._runner.long_scripts, workspace, self._is_over_memory
         )
@@ -89,6 +99,9 @@ class _ScriptBatch(Batch):
         super()._conflict(conflict)
 
     def _deliver(self, jobs: list[Job], outcomes: Sequence[Outcome]) -> None:
+        for job, outcome in zip(jobs, outcomes, strict=True) if self._runner.audit.pending else ():
+            reply = OK if isinstance(outcome, Executed) else reply_to_failed_exec(outcome, 2)
+            self._runner.audit.finish(job.caller, reply)
         end = 0
         for then, together in groupby(jobs, _THEN):
             own = list(together)

@@ -347,7 +347,7 @@ class Services:
         self.logins = Logins(node)
         self.role_in_force = node.role, node.drains_writes
         self.pause = ClientPause(clients, self._update_restrictions)
-        self.scripts = ScriptRunner(coordinator, self._update_restrictions)
+        self.scripts = ScriptRunner(coordinator, self._update_restrictions, clients.audit)
         self.index_catalog = IndexCatalog(node)
         self.load_search: Callable[[], bool] = lambda: True
         """Returns whether `search` can be used at once.  A real server begins to load it in a thread."""

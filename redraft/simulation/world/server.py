@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
-from redraft.base.resp import encode_request
+from redraft.base.resp import ITEMS_PER_ELEMENT, encode_request, split_replies
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.node import Node
 from redraft.node.transport.reactor import Reactor
@@ -27,7 +27,6 @@ RECEIVE_BYTES = 1 << 16
 REPLY_US = 200
 """How long a reply takes to reach its client."""
 TRACED_BYTES = 200
-_ITEMS_PER_ELEMENT = {b"*": 1, b"~": 1, b"%": 2}
 _NEVER_IN = {2: (b"_", b"~", b"%", b","), 3: (b"$-1", b"*-1")}
 """Replies of a protocol never begin with these bytes."""
 
@@ -215,22 +214,6 @@ class Session:
         self._server.trace.line(f"at n{self._server.host.number}", f"a client {verb} {data[:TRACED_BYTES]!r}")
 
 
-def split_replies(data: bytes, start: int = 0) -> list[bytes]:
-    """Return the complete replies in some bytes."""
-    replies, at, missing = [], start, 1
-    while (end := data.find(b"\r\n", at)) >= 0:
-        kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
-        missing -= 1
-        if kind in _ITEMS_PER_ELEMENT:
-            missing += max(int(line), 0) * _ITEMS_PER_ELEMENT[kind]
-        elif kind == b"$" and line != b"-1":
-            at += int(line) + 2
-        if not missing and at <= len(data):
-            replies.append(data[start:at])
-            start, missing = at, 1
-    return replies
-
-
 def items_of(array: bytes) -> list[bytes]:
     """Return the replies in an array, a set or a map."""
     return split_replies(array, array.index(b"\n") + 1)
@@ -238,7 +221,7 @@ def items_of(array: bytes) -> list[bytes]:
 
 def words_in(reply: bytes) -> list[bytes]:
     """Return the strings and numbers in a reply, however they are nested, which differs between protocols."""
-    if reply[:1] in _ITEMS_PER_ELEMENT:
+    if reply[:1] in ITEMS_PER_ELEMENT:
         return [word for item in items_of(reply) for word in words_in(item)]
     return [reply.partition(b"\n")[2][:-2] if reply.startswith(b"$") else reply[1:-2]]
 
@@ -247,6 +230,6 @@ def _check_protocol(reply: bytes, proto: int) -> None:
     Checker.REPLIES.require(
         not reply.startswith(_NEVER_IN[proto]), f"a client of RESP{proto} got {reply[:TRACED_BYTES]!r}"
     )
-    if reply[:1] in _ITEMS_PER_ELEMENT:
+    if reply[:1] in ITEMS_PER_ELEMENT:
         for item in items_of(reply):
             _check_protocol(item, proto)

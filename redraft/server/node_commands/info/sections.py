@@ -31,6 +31,7 @@ from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import pause_if_due
 from redraft.replica.stored_scripts import LAST_BACKUP, versioned
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.diagnostics import audit_log
 from redraft.server.node_commands.info.cluster_probes import cluster_refusal
 from redraft.server.node_commands.info.memory import memory_fields
 from redraft.server.node_commands.info.server_version import module_lines
@@ -138,6 +139,7 @@ def _stats(connection: Requester) -> Fields:
         "pubsubshard_channels": len(front.channels.subscribers[ChannelKind.SHARD]),
         "tls_handshakes_failed": front.counters.failed_handshakes,
         "pubsub_messages_dropped": front.node.publisher.missed,
+        "audit_log_lost_lines": audit_log.lost_lines(),
         "acl_access_denied_auth": front.logins.denials.totals["auth"],
         "acl_access_denied_cmd": front.logins.denials.totals["command"],
         "acl_access_denied_key": front.logins.denials.totals["key"],

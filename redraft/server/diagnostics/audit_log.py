@@ -1,0 +1,105 @@
+"""The lines of the audit log: who did what, and how it ended.
+
+They go to the logger `redraft.audit`, which has a handler only if `audit_log` is set.  A line never has the
+text of a reply, because an error may quote a password.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections import defaultdict, deque
+from collections.abc import Callable
+from typing import Final
+
+from redraft.base.limits import AUDIT_BACKUPS_MAX
+from redraft.commands.errors import INTERNAL_ERROR, NOT_EXECUTED, REPLIES_TOO_LARGE, WRITE_REPLY_DROPPED
+from redraft.commands.table.all_commands import find_row
+from redraft.server.diagnostics.shown_commands import REDACTED
+
+Entry = Callable[[bytes], None]
+"""An entry takes the reply to its command, and writes the line.  An empty reply means that none will come."""
+
+_OUTCOMES: Final = {
+    "ok": rb"[^-]|-%b" % WRITE_REPLY_DROPPED,
+    "denied": rb"-(EXECABORT [\w ]+: )?(NOPERM|NOAUTH|WRONGPASS|DENIED|ERR ACL failure)",
+    "unknown": rb"$|-(TIMEOUT|IOERR|%b|%b)" % (INTERNAL_ERROR, REPLIES_TOO_LARGE),
+    "error": rb"-",
+}
+"""The first pattern that matches the start of a reply gives its outcome."""
+
+log = logging.getLogger("redraft.audit")
+
+
+def outcome_of(reply: bytes) -> str:
+    """Return ok, denied, error or unknown."""
+    return next(outcome for outcome, pattern in _OUTCOMES.items() if re.match(pattern, reply))
+
+
+def record(user: bytes | None, address: str, command: str, reply: bytes, **details: object) -> None:
+    """Write a line if the audit log is on."""
+    if log.handlers:
+        outcome = outcome_of(reply)
+        fields = {"user": user and _text(user), "address": address, "command": command, "outcome": outcome}
+        if outcome != "ok" and (code := re.match(rb"-([A-Z_]+)", reply)):
+            fields["error"] = code[1].decode()
+        log.info(fields | details)
+
+
+def record_handshake(address: str, failure: BaseException | None) -> None:
+    """Write a line if a TLS connection has failed because of the client's certificate."""
+    if (reason := getattr(failure, "reason", "")) in {
+        "CERTIFICATE_VERIFY_FAILED",
+        "PEER_DID_NOT_RETURN_A_CERTIFICATE",
+    }:
+        record(None, address, "tls", b"-DENIED", error=reason)
+
+
+def lost_lines() -> int:
+    """Return how many lines this process could not write."""
+    return sum(getattr(handler, "lost", 0) for handler in log.handlers)
+
+
+def _text(word: bytes) -> str:
+    return word.decode(errors="backslashreplace")
+
+
+class AuditLog:
+    """Keeps the audited commands of a node until their outcome is known."""
+
+    def __init__(self) -> None:
+        self.pending: defaultdict[object, list[Entry]] = defaultdict(list)
+        """The key is a connection or the caller of a script."""
+        self._backups: deque[object] = deque(maxlen=AUDIT_BACKUPS_MAX)
+
+    def entry(self, user: bytes | None, address: str, words: list[bytes], **details: object) -> Entry | None:
+        """Return the entry for the shortened words of a command, or None if it is not audited."""
+        row = find_row(words)
+        if row is None or (rule := row.audit) is None or not (log.handlers and rule.applies(words)):
+            return None
+
+        def write(reply: bytes) -> None:
+            reply = b"" if rule.in_steps and reply.startswith(NOT_EXECUTED) else reply
+            outcome = outcome_of(reply)
+            if rule.once_per_backup:
+                if (backup := (user, address, words[2:3], outcome)) in self._backups:
+                    return
+                self._backups.append(backup)
+            # In a request that was not accepted, a password may be at any position.
+            shown = rule.shown(words) if outcome == "ok" or row.secrets is None else ()
+            texts = [_text(word if at in shown else REDACTED) for at, word in enumerate(words)]
+            record(
+                user,
+                address,
+                row.name.decode(),
+                reply,
+                arguments=texts[1 + row.name.count(b"|") :],
+                **details,
+            )
+
+        return write
+
+    def finish(self, owner: object, reply: bytes) -> None:
+        """Write the lines that wait for a reply, if there are any."""
+        for entry in self.pending.pop(owner, ()):
+            entry(reply)
