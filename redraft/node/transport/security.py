@@ -10,7 +10,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from redraft.base.configuration.config import Config
-from redraft.base.configuration.settings import SETTINGS, TLS
+from redraft.base.configuration.security_settings import TLS
+from redraft.base.configuration.settings import SETTINGS
 from redraft.node.transport.certificates import load_contexts
 
 RELOADABLE: Final = (
