@@ -143,7 +143,8 @@ _REDRAFT = (
             usage="STATE | BEGIN owner source [previous-owner] | ATTACH owner | LOADING owner | "
             "AT owner unix-time-ms | PROMOTE [owner]", no_multi=True,
             audit=Audit(shown=lambda _words: (2,),
-                        applies=lambda words: b"".join(words[2:3]).upper() not in {b"STATE", b"AT"})),
+                        applies=lambda words: b"".join(words[2:3]).upper()
+                        in {b"BEGIN", b"LOADING", b"PROMOTE"})),
     _manage("redraft|backup-verified", 3, _ADMIN, usage="unix-time-milliseconds", audit=WITH_ARGUMENTS,
             summary="Records the time of the last verified backup, for INFO and the metrics", no_multi=True),
     _manage("redraft|remove-node", -3, _ADMIN, summary="Removes one or more nodes",
