@@ -135,6 +135,7 @@ nav:
           - internals/snapshots.md
           - internals/disk-space.md
           - internals/backup.md
+          - internals/standby.md
       - Correctness:
           - internals/rules.md
           - internals/simulation.md

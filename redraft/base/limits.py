@@ -112,6 +112,8 @@ REQUEST_BYTES_MAX: Final = GIB  # maximum of the setting `client_query_buffer_li
 ENTRY_BYTES_MAX: Final = 16 * MIB  # maximum of the setting `entry_bytes_max`: batched beside a large request
 
 # Users and logins.
+STANDBY_NAME_BYTES_MAX: Final = 256
+"""The longest name of a standby's owner or source."""
 ACL_BYTES_MAX: Final = 512 * KIB  # all users, encoded; they are a part of the topology
 ACL_RULES_MAX: Final = 2048  # in one command, or one line of an ACL file
 ACL_LEASE_MS: Final = 3000  # how long a node relies on users that it has confirmed; alike in all releases

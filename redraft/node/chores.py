@@ -28,6 +28,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (EVERY_TICK, node.free_memory),
         # Health and clocks
         (OFTEN_MS, node.health.measure),
+        (OFTEN_MS, node.role_fence.follow_log),
         (OFTEN_MS, node.raft_timers.follow_clocks),
         (EVERY_TICK, node.heartbeat.note_health),
         (EVERY_TICK, lambda: context.pacer.tick(now_ms(), context.awake.replicas)),

@@ -206,7 +206,6 @@ class NodeParts:
             heartbeat.wall_ms,
             self.settings_changed,
         )
-        self.topology.keys_changed = self.role_fence.follow_log
         self.topology.users_changed = self.users.changed
         self.topology.users_unsaved = self.users.enforce_unsaved
         self.hosted.topology_installed = self.topology.applied

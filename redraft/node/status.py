@@ -49,7 +49,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         "hex_id": cluster.member(context.node_id).hex_id,
         "cluster_id": cluster.cluster_id,
         "semantics": context.semantics,
-        **context.role.info(node.heartbeat.wall_ms()),
+        "replication": context.role.info(node.heartbeat.wall_ms()),
         "epoch": cluster.epoch,
         "incarnation": context.incarnation,
         "ready": node.ready,

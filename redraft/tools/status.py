@@ -137,10 +137,8 @@ class Report(msgspec.Struct):
     operations: list[Operation] = []
     semantics: int = 0
     set_aside: list[SetAsideRow] = []
-    cluster_role: str = "primary"
-    standby_source: str = ""
-    standby_loading: int = 0
-    standby_lag_seconds: float = 0.0
+    replication: dict[str, str | int | float] = {}
+    """The fields of INFO about the cluster's role."""
 
     def group(self, group_id: int) -> GroupRow | None:
         """Return the group with that id, None if there is none."""

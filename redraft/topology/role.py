@@ -51,6 +51,3 @@ class ClusterRole(msgspec.Struct, frozen=True, omit_defaults=True):
             "standby_lag_seconds": round(max(0, wall_ms - (self.instant_ms or self.held_ms)) / 1000, 3),
         }
         return {"cluster_role": self.name, **(standby if self.is_standby else {})}
-
-
-INITIAL_ROLE: Final = ClusterRole()

@@ -216,9 +216,5 @@ class Coordinator:
     @property
     def idle(self) -> bool:
         """Whether no client's commands wait here, and none has locks."""
-        return not (self.steps.active or self.recovery.active or self.has_queued)
-
-    @property
-    def has_queued(self) -> bool:
-        """Whether commands wait for their batch."""
-        return any(queue.items for batches in self.batches for queue in batches.queues.values())
+        waiting = (queue.items for batches in self.batches for queue in batches.queues.values())
+        return not (self.steps.active or self.recovery.active or any(waiting))

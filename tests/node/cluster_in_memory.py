@@ -35,7 +35,7 @@ from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.cluster_map import Member, initial_map
 from redraft.topology.records import Topology
-from redraft.topology.role import INITIAL_ROLE, ClusterRole
+from redraft.topology.role import ClusterRole
 from redraft.topology.state import Command, Join, initial_topology
 from tests.wal.faulty_file_system import FaultyFileSystem
 
@@ -253,7 +253,7 @@ class MetadataInMemory:
         self.topology: Topology | None = None
         self.wall_offset_ms: float | None = None
         self.semantics = OLDEST
-        self.role = INITIAL_ROLE
+        self.role = ClusterRole()
         self.disk_full = False
 
     def save_wall_offset(self, offset_ms: float) -> None:

@@ -42,7 +42,7 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.cluster_map import ClusterMap, Group, Member, initial_map
 from redraft.topology.records import MigrationRecord, Topology
-from redraft.topology.role import INITIAL_ROLE
+from redraft.topology.role import ClusterRole
 from redraft.topology.scripts import ScriptCommand
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Refused, decode_command, initial_topology
@@ -239,7 +239,7 @@ class FakeNode:
         self.change_feed = ChangeFeed(alone[0], {}, alone[1], self)
         self.saves = Saves(alone[0], lambda: True)
         self.quorum_size = 2
-        self.role, self.drains_writes = INITIAL_ROLE, False
+        self.role, self.drains_writes = ClusterRole(), False
 
     def is_group_over_memory(self, _group: int) -> bool:
         return self.is_over_memory

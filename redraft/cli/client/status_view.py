@@ -50,9 +50,9 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         ("  uptime ", "dim"),
         format_duration(report.uptime_s),
     )
-    if report.cluster_role == "standby":
-        state = "loading" if report.standby_loading else f"{report.standby_lag_seconds:.1f} s behind"
-        head.append(f"\nstandby of {report.standby_source}, {state}", "yellow")
+    if (role := report.replication).get("cluster_role") == "standby":
+        state = "loading" if role["standby_loading"] else f"{role['standby_lag_seconds']:.1f} s behind"
+        head.append(f"\nstandby of {role['standby_source']}, {state}", "yellow")
     console.print(head, Text(), sep="\n")
     _print_members(report, console, len(report.nodes) if in_full else NODES_SHOWN_MAX)
     if in_full or len(report.groups) <= GROUPS_SHOWN_MAX:

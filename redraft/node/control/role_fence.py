@@ -46,7 +46,8 @@ class RoleFence(msgspec.Struct):
 
     def follow_log(self) -> None:
         """Adopt the role that the topology group has applied on this node."""
-        version, encoded = versioned(latest_record(self.replicas[TOPOLOGY_GROUP], ROLE_KEY))
+        replica = self.replicas.get(TOPOLOGY_GROUP)
+        version, encoded = versioned(latest_record(replica, ROLE_KEY) if replica else None)
         if version > self.context.role.version:
             self.adopt(msgspec.msgpack.decode(encoded, type=ClusterRole))
 
@@ -84,11 +85,9 @@ class RoleFence(msgspec.Struct):
         context = self.context
         wait_until(
             lambda: (
-                not (
-                    self.requests.has_writes
-                    or context.transactions.has_queued
-                    or any(task.may_write for task in context.scheduler.tasks)
-                )
+                context.transactions.idle
+                and not self.requests.has_writes
+                and not any(task.may_write for task in context.scheduler.tasks)
             )
         )
         context.drains_writes = False

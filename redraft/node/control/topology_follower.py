@@ -77,7 +77,6 @@ class TopologyFollower:
         self.leaders_reordered: Callable[[], None] = _nothing
         """Called in the tick after a group has got another preferred leader."""
         self.settings_changed: Callable[[], None] = _nothing
-        self.keys_changed: Callable[[], None] = _nothing
         self.users_unsaved: Callable[[AclRecord], None] = lambda _acl: None
         self.users_changed: Callable[[], None] = _nothing
         """Called when other users are in force."""
@@ -96,7 +95,6 @@ class TopologyFollower:
             self._context.semantics = self.known_members.semantics = applier.semantics
             self._metadata.save_semantics(applier.semantics)
             self.settings_changed()  # some have waited for it
-        self.keys_changed()
         topology = applier.topology
         if not self.known_members.is_newer(topology):
             return

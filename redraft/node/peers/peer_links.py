@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -31,7 +32,7 @@ class Links:
         self.by_peer: dict[int, PeerLink] = {}
         self._now_ms = now_ms
         self._since_ms: dict[int, float] = {}
-        self.role_epochs: dict[int, int] = {}
+        self.role_epochs: defaultdict[int, int] = defaultdict(int)
         """The epoch of the cluster's role that each peer has last reported."""
         self.due: set[int] = set()
         """Peers whose messages leave with the next flush."""

@@ -209,10 +209,9 @@ class WritePath:
             self._reply(peer, incarnation, sequence, ForwardStatus.NOT_LEADER, [])
             return
         known = replica.applier.sessions.replies_to(origin, incarnation, sequence)
-        epoch = self._node.context.role.epoch
         if known is not None:
             self._reply(peer, incarnation, sequence, _DONE, known)
-        elif epoch and self._node.links.role_epochs.get(peer, 0) < epoch and not uses_reserve(data):
+        elif self._node.links.role_epochs[peer] < self._node.context.role.epoch and not uses_reserve(data):
             self._reply(peer, incarnation, sequence, ForwardStatus.REFUSED, [FENCED])
         elif not self._node.health.has_room_for(data):
             if self._step_aside(replica.group):

@@ -17,7 +17,7 @@ from redraft.node.runtime.scheduler import Scheduler
 from redraft.node.transport.node_messages import Published
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, not_executed
-from redraft.topology.role import INITIAL_ROLE
+from redraft.topology.role import ClusterRole
 
 
 class Clients(Protocol):
@@ -78,10 +78,6 @@ class Transactions(Protocol):
         """Whether no client's commands wait there, and none has locks."""
         ...
 
-    @property
-    def has_queued(self) -> bool:
-        """Whether commands wait for their batch."""
-
     def review(self) -> None:
         """Finish the transactions that other nodes have abandoned."""
         ...
@@ -95,7 +91,6 @@ class NoTransactions:
     """Stands in until somebody carries them out."""
 
     idle = True
-    has_queued = False
 
     def review(self) -> None:
         """Do nothing."""
@@ -144,7 +139,7 @@ class NodeContext:
         self.started_ms = clock.now_ms()
         self.semantics = semantics.OLDEST
         """The semantics version that the cluster uses, and so the one of new entries."""
-        self.role = INITIAL_ROLE
+        self.role = ClusterRole()
         self.drains_writes = False
         """Whether writes that were admitted under an older role may still be under way on this node."""
         self.stopping = False

@@ -52,7 +52,7 @@ from redraft.commands import semantics
 from redraft.node.startup.topology_file import TOPOLOGY, TOPOLOGY_CHANGES, TopologyFile
 from redraft.replica.witness import Incident
 from redraft.topology.records import Topology
-from redraft.topology.role import INITIAL_ROLE, ClusterRole
+from redraft.topology.role import ClusterRole
 
 FORMAT: Final = 1
 GATHERED_FORMAT: Final = 2
@@ -273,7 +273,7 @@ class DataDirectory:
     @property
     def role(self) -> ClusterRole:
         """The cluster's role, as last saved."""
-        return self.identity.role or INITIAL_ROLE
+        return self.identity.role or ClusterRole()
 
     def save_role(self, role: ClusterRole) -> None:
         """Save the cluster's role.  It is durable when this returns."""

@@ -92,10 +92,37 @@ class Connection:
     """A client's connection; `number` is its CLIENT ID.  A subclass has the methods of the last section."""
 
     __slots__ = (
-        "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_pushed", "_timer", "_unfinished",
-        "_wait", "_withheld", "_withheld_bytes", "active_ms", "address", "audience", "blocked_on", "calls",
-        "clients", "fd", "local_address", "login_rank", "may_wait", "memory", "number", "output", "port",
-        "proto", "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls",
+        "__weakref__",
+        "_execute",
+        "_has_large_replies",
+        "_is_taking",
+        "_pushed",
+        "_timer",
+        "_wait",
+        "_withheld",
+        "_withheld_bytes",
+        "active_ms",
+        "address",
+        "audience",
+        "blocked_on",
+        "calls",
+        "clients",
+        "fd",
+        "local_address",
+        "login_rank",
+        "may_wait",
+        "memory",
+        "number",
+        "output",
+        "port",
+        "proto",
+        "reader",
+        "rest_of_scan",
+        "sock",
+        "state",
+        "subscriber_mode",
+        "tls",
+        "unfinished",
     )  # fmt: skip
 
     def __init__(
@@ -128,7 +155,7 @@ class Connection:
         self._execute: Callable[[Any, bytes | bytearray, int], None] = execute
         self.reader = RequestReader(sock, self.memory)
         self.rest_of_scan: Resumable | None = None  # commands that follow the pipeline in flight
-        self._unfinished: Resumable | None = None  # of that pipeline, until the client has read its replies
+        self.unfinished: Resumable | None = None  # of that pipeline, until the client has read its replies
         self.calls: Calls | None = None  # the commands in flight
         self._is_taking = False  # commands are being begun: it is not idle, even if they have replied
         self._has_large_replies = False  # the last ones were too large for the fast path
@@ -176,11 +203,6 @@ class Connection:
             if self._detach():  # the event that follows need not be one for input
                 self.clients.schedule(self)
 
-    @property
-    def has_unfinished_pipeline(self) -> bool:
-        """Whether commands that have been checked wait until the client has read earlier replies."""
-        return self._unfinished is not None
-
     def close_after_reply(self) -> None:
         """Take no more commands, and close the connection once the next reply is sent."""
         self.leave_fast_path()
@@ -199,7 +221,7 @@ class Connection:
         self.reader.clear()
         self.memory.forget(self)
         self._pushed, self._withheld = [], []
-        self.calls = self.rest_of_scan = self._unfinished = None
+        self.calls = self.rest_of_scan = self.unfinished = None
         self.clients.reactor.unregister(self.fd)
         self.sock.close()
 
@@ -335,8 +357,8 @@ class Connection:
             if self.blocked_on:
                 if self.output.unread:
                     self._read_ahead()
-                elif self._unfinished is not None:
-                    unfinished, self._unfinished = self._unfinished, None
+                elif self.unfinished is not None:
+                    unfinished, self.unfinished = self.unfinished, None
                     unfinished.resume()
                 return
             if self.rest_of_scan is not None:
@@ -478,7 +500,7 @@ class Connection:
         self.blocked_on = None if rest is None else BlockedOn.GROUPS
         if self.state is CLOSED:
             return
-        self._unfinished = rest
+        self.unfinished = rest
         replies = self._answered(replies, is_complete=rest is None)
         output, before, size = self.output, self.output.waiting, 0
         try:
@@ -512,7 +534,7 @@ class Connection:
             return
         self.blocked_on = BlockedOn.OUTPUT
         self.reader.count_waiting(
-            sum(each.held_bytes for each in (self.rest_of_scan, self._unfinished) if each)
+            sum(each.held_bytes for each in (self.rest_of_scan, self.unfinished) if each)
         )
         if self.reader.readable:
             self.clients.schedule(self)  # what is there to read makes no event of its own
@@ -538,7 +560,7 @@ class Connection:
                 return
         if unread and not output.unread and self.state is not CLOSING:
             self.reader.uncount_waiting()
-            self.blocked_on = None if self._unfinished is None else BlockedOn.GROUPS
+            self.blocked_on = None if self.unfinished is None else BlockedOn.GROUPS
             self.clients.schedule(self)
         elif output.interrupted:
             self._request_event()

@@ -13,7 +13,7 @@ from typing import Final
 from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, error
 from redraft.commands.acl.permissions import Denial, Reason, User, command_of
-from redraft.commands.errors import exec_aborted
+from redraft.commands.errors import LOADING, READ_ONLY, exec_aborted
 from redraft.commands.table.all_commands import COMMAND_IDS, ids_of
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.access.logins import NO_LOGIN
@@ -21,7 +21,7 @@ from redraft.server.clients.waiting import BlockedOn, Postponed, Wait
 from redraft.server.cluster import sentinel
 from redraft.server.node_commands.connection import login_name
 from redraft.server.protocol.resp_encoder import encode
-from redraft.server.sessions import authentication, standby
+from redraft.server.sessions import authentication
 from redraft.server.sessions.multi import EXEC, CommandQueue
 from redraft.server.sessions.session import Session
 from redraft.topology.users import DEFAULT_USER
@@ -130,8 +130,10 @@ def _waits_for_role(connection: Session, words: list[bytes]) -> bool:
     rows = [command_of(words)]
     if rows[0].name == b"exec" and connection.transaction is not None:
         rows = [command_of(split_request(each.sent)) for each in connection.transaction.commands]
-    for row in rows:
-        standby.check_role(connection, row)
+    if connection.is_fenced and any(row.changes_data for row in rows):  # A script is checked as it runs.
+        raise CommandError(READ_ONLY)
+    if connection.is_fenced and connection.front.node.role.is_loading and any(row.uses_data for row in rows):
+        raise CommandError(LOADING)
     return connection.front.node.drains_writes and any(row.uses_data for row in rows)
 
 

@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from redraft.base.limits import STANDBY_NAME_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, reply
 from redraft.commands.errors import ROLE_CHANGED, SYNTAX
@@ -24,8 +25,6 @@ from redraft.topology.scripts import StoreNewer
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.transactions.versioned_hash import write
 
-STANDBY_NAME_BYTES_MAX: Final = 256
-"""The longest name of an owner or a source."""
 _NOT_OWNER: Final = "NOTOWNER The cluster is no standby, or has another owner"
 
 
@@ -84,10 +83,7 @@ def _owned(owner: str, role: ClusterRole) -> ClusterRole:
 
 
 def _begun(owner: str, source: str, previous: list[str], wall_ms: int, role: ClusterRole) -> ClusterRole:
-    has_source = role.is_standby and role.source == source
-    if has_source and role.owner == owner:
-        return role
-    if previous not in ([], [role.owner]):
+    if previous not in ([], [role.owner]) and not role.may_write(owner):  # The owner may repeat it.
         raise CommandError(_NOT_OWNER)
     return replace(
         role,
@@ -95,7 +91,7 @@ def _begun(owner: str, source: str, previous: list[str], wall_ms: int, role: Clu
         is_standby=True,
         owner=owner,
         source=source,
-        instant_ms=role.instant_ms if has_source else 0,
+        instant_ms=role.instant_ms if role.is_standby and role.source == source else 0,
         held_ms=min(role.held_ms, wall_ms) if role.is_standby else wall_ms,
     )
 
@@ -105,8 +101,9 @@ def _loading(owner: str, role: ClusterRole) -> ClusterRole:
 
 
 def _at(owner: str, instant_ms: int, role: ClusterRole) -> ClusterRole:
-    held_ms = max(role.held_ms, instant_ms)
-    return replace(_owned(owner, role), is_loading=False, instant_ms=instant_ms, held_ms=held_ms)
+    return replace(
+        _owned(owner, role), is_loading=False, instant_ms=instant_ms, held_ms=max(role.held_ms, instant_ms)
+    )
 
 
 def _promoted(expected: list[str], role: ClusterRole) -> ClusterRole:
@@ -133,17 +130,14 @@ def _current(node: NodeApi) -> ClusterRole:
     return node.role
 
 
-def _change(node: NodeApi, edit: Callable[[ClusterRole], ClusterRole]) -> ClusterRole:
-    """Store the next version of the role.  `edit` is called again if another change came first."""
-    end_ms = node.request_clock_ms() + node.config.request_timeout_ms
-    while node.request_clock_ms() < end_ms:
-        before = _current(node)
-        after = replace(edit(before), version=before.version + 1)
-        _wait(node, lambda: not node.drains_writes)
-        if write(node, StoreNewer(ROLE_KEY, after.version, msgspec.msgpack.encode(after))) == reply.OK:
-            node.role_fence.adopt(after)
-            return after
-    raise CommandError(ROLE_CHANGED)
+def _change(node: NodeApi, edit: Callable[[ClusterRole], ClusterRole]) -> None:
+    """Store the next version of the role, unless another change comes first."""
+    before = _current(node)
+    after = replace(edit(before), version=before.version + 1)
+    _wait(node, lambda: not node.drains_writes)
+    if write(node, StoreNewer(ROLE_KEY, after.version, msgspec.msgpack.encode(after))) != reply.OK:
+        raise CommandError(ROLE_CHANGED)
+    node.role_fence.adopt(after)
 
 
 def _fence(connection: Session, edit: Callable[[ClusterRole], ClusterRole]) -> int:
@@ -152,10 +146,8 @@ def _fence(connection: Session, edit: Callable[[ClusterRole], ClusterRole]) -> i
     The locks of the cut wait for the transactions that were decided under the old role.
     """
     node = connection.front.node
-    role = _change(node, edit)
+    _change(node, edit)
     _wait(node, lambda: not node.drains_writes)
     write(node, StoreNewer(ROLE_KEY, 0, b""))  # It has no effect, but follows any change of scripts or users.
     answers = read_groups(node, list(cut(connection.front.coordinator))).values()
-    if node.role.epoch != role.epoch:
-        raise CommandError(_NOT_OWNER)
-    return max(role.held_ms, *(each.clock_ms - each.clock_offset_ms for each in answers))
+    return max(node.role.held_ms, *(each.clock_ms - each.clock_offset_ms for each in answers))

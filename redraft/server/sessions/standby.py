@@ -1,25 +1,12 @@
-"""What the cluster's role allows a session, and what a new role does to the commands under way."""
+"""What a new role of the cluster does to the sessions and their commands under way."""
 
 from __future__ import annotations
 
-from typing import Final
-
-from redraft.base.resp import CommandError, error
-from redraft.commands.command import Command
-from redraft.commands.errors import LOADING, READ_ONLY
+from redraft.base.resp import error
+from redraft.commands.errors import READ_ONLY
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.sessions.session import Services, Session
-
-_MAY_BE_READING: Final = frozenset((BlockedOn.GROUPS, BlockedOn.SCRIPT, BlockedOn.KEYS))
-
-
-def check_role(connection: Session, command: Command) -> None:
-    """Raise CommandError if the role forbids a command.  The writes of a script are checked as it runs."""
-    if connection.is_fenced and command.changes_data:
-        raise CommandError(READ_ONLY)
-    if connection.is_fenced and command.uses_data and connection.front.node.role.is_loading:
-        raise CommandError(LOADING)
 
 
 def update_role(front: Services) -> None:
@@ -34,10 +21,14 @@ def update_role(front: Services) -> None:
         if blocked is not None and blocked.command.written:
             blocked.end(error(READ_ONLY))
         # The rest of a pipeline would not be checked again, and a read might see half-loaded data.
-        if connection.has_unfinished_pipeline or (role.loads != old.loads and _may_be_reading(connection)):
+        if connection.unfinished or (role.loads != old.loads and _may_be_reading(connection)):
             connection.close()
 
 
 def _may_be_reading(connection: Session) -> bool:
     is_administering = connection.last_command == COMMAND_IDS[b"redraft"] and not connection.rest_of_scan
-    return connection.is_fenced and connection.blocked_on in _MAY_BE_READING and not is_administering
+    return (
+        connection.is_fenced
+        and connection.blocked_on in (BlockedOn.GROUPS, BlockedOn.SCRIPT, BlockedOn.KEYS)
+        and not is_administering
+    )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from redraft.raft.messages import AppendEntries
@@ -97,6 +98,7 @@ def writes_behind_fence(stage: Stage) -> None:
 def roles_change_under_faults(stage: Stage) -> None:
     """Clients write through all nodes, and one node is cut off, paused or killed at each change of role."""
     keys, rng = names_in_each_group(stage.cluster, b"fenced", 1), stage.rng_of("roles")
+    faults: list[Callable[[int], None]] = [stage.isolate, stage.pause, partial(stage.restart, power=True)]
 
     def write(owner: bytes) -> None:
         words = rng.choice(_writes(keys, b"%d" % rng.getrandbits(40)))
@@ -107,7 +109,7 @@ def roles_change_under_faults(stage: Stage) -> None:
         for _ in range(40):
             stage.cluster.events.after(rng.randrange(60 * MS), partial(write, owner))
         stage.wait(rng.randrange(10, 50))
-        rng.choice([stage.isolate, stage.pause, partial(stage.restart, power=True)])(victim)
+        rng.choice(faults)(victim)
         _change(stage, *change.split(), at=other)
         before = _call(stage, other, b"MGET", *keys)
         stage.reconnect()

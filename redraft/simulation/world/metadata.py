@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from redraft.commands import semantics
 from redraft.topology.records import Topology
-from redraft.topology.role import INITIAL_ROLE, ClusterRole
+from redraft.topology.role import ClusterRole
 
 
 class SimulatedMetadata:
@@ -23,7 +23,7 @@ class SimulatedMetadata:
         self.topology: Topology | None = None
         self.wall_offset_ms: float | None = None
         self.semantics = semantics.OLDEST
-        self.role = INITIAL_ROLE
+        self.role = ClusterRole()
         self.effect: Callable[[], None] = lambda: None
 
     def mark_dropped(self, group: int) -> None:
