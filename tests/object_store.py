@@ -30,6 +30,12 @@ def environment_for(endpoint: str) -> dict[str, str]:
     }
 
 
+def list_files(directory):
+    """Return the files or objects at any depth below a directory, sorted."""
+    is_local = isinstance(directory, Path)
+    return sorted(filter(Path.is_file, directory.rglob("*")) if is_local else directory.objects())
+
+
 class SeaweedFS:
     """Serves one bucket.  It keeps its ports and its data from `kill` to the next `start`."""
 

@@ -17,7 +17,7 @@ from redraft.node.snapshots import log_archiver
 from redraft.storage.archive import layout
 from redraft.storage.archive.encryption import DecryptionError, Keys
 from redraft.storage.archive.frames import Frame, Kind, frames_of
-from redraft.storage.archive.locations import ObjectPath, list_files, location_of
+from redraft.storage.archive.locations import ObjectPath, location_of
 from redraft.storage.archive.reader import Archive
 from redraft.storage.archive.writer import ArchiveWriter
 from redraft.tools.backup import point_in_time
@@ -25,7 +25,7 @@ from redraft.tools.backup.manifest import BackupError
 from tests.backup.http_mock import http_mock
 from tests.backup.test_splits import finish_splits, strings
 from tests.cluster.harness import HOST, Cluster, server_environment
-from tests.object_store import environment_for
+from tests.object_store import environment_for, list_files
 
 
 @pytest.fixture

@@ -192,7 +192,8 @@ def write_backup(directory, groups, earlier):
             writer.take(b"", chunks)
             assert writer.finish() == sha256_of(snapshot_path(directory, group))
     parent = {"parent": parent_of(directory, earlier)} if earlier else {}
-    manifest = Manifest(FORMAT, "other", 0, b"", dict.fromkeys(groups, 1), {}, salt=b"salt", **parent)
+    files = {path.name: sha256_of(path) for path in directory.iterdir()}
+    manifest = Manifest(FORMAT, "other", 0, b"", dict.fromkeys(groups, 1), files, salt=b"salt", **parent)
     write_json(directory / MANIFEST, manifest.sealed())
     return Chain(directory)
 

@@ -12,16 +12,9 @@ import pytest
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import MIB
 from redraft.cli.main import run
-from redraft.storage.archive import upload
+from redraft.storage.archive import locations, upload
 from redraft.storage.archive.frames import Frame, Kind, frames_of
-from redraft.storage.archive.locations import (
-    delete_files,
-    delete_tree,
-    in_background,
-    list_files,
-    location_of,
-    read_ahead,
-)
+from redraft.storage.archive.locations import delete_files, in_background, location_of, read_ahead
 from redraft.storage.archive.upload import Upload
 from redraft.tools.backup import download
 from redraft.tools.backup.chain import Chain
@@ -30,6 +23,7 @@ from redraft.tools.client import encode_command
 from tests.backup.http_mock import http_mock
 from tests.backup.test_download import KEYS, filled, interrupt  # noqa: F401 - `filled` is a fixture
 from tests.cluster.harness import HOST, Cluster
+from tests.object_store import list_files
 
 
 @pytest.mark.parametrize("name", ["plain", "a b+c%20d%", "ü日本?x=1#y&<z>", "[*]{~}'\":@"])
@@ -45,7 +39,7 @@ def test_objects_keep_their_names(s3_url, name):
     assert (root.iterdir(), list_files(root), path.name) == ([path.parent], [path], name)
     assert (root.is_dir(), root.is_file(), path.is_dir(), path.is_file()) == (True, False, False, True)
     assert path.read_bytes() == b"one"
-    delete_tree(root)
+    delete_files(list_files(root))
     assert not list_files(root)
 
 
@@ -92,7 +86,7 @@ def test_more_than_a_page_is_listed_and_deleted(s3_url):
         list(pool.map(lambda path: path.write_bytes(b""), paths))
     assert list_files(root) == root.iterdir() == paths
     assert list(root.objects("0001")) == paths[2:]
-    delete_tree(root)
+    delete_files(list_files(root))
     assert not list_files(root)
 
 
@@ -111,8 +105,8 @@ def test_only_the_last_part_is_small(s3_url, front, parts):
     assert location_of(s3_url).read_bytes() == data
 
 
-@pytest.mark.parametrize("cause", ["closed", "QuotaExceeded", "must be smaller"])
-def test_a_failed_upload_is_aborted(s3_url, front, monkeypatch, cause):
+@pytest.mark.parametrize("cause", ["closed", "QuotaExceeded"])
+def test_a_failed_upload_is_aborted(s3_url, front, cause):
     path, data = location_of(s3_url), bytes(9 * MIB)
     if cause == "closed":
         with closing(Upload(path)) as file:
@@ -120,11 +114,18 @@ def test_a_failed_upload_is_aborted(s3_url, front, monkeypatch, cause):
     else:
         refusal = (403, f"<Code>{cause}</Code><Message>Full</Message>")
         front.answer = lambda request: refusal if "partNumber=2" in request.path else None
-        monkeypatch.setattr(upload, "PARTS_MAX", 1 if cause == "must be smaller" else 2)
         with pytest.raises(OSError, match=cause):
             send(path, data)
     assert any(each.command == "DELETE" and "uploadId" in each.path for each in front.requests)
     assert not path.exists()
+
+
+def test_parts_grow_if_the_size_is_known(s3_url, front, monkeypatch):
+    monkeypatch.setattr(upload, "PARTS_MAX", 2)
+    with closing(Upload(location_of(s3_url), 17 * MIB)) as file:
+        file.write(bytes(17 * MIB))
+        file.finish()
+    assert sum(each.command == "PUT" for each in front.requests) == 2
 
 
 def test_a_small_unfinished_upload_leaves_nothing(s3_url):
@@ -207,7 +208,7 @@ def test_a_chain_spans_stores_and_can_be_moved(source, tmp_path):
     for each in list_files(first):
         for place in (copy, first.parent / "attic/renamed"):
             (place / each.name).write_bytes(each.read_bytes())
-    delete_tree(first)
+    delete_files(list_files(first))
     with pytest.raises(BackupError, match="monday ü does not exist"):
         Chain(since)
     with pytest.raises(BackupError, match="The bucket does not exist"):
@@ -225,6 +226,15 @@ def test_a_small_backup_is_read_with_one_request_for_each_file(source, front):
     front.requests.clear()
     assert source.restored() == KEYS
     assert len(front.requests) == len(files) + 3
+
+
+def test_opening_a_snapshot_fetches_only_its_last_frame(source, front, monkeypatch):
+    source.back_up()
+    chain = Chain(source.backup_dir)
+    monkeypatch.setattr(locations, "CACHE_BYTES_MAX", 0)
+    front.requests.clear()
+    chain.extent(1)
+    assert sum("snapshot" in each.path for each in front.requests) == 2
 
 
 @pytest.mark.slow

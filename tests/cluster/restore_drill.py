@@ -34,10 +34,10 @@ import click
 import pyrage
 import redis
 
-from redraft.storage.archive.locations import list_files, location_of
+from redraft.storage.archive.locations import location_of
 from tests.backup.http_mock import http_mock
 from tests.cluster.harness import HOST, Cluster, wait_until
-from tests.object_store import SeaweedFS, environment_for
+from tests.object_store import SeaweedFS, environment_for, list_files
 
 BATCH = 2000
 CHANGED_STEP = 100

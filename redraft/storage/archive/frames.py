@@ -134,11 +134,16 @@ def _context_of(frame: Frame | StoredFrame) -> bytes:
     return _CONTEXT.pack(frame.kind, frame.group, frame.first, frame.last)
 
 
-def frames_of(path: Location, offset: int = 0, keys: Keys = NO_KEYS) -> Iterator[StoredFrame]:
-    """Yield the frames of a file, except one that is cut off; raises CorruptionError and OSError."""
+def frames_of(
+    path: Location, offset: int = 0, keys: Keys = NO_KEYS, headers: Location | None = None
+) -> Iterator[StoredFrame]:
+    """Yield the frames of a file, except one that is cut off; raises CorruptionError and OSError.
+
+    `headers` is a file with a copy of all headers, which saves downloading the bodies between them.
+    """
     path = with_version(path)
-    with path.open("rb") as file:
-        size = file.seek(0, os.SEEK_END)
+    with (headers or path).open("rb") as file:
+        size = path.stat().st_size
         file.seek(offset)
         while len(header := file.read(HEADER_BYTES)) == HEADER_BYTES:
             magic, *fields = _FIELDS.unpack_from(header)
@@ -149,7 +154,7 @@ def frames_of(path: Location, offset: int = 0, keys: Keys = NO_KEYS) -> Iterator
             if frame.end > size:
                 return
             yield frame
-            offset = file.seek(frame.end)
+            offset = frame.end if headers else file.seek(frame.end)
 
 
 def intact_frames(path: Location) -> Iterator[StoredFrame]:

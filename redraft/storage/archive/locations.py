@@ -10,7 +10,6 @@ from __future__ import annotations
 import io
 import posixpath
 import re
-import shutil
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -18,7 +17,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeVar
 
 from redraft.base.errors import ConfigError
 from redraft.base.limits import KIB, MIB
@@ -116,9 +115,9 @@ class ObjectPath:
         found = self.request(lambda bucket: bucket.list(self.key, offset=offset).collect()).result()
         return (self._at(each["path"], each) for each in found if each["path"] != self.key)
 
-    def open(self, _mode: Literal["rb"]) -> BinaryIO:
+    def open(self, _mode: Literal["rb"]) -> io.BufferedIOBase:
         """Open one version of the object.  Reading goes through a cache, so reopening is cheap."""
-        return io.BufferedReader(_Reader(with_version(self)))
+        return _Reader(with_version(self))
 
     def read_bytes(self) -> bytes:
         """Return the current contents, with one request."""
@@ -164,13 +163,6 @@ def with_version(path: _T) -> _T:
     return replace(path, version=path.stat()) if isinstance(path, ObjectPath) else path
 
 
-def list_files(directory: Location) -> list[Location]:
-    """Return the files at any depth below a directory, sorted; a missing directory has none."""
-    if isinstance(directory, ObjectPath):
-        return [*sorted(directory.objects())]
-    return [*sorted(filter(Path.is_file, directory.rglob("*")))]
-
-
 def delete_files(paths: Sequence[Location]) -> None:
     """Delete local files, or objects of one bucket in batches and in any order.  They may be missing."""
     if objects := [each for each in paths if isinstance(each, ObjectPath)]:
@@ -179,19 +171,11 @@ def delete_files(paths: Sequence[Location]) -> None:
         path.unlink(missing_ok=True)
 
 
-def delete_tree(directory: Location) -> None:
-    """Delete a directory with everything in it."""
-    if isinstance(directory, Path):
-        shutil.rmtree(directory)
-    else:
-        delete_files(list_files(directory))
-
-
 def read_ahead(paths: Iterable[Location]) -> Iterator[Location]:
     """Yield listed files, while the first blocks of the next ones are being fetched."""
     waiting: deque[Location] = deque()
     for path in paths:
-        if isinstance(path, ObjectPath) and path.version:
+        if isinstance(path, ObjectPath) and path.version and path.version.st_size:
             _cache.request(path, 0)
         waiting.append(path)
         if len(waiting) == FILES_AHEAD:
@@ -245,23 +229,18 @@ class _BlockCache:
 _cache: Final = _BlockCache()
 
 
-class _Reader(io.RawIOBase):
+class _Reader(io.BufferedIOBase):
+    """Reads an object through the cache."""
+
     def __init__(self, path: ObjectPath) -> None:
         self._path, self._size, self._offset = path, path.stat().st_size, 0
-
-    def readable(self) -> bool:
-        return True
-
-    seekable = readable
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         self._offset = offset + (0, self._offset, self._size)[whence]
         return self._offset
 
-    def readinto(self, buffer: Any) -> int:
-        skipped = self._offset % BLOCK_BYTES
-        block = _cache.read(self._path, self._offset - skipped) if self._offset < self._size else b""
-        data = memoryview(block)[skipped : skipped + len(buffer)]
-        buffer[: len(data)] = data
-        self._offset += len(data)
-        return len(data)
+    def read(self, size: int | None = None) -> bytes:
+        first = self._offset
+        end = self._offset = self._size if size is None else min(first + size, self._size)
+        starts = range(first - first % BLOCK_BYTES, end, BLOCK_BYTES)
+        return b"".join(_cache.read(self._path, at)[max(first - at, 0) : end - at] for at in starts)

@@ -14,7 +14,6 @@ from itertools import chain
 from typing import BinaryIO, Final
 
 from redraft.base.limits import MIB
-from redraft.base.units import format_size
 from redraft.storage.archive.buckets import bucket_for
 from redraft.storage.archive.locations import ObjectPath, in_background
 
@@ -39,13 +38,12 @@ class Upload:
         """Append bytes."""
         try:
             self._pipe.write(data)
+            self._pipe.flush()
         except BrokenPipeError:
             self._sent.result()
 
     def finish(self) -> None:
         """Return when the store has the whole object."""
-        with suppress(BrokenPipeError):
-            self._pipe.flush()
         self._is_whole = True
         self.close()
         self._sent.result()
@@ -58,7 +56,7 @@ class Upload:
 
     def _send(self, path: ObjectPath, reader: int, part_bytes: int) -> None:
         with os.fdopen(reader, "rb") as pipe, bucket_for(path.root, path.key, path.retry_s) as bucket:
-            first = next(parts := self._parts(pipe, part_bytes))
+            first = next(parts := self._parts(pipe, part_bytes), b"")
             bucket.put(
                 path.key,
                 chain([first], parts),
@@ -68,11 +66,6 @@ class Upload:
             )
 
     def _parts(self, pipe: BinaryIO, part_bytes: int) -> Iterator[bytes]:
-        for _ in range(PARTS_MAX):
-            yield (part := pipe.read(part_bytes))
-            if len(part) < part_bytes:
-                break
-        else:
-            raise OSError(f"An object must be smaller than {format_size(PARTS_MAX * part_bytes)}")
+        yield from iter(lambda: pipe.read(part_bytes), b"")
         if not self._is_whole:
             raise OSError("The upload was aborted")

@@ -7,11 +7,11 @@ Only the parents' snapshots are used, not their logs.  No file is ever changed f
 from __future__ import annotations
 
 import os
+from collections import ChainMap
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from functools import cached_property, lru_cache
 from itertools import compress, takewhile
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from redraft.base.errors import CorruptionError, RedraftError
@@ -29,10 +29,8 @@ from redraft.tools.backup.manifest import (
     Parent,
     check_files,
     files_of,
-    log_path,
     read_manifest,
     show_time,
-    snapshot_path,
 )
 from redraft.tools.transfer.reporter import SILENT, Reporter
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -80,23 +78,24 @@ class Chain:
         """The newest first."""
         while parent := self.links[-1].manifest.parent:
             self.links.append(_find_parent(self.links[-1].directory, parent, places))
-        files = {path: checksum for link in self.links for path, checksum in files_of(*link).items()}
-        self._stored: dict[Location, list[Location]] = {}
-        """This maps a name without its random suffix to the files that hold it."""
-        for path in files:
-            self._stored.setdefault(path.parent / path.name.partition("_")[0], []).append(path)
+        self._checksums = [files_of(*link) for link in self.links]
         with reporter.phase("checksums", None, BYTES) as meter:
-            check_files(files, meter.update)
+            check_files(ChainMap(*reversed(self._checksums)), meter.update)
         size = OPEN_GROUPS_MAX * len(self.links)
         self._rows_of = lru_cache(2 * size)(rows_of)
         self._file = lru_cache(size)(self._open)
 
-    def _snapshot(self, level: int, group: int) -> Location:
-        path = snapshot_path(self.links[level].directory, group)
-        return self._stored.get(path, [path])[0]
+    def files(self, group: int, kind: str, level: int = 0) -> list[Location]:
+        """Return a group's files of the kind "snapshot", "headers" or "log", in order."""
+        return [path for path in self._checksums[level] if path.name.startswith(f"group-{group}.{kind}")]
 
     def _open(self, level: int, group: int) -> GroupFile:
-        return GroupFile(self._snapshot(level, group), self._rows_of, self.keys)
+        return GroupFile(
+            self.files(group, "snapshot", level)[0],
+            self._rows_of,
+            self.keys,
+            *self.files(group, "headers", level),
+        )
 
     def _lineage(self, group: int, part: int) -> Iterator[GroupFile]:
         """Yield the files that a part is made of, the newest first."""
@@ -108,7 +107,7 @@ class Chain:
     # ---- for a later backup ----
 
     @cached_property
-    def groups_by_part(self) -> dict[int, int]:
+    def _groups_by_part(self) -> dict[int, int]:
         """A slot that was migrating or being split off may be in two snapshots: the fuller one counts."""
         best: dict[int, tuple[int, int]] = {}
         for group in self.manifest.indexes.keys() - {TOPOLOGY_GROUP}:
@@ -118,7 +117,7 @@ class Chain:
 
     def base_of(self, group: int, part: int) -> tuple[int, FingerprintSet]:
         """See `tools.backup.group_file.Earlier`.  The topology group has keys of its own in any slot."""
-        base = group if group == TOPOLOGY_GROUP else self.groups_by_part.get(part, NO_BASE)
+        base = group if group == TOPOLOGY_GROUP else self._groups_by_part.get(part, NO_BASE)
         fingerprints = FingerprintSet()
         for file in reversed(list(self._lineage(base, part))) if base != NO_BASE else ():
             for (joined,) in file.rows(Kind.REMOVED, part):
@@ -136,15 +135,11 @@ class Chain:
 
     # ---- for a restore ----
 
-    def log_files(self, group: int) -> list[Location]:
-        """Return the files with a group's entries, in order."""
-        return self._stored.get(self.directory / log_path(Path(), group).name, [])
-
     def extent(self, group: int) -> Extent:
         """Return it without reading keys; format 1 tells only the memory."""
-        logged = EXPANSION * sum(path.stat().st_size for path in self.log_files(group))
+        logged = EXPANSION * sum(path.stat().st_size for path in self.files(group, "log"))
         if not self.manifest.salt:
-            size = max((frame.last for frame in frames_of(self._snapshot(0, group))), default=0)
+            size = max((frame.last for frame in frames_of(self.files(group, "snapshot")[0])), default=0)
             return Extent(0, EXPANSION * size + logged)
         contents = self._file(0, group).contents()
         size = contents.size + ITEM_BYTES * sum(contents.counts.values())
@@ -153,7 +148,7 @@ class Chain:
     def items(self, group: int) -> Iterator[Item]:
         """Yield the items of a group's snapshot."""
         if not self.manifest.salt:
-            yield from _items_of_format_1(self._snapshot(0, group), self.keys)
+            yield from _items_of_format_1(self.files(group, "snapshot")[0], self.keys)
             return
         contents = self._file(0, group).contents()
         yield from Decoder().feed(self.state_of(group))
@@ -164,7 +159,7 @@ class Chain:
                 yield chunk
             if found != count:
                 raise CorruptionError(
-                    f"{self._snapshot(0, group)} and its parents have {found} keys or members "
+                    f"{self._file(0, group).path} and its parents have {found} keys or members "
                     f"of slot {part // 2}, instead of {count}."
                 )
         yield Footer(0, 0)

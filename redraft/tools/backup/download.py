@@ -94,7 +94,7 @@ class _Snapshot(msgspec.Struct):
     keys: int
     sha256: str
     objects: dict[str, str] = {}
-    """In a bucket, this has the SHA-256 of the snapshot and of each piece of its log, by name."""
+    """In a bucket, this has the SHA-256 of each of the group's objects, by name."""
 
 
 class _Unfinished(msgspec.Struct):
@@ -144,7 +144,6 @@ def take_backup(
     with closing(Sources(endpoint, connect)) as sources:
         if since is not None:
             _check_parent(since, sources.cluster_id, keys)
-            _ = since.groups_by_part  # this reads the parent, for which an open snapshot would not wait
         with locked(directory):
             download = _Download(
                 sources, directory, endpoint.timeout_s, sleep, since=since, spreads=spreads, keys=keys
@@ -404,7 +403,7 @@ class _Download:
             if (node := next((each for each in nodes if each not in self._copies), None)) is not None:
                 self._waiting.remove(group)
                 self._discard(group)
-                path, salt = _new_file(self._directory, snapshot_path(Path(), group).name), self._state.salt
+                path, salt = _new_file(self._directory, f"group-{group}.snapshot"), self._state.salt
                 writer = (
                     GroupWriter(path, group, salt, self._since, self._keys)
                     if salt
@@ -434,6 +433,8 @@ class _Download:
         self._state.snapshots[group] = _Snapshot(
             copy.node, copy.index, copy.writer.keys, sha256, {copy.writer.path.name: sha256}
         )
+        if isinstance(self._directory, ObjectPath):
+            self._send(group, "headers", bytes(copy.writer.headers), copy.index)
         write_json(self._directory / UNFINISHED, self._state)
         self._indexes[group], self._sources.holders[group] = copy.index, copy.node
 
@@ -476,10 +477,7 @@ class _Download:
             return 0
         self._bytes += len(body)
         self._indexes[group] = index
-        self._append_to_log(group, Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys))
-        return len(body)
-
-    def _append_to_log(self, group: int, data: bytes) -> None:
+        data = Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys)
         if isinstance(self._directory, ObjectPath):
             self._unsent.setdefault(group, bytearray()).extend(data)
             if sum(map(len, self._unsent.values())) >= UNSENT_BYTES_MAX:
@@ -490,18 +488,24 @@ class _Download:
                 needs_sync = file.tell() % SYNC_BYTES < size
             if needs_sync:
                 fsync_path(path)
+        return len(body)
 
     def _send_logs(self) -> None:
         while groups := list(self._unsent)[:COPIES_MAX]:
-            for sent in [in_background(partial(self._send_log, group)) for group in groups]:
+            for sent in [
+                in_background(
+                    partial(self._send, group, "log", bytes(self._unsent.pop(group)), self._indexes[group])
+                )
+                for group in groups
+            ]:
                 sent.result()
         write_json(self._directory / UNFINISHED, self._state)
 
-    def _send_log(self, group: int) -> None:
-        path, data = _new_file(self._directory, log_path(Path(), group).name), bytes(self._unsent.pop(group))
-        path.write_bytes(data)
+    def _send(self, group: int, kind: str, data: bytes, index: int) -> None:
+        """Add an object to a group's snapshot, with which the bucket has the entries through `index`."""
+        (path := _new_file(self._directory, f"group-{group}.{kind}")).write_bytes(data)
         self._state.snapshots[group].objects[path.name] = hashlib.sha256(data).hexdigest()
-        self._state.snapshots[group].index = self._indexes[group]
+        self._state.snapshots[group].index = index
 
     # ---- starting over ----
 

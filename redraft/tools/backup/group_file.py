@@ -31,7 +31,7 @@ import zstandard
 from redraft.base.errors import CorruptionError
 from redraft.base.limits import KIB, MIB
 from redraft.storage.archive.encryption import NO_KEYS, Keys
-from redraft.storage.archive.frames import Frame, Kind, StoredFrame, frames_of, open_to_append
+from redraft.storage.archive.frames import HEADER_BYTES, Frame, Kind, StoredFrame, frames_of, open_to_append
 from redraft.storage.archive.locations import Location
 from redraft.storage.archive.upload import Upload
 from redraft.storage.engine.interface import Chunk
@@ -79,17 +79,21 @@ class Earlier(Protocol):
 
 
 class FrameFile:
-    """Appends frames to a new file, and syncs it in steps.  Methods raise OSError."""
+    """Appends the frames of a snapshot to a new file, and syncs it in steps.  Methods raise OSError."""
 
-    def __init__(self, path: Location, keys: Keys) -> None:
-        self.keys = keys
+    def __init__(self, path: Location, group: int, keys: Keys) -> None:
+        self.path, self._group, self._encryption = path, group, keys
+        self.headers = bytearray()
+        self.keys = 0
+        """A subclass counts the snapshot's keys here."""
         self._file = open_to_append(path) if isinstance(path, Path) else Upload(path)
         self._sha256 = hashlib.sha256()
         self._unsynced_bytes = 0
 
     def append(self, frame: Frame) -> None:
         """Write the next one."""
-        data = frame.encode(self.keys)
+        data = frame.encode(self._encryption)
+        self.headers += data[:HEADER_BYTES]
         self._file.write(data)
         self._sha256.update(data)
         self._unsynced_bytes += len(data)
@@ -107,41 +111,33 @@ class FrameFile:
         self._unsynced_bytes = 0
         return self._sha256.hexdigest()
 
+    finish = sync
+
     def close(self) -> None:
         """Close it."""
         self._file.close()
 
 
-class PlainWriter:
+class PlainWriter(FrameFile):
     """Does what `GroupWriter` does in format 1, which 0.2 restores: the snapshot's bytes in frames."""
 
-    def __init__(self, path: Location, group: int, keys: Keys) -> None:
-        self.path, self._file, self._group = path, FrameFile(path, keys), group
-        self._offset = self.keys = 0
+    _offset = 0
 
     def take(self, data: bytes, items: Iterable[Item]) -> None:
         """See `GroupWriter.take`."""
         self.keys += sum(len(item.keys) for item in items if isinstance(item, Chunk) and not item.id)
-        self._file.append(Frame(Kind.SNAPSHOT, data, self._group, self._offset, self._offset + len(data)))
+        self.append(Frame(Kind.SNAPSHOT, data, self._group, self._offset, self._offset + len(data)))
         self._offset += len(data)
 
-    def finish(self) -> str:
-        """See `GroupWriter.finish`."""
-        return self._file.sync()
 
-    def close(self) -> None:
-        """See `GroupWriter.close`."""
-        self._file.close()
-
-
-class GroupWriter:
+class GroupWriter(FrameFile):
     """Takes the items of a snapshot as they arrive.  Methods raise OSError."""
 
     def __init__(
         self, path: Location, group: int, salt: bytes, earlier: Earlier | None, keys: Keys = NO_KEYS
     ) -> None:
-        self.path, self._file = path, FrameFile(path, keys)
-        self._group, self._salt, self._earlier = group, salt, earlier
+        super().__init__(path, group, keys)
+        self._salt, self._earlier = salt, earlier
         self._contents = Contents()
         self._state: list[Item] = []
         self._rows: dict[Kind, list[tuple[Any, ...]]] = {Kind.KEYS: [], Kind.ADDED: [], Kind.REMOVED: []}
@@ -149,7 +145,6 @@ class GroupWriter:
         self._part = -1
         self._unseen = FingerprintSet()
         """What the base of that part has, and has not arrived yet."""
-        self.keys = 0
 
     def take(self, _data: bytes, items: Iterable[Item]) -> None:
         """Take the next bytes of the snapshot, with the items that they complete."""
@@ -210,10 +205,10 @@ class GroupWriter:
     def _flush(self, kind: Kind) -> None:
         if rows := self._rows[kind]:
             first, last = rows[0][0], rows[-1][0]
-            if self._file.keys.recipients:
+            if self._encryption.recipients:
                 self._contents.spans.append((first, last))
                 first = last = len(self._contents.spans)
-            self._file.append(Frame(kind, msgspec.msgpack.encode(rows), self._group, first, last))
+            self.append(Frame(kind, msgspec.msgpack.encode(rows), self._group, first, last))
             self._rows[kind], self._row_bytes[kind] = [], 0
 
     def finish(self) -> str:
@@ -223,13 +218,13 @@ class GroupWriter:
             self._flush(kind)
         before = self._earlier.state_of(self._group) if self._earlier else b""
         self._contents.state = _pack_state(b"".join(Encoder().items(self._state)), before)
-        self._file.append(Frame(Kind.CONTENTS, msgspec.msgpack.encode(self._contents), self._group))
-        return self._file.sync()
+        self.append(Frame(Kind.CONTENTS, msgspec.msgpack.encode(self._contents), self._group))
+        return self.sync()
 
     def close(self) -> None:
         """Close the files, finished or not."""
         self._unseen.close()
-        self._file.close()
+        super().close()
 
 
 def _pack_state(state: bytes, before: bytes) -> bytes:
@@ -268,12 +263,18 @@ class _Span(NamedTuple):
 class GroupFile:
     """Reads one, a part at a time.  Raises CorruptionError and OSError."""
 
-    def __init__(self, path: Location, cached_rows_of: Callable[[StoredFrame], Rows], keys: Keys) -> None:
+    def __init__(
+        self,
+        path: Location,
+        cached_rows_of: Callable[[StoredFrame], Rows],
+        keys: Keys,
+        headers: Location | None = None,
+    ) -> None:
         self.path = path
         self._cached_rows_of = cached_rows_of
         self._runs: dict[int, list[list[_Span]]] = {}
         """By kind: frames whose parts ascend."""
-        frames = list(frames_of(path, keys=keys))
+        frames = list(frames_of(path, keys=keys, headers=headers))
         if not frames or frames[-1].kind != Kind.CONTENTS:
             raise CorruptionError(f"{path} is damaged: it ends too early.")
         self._last_frame = frames.pop()

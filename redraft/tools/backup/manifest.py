@@ -2,6 +2,7 @@
 
     group-N.snapshot    a snapshot of the group (`tools.backup.group_file`); format 1: its bytes in frames
     group-N.log         its entries from there to the instant of the backup
+    group-N.headers     only in a bucket: a copy of the headers of the snapshot's frames
     manifest.json       written last: a backup without it is not complete
     unfinished.json     until then: what an interrupted backup needs to go on
 
@@ -96,7 +97,7 @@ class Manifest(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, checksum=hashlib.sha256(encoded).hexdigest())
 
 
-def snapshot_path(directory: Location, group: int) -> Location:
+def snapshot_path(directory: Path, group: int) -> Path:
     """Return the file with a group's snapshot."""
     return directory / f"group-{group}.snapshot"
 

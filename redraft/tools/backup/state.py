@@ -92,7 +92,7 @@ class BackupState:
     def _load(self, replay: GroupReplay, group: int) -> None:
         frames = (
             each
-            for path in read_ahead(self._backup.log_files(group))
+            for path in read_ahead(self._backup.files(group, "log"))
             for each in frames_of(path, keys=self._backup.keys)
         )
         replay.load(self._backup.items(group))
