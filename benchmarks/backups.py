@@ -1,0 +1,157 @@
+"""`python -m benchmarks.backups`: backup and restore with a folder, a bucket and an encrypted bucket.
+
+One node holds values that can't be compressed, and a local SeaweedFS serves the bucket.  Each round backs the
+node up to every destination, in rotating order, and restores each backup into a new node.
+"""
+
+from __future__ import annotations
+
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import product
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+import pyrage
+from rich.table import Table
+
+from benchmarks import machine
+from benchmarks.compare import numbers
+from benchmarks.fill import fill_at_once, key, noise
+from benchmarks.large_data import CONNECTIONS, Data, wait_until_idle
+from benchmarks.load import HOST, LoadError
+from benchmarks.results import write_json
+from redraft.storage.archive.locations import delete_tree, location_of
+from tests.cluster.harness import ROOT, Cluster, connect
+from tests.object_store import SeaweedFS
+
+FOLDER, BUCKET, ENCRYPTED = DESTINATIONS = ("folder", "bucket", "encrypted bucket")
+CHECKED_KEYS = 1000
+
+LAUNCHER = """
+import resource, subprocess, sys, time
+began = time.monotonic()
+subprocess.run(sys.argv[1:], stdout=sys.stderr, check=True)
+usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+print(time.monotonic() - began, usage.ru_utime + usage.ru_stime, usage.ru_maxrss * 1024 / 1e6)
+"""
+"""A child's peak memory starts at its parent's, so this small process runs each command."""
+
+
+class Cost(NamedTuple):
+    """Holds what one command took, including its start."""
+
+    seconds: float
+    cpu_s: float
+    peak_mb: float
+
+
+Costs = dict[tuple[str, str], list[Cost]]
+"""This maps a command and a destination to the cost in each round."""
+
+
+def run_command(cluster: Cluster, *words: str) -> Cost:
+    command = [sys.executable, "-m", "redraft", *words, "--at", f"{HOST}:{cluster.nodes[0].port}"]
+    ended = subprocess.run(
+        [sys.executable, "-c", LAUNCHER, *command], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    if ended.returncode:
+        raise LoadError(ended.stderr)
+    return Cost(*map(float, ended.stdout.split()))
+
+
+@contextmanager
+def new_node(parent: Path, engine: str) -> Iterator[Cluster]:
+    with (
+        tempfile.TemporaryDirectory(dir=parent) as directory,
+        Cluster(Path(directory), size=1, groups=3, settings={"REDRAFT_ENGINE": engine}) as cluster,
+    ):
+        yield cluster
+
+
+def check_keys(cluster: Cluster, data: Data) -> None:
+    chosen = data.sample(CHECKED_KEYS)
+    expected = [noise(each, data.size) for each in chosen]
+    with connect(cluster.nodes[0].port) as client:
+        if client.dbsize() != data.keys or client.mget(map(key, chosen)) != expected:
+            raise LoadError("The restored keys differ from the original ones.")
+
+
+def measure(parent: Path, store: SeaweedFS, data: Data, engine: str, rounds: int) -> Costs:
+    identity, identity_file = pyrage.x25519.Identity.generate(), parent / "key.txt"
+    identity_file.write_text(str(identity))
+    costs: Costs = defaultdict(list)
+    with new_node(parent, engine) as source:
+        fill_at_once([source.nodes[0].port] * CONNECTIONS, data.keys, data.size)
+        wait_until_idle(source.nodes[0].process)
+        for number in range(rounds):
+            first = number % len(DESTINATIONS)
+            for name in DESTINATIONS[first:] + DESTINATIONS[:first]:
+                place = str(parent / "backup") if name == FOLDER else store.new_url()
+                encrypt = [f"--recipient={identity.to_public()}"] if name == ENCRYPTED else []
+                decrypt = [f"--identity={identity_file}"] if name == ENCRYPTED else []
+                machine.fill_page_cache(source.nodes[0].directory)
+                costs["backup", name].append(run_command(source, "backup", place, *encrypt))
+                with new_node(parent, engine) as target:
+                    costs["restore", name].append(run_command(target, "restore", place, *decrypt))
+                    check_keys(target, data)
+                delete_tree(location_of(place))
+    return costs
+
+
+def figures_of(costs: list[Cost], of_folder: list[Cost], data: Data) -> dict[str, float]:
+    ratios = [folder.seconds / each.seconds for each, folder in zip(costs, of_folder, strict=True)]
+    return {
+        "MB/s": data.bytes / 1e6 / statistics.median(each.seconds for each in costs),
+        "to the folder": statistics.median(ratios),
+        "CPU, s": statistics.median(each.cpu_s for each in costs),
+        "peak memory, MB": max(each.peak_mb for each in costs),
+    }
+
+
+@click.command()
+@click.option(
+    "--megabytes", default="200,2000", show_default=True, callback=numbers, help="The data's sizes."
+)
+@click.option("--size", default=1900, show_default=True, help="Bytes of a value.")
+@click.option("--engine", default="rocksdb", show_default=True)
+@click.option("--rounds", type=click.IntRange(min=1), default=3, show_default=True)
+@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
+@click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
+def main(
+    megabytes: list[int], size: int, engine: str, rounds: int, json_path: Path | None, parent: Path | None
+) -> None:
+    """Measure backups and restores; this needs `weed` and twelve times the data in free disk space."""
+    console = machine.console()
+    parent = (parent or Path(tempfile.gettempdir())).resolve()
+    facts = machine.facts(parent)
+    machine.show(console, facts)
+    for name in [each for each in os.environ if each.startswith(("AWS_", "REDRAFT_"))]:
+        del os.environ[name]  # The user's own endpoint and keys must not apply.
+    rows, all_rounds = {}, {}
+    with tempfile.TemporaryDirectory(dir=parent) as directory, SeaweedFS(Path(directory)) as store:
+        os.environ.update(store.environment)
+        for each in megabytes:
+            with console.status(f"{each} MB"):
+                costs = measure(Path(directory), store, data := Data(each, size), engine, rounds)
+            for command, destination in product(("backup", "restore"), DESTINATIONS):
+                name = f"{each} MB, {command}, {destination}"
+                rows[name] = figures_of(costs[command, destination], costs[command, FOLDER], data)
+                all_rounds[name] = [cost._asdict() for cost in costs[command, destination]]
+    parameters = {"megabytes": megabytes, "size": size, "engine": engine}
+    write_json(json_path, {"machine": facts, "parameters": parameters, "results": rows, "rounds": all_rounds})
+    table = Table("", *next(iter(rows.values())))
+    for name, figures in rows.items():
+        table.add_row(name, *(f"{figure:,.2f}" for figure in figures.values()))
+    console.print(table)
+
+
+if __name__ == "__main__":
+    main()
