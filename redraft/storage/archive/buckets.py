@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from obstore.store import ClientConfig, ObjectStore, RetryConfig
+    from obstore.store import ClientConfig, ObjectStore
 
 RETRY_S: Final = 120.0
 """A request is repeated for this long, once the bucket has answered this process."""
@@ -85,13 +85,12 @@ def bucket_for(root: str, key: str, retry_s: float) -> Iterator[ObjectStore]:
         yield _stores[settings]
     except (BaseError, OSError, ValueError) as error:
         number = _ERRNOS.get(type(error).__name__, errno.EIO) if settings in _stores else errno.EIO
-        raise OSError(number, _explain(str(error)), f"{root}/{key}") from None
-
-
-def _explain(message: str) -> str:
-    return next(
-        found.expand(ours) for theirs, ours in _EXPLANATIONS.items() if (found := re.search(theirs, message))
-    )
+        text = next(
+            found.expand(ours)
+            for theirs, ours in _EXPLANATIONS.items()
+            if (found := re.search(theirs, str(error)))
+        )
+        raise OSError(number, text, f"{root}/{key}") from None
 
 
 def _connect(root: str, retry_s: float, request_s_max: float) -> ObjectStore:
@@ -103,12 +102,15 @@ def _connect(root: str, retry_s: float, request_s_max: float) -> ObjectStore:
         _check_variables()
         if bundle := os.environ.get("AWS_CA_BUNDLE"):
             options["root_certificate"] = Path(bundle).read_bytes()
-    retries: RetryConfig = {
-        "retry_timeout": timedelta(seconds=retry_s),
-        "max_retries": 10_000,  # only the time ends them
-        "backoff": {"max_backoff": timedelta(seconds=2)},
-    }
-    return from_url(root, client_options=options, retry_config=retries)
+    return from_url(
+        root,
+        client_options=options,
+        retry_config={
+            "retry_timeout": timedelta(seconds=retry_s),
+            "max_retries": 10_000,  # only the time ends them
+            "backoff": {"max_backoff": timedelta(seconds=2)},
+        },
+    )
 
 
 def _check_variables() -> None:
