@@ -28,7 +28,7 @@ from benchmarks.fill import fill_at_once, key, noise
 from benchmarks.large_data import CONNECTIONS, Data, wait_until_idle
 from benchmarks.load import HOST, LoadError
 from benchmarks.results import write_json
-from redraft.storage.archive.locations import delete_tree, location_of
+from redraft.storage.archive.locations import delete_files, location_of
 from tests.cluster.harness import ROOT, Cluster, connect
 from tests.object_store import SeaweedFS
 
@@ -102,7 +102,7 @@ def measure(parent: Path, store: SeaweedFS, data: Data, engine: str, rounds: int
                 with new_node(parent, engine) as target:
                     costs["restore", name].append(run_command(target, "restore", place, *decrypt))
                     check_keys(target, data)
-                delete_tree(location_of(place))
+                delete_files(list(location_of(place).iterdir()))
     return costs
 
 
