@@ -6,6 +6,7 @@ tests run only when this file is named, one after another.
 
 from __future__ import annotations
 
+import shutil
 import signal
 import subprocess
 import sys
@@ -16,13 +17,14 @@ from tests.cluster.harness import ROOT
 
 DRILL_S_MAX = 600
 CLEAN_UP_S_MAX = 60
+STORE_FAULTS = "--faults" if shutil.which("weed") else ""
 SHORT_FORMS = {
     "tests.cluster.elastic": "grow --keys 5000 --quiet 4",
     "benchmarks.resize": "--megabytes 20 --memory 0 --rate 100 --calm 1 --rest 2",
     "tests.cluster.overload": "--scale 0.05 --memory-gb 1",
     "tests.cluster.layout": "--keys 5000 --stay 3 --split-mb 16",
     "tests.cluster.machine_drill": "",
-    "tests.cluster.restore_drill": "--keys 10000 --clock-error 0.5",
+    "tests.cluster.restore_drill": f"--keys 10000 --clock-error 0.5 --phase 2 {STORE_FAULTS}",
     "tests.cluster.standby_drill": "--round-trip-ms 10 --seconds 0.2 --outage 0.5 --keys 100 --west-nodes 1",
     "tests.cluster.move_in": "--keys 2000 --members 600 --kills 1 --seed 1",
     "tests.programs.celery_restarts": "--only redraft",
