@@ -91,6 +91,7 @@ nav:
       - Maintain:
           - operating/import-export.md
           - operating/backup.md
+          - operating/standby.md
           - operating/object-storage.md
           - operating/monitoring.md
           - operating/controller.md
