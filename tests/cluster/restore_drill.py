@@ -170,7 +170,7 @@ def run_old_cluster(directory, place, settings, bucket, options):
             if options.faults:
                 run_faults(bucket, old, log, options.phase)
             began = time.time()
-            stop.wait(options.phase)
+            stop.wait(max(options.phase, second + LOST_S_MAX - began))
             show_latency("at the end", log, began, time.time())
             assert not any(archive_info(old, "holes"))
             assert all(acked < math.inf for _, _, acked in log), "a client got an error"
