@@ -14,6 +14,7 @@ from collections.abc import Iterator
 import click
 import pytest
 import yaml
+from pyrage import x25519
 
 import redraft
 from redraft.base.configuration.config_loader import load_config, unknown_variables
@@ -22,6 +23,7 @@ from redraft.cli.main import commands
 from tests.deploy.chart import CHART, Object, RefusedError, find, helm, render
 
 ODD_TEXT = 'a: "b" #c \\ {{ .d }} $(POD_NAME) <é>\n---\nkind: Pod'
+RECIPIENT = str(x25519.Identity.generate().to_public())
 VALUES: dict[str, Object] = {
     "default": {},
     "all": {
@@ -43,6 +45,20 @@ VALUES: dict[str, Object] = {
         "podLabels": {"team": "007", "app.kubernetes.io/component": "other"},
         "extraEnv": [{"name": "NOTE", "value": ODD_TEXT}],
     },
+    "bucket": {
+        "backup": {
+            "enabled": True,
+            "fullEvery": "7d",
+            "url": "s3://safe/shop/",
+            "archive": True,
+            "credentialsSecret": "123",
+            "serviceAccountAnnotations": {"role": ODD_TEXT},
+            "env": {"AWS_ENDPOINT_URL": "http://127.0.0.1:9"},
+            "recipients": [RECIPIENT, RECIPIENT],
+            "identitySecret": "no",
+        },
+        "networkPolicy": {"enabled": True, "from": [{"podSelector": {"matchLabels": {"app": "shop"}}}]},
+    },
     "least": {
         "replicas": 1,
         "password": {"enabled": False},
@@ -52,6 +68,12 @@ VALUES: dict[str, Object] = {
     },
 }
 each_release = pytest.mark.parametrize("release", VALUES)
+
+
+@pytest.fixture(autouse=True)
+def _no_real_bucket(monkeypatch):
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
 
 
 @functools.cache
@@ -224,6 +246,55 @@ def test_scaling_and_backups_restart_no_pod():
     assert node_template(changed) == node_template(rendered("default"))
 
 
+def test_job_prunes_the_archive_that_the_nodes_write():
+    objects = rendered("bucket")
+    (job,) = pod_templates([find(objects, "CronJob", "redraft-backup")])
+    settings = tomllib.loads(settings_file(objects))
+    assert settings["archive_dir"] == "s3://safe/shop/archive"
+    assert settings["archive_recipients"] == variables(job)["REDRAFT_RECIPIENT"]
+    assert " ".join(job["spec"]["containers"][0]["command"][3:]) == (
+        "s3://safe/shop/backups --keep=7 --full-every=7d --archive=s3://safe/shop/archive"
+    )
+    assert not {"PersistentVolumeClaim", "Job"} & {each["kind"] for each in objects}
+
+
+@pytest.mark.parametrize("archive", [True, False])
+def test_pods_get_only_the_credentials_and_keys_that_they_need(archive):
+    objects = render({"backup": VALUES["bucket"]["backup"] | {"archive": archive}})
+    for template in pod_templates(objects):
+        pod, component = template["spec"], template["metadata"]["labels"]["app.kubernetes.io/component"]
+        is_job = component in ("backup", "tools")
+        uses_bucket = is_job or (archive and component == "node")
+        assert any(each["name"] == "identity" for each in pod["volumes"]) == is_job
+        assert pod["containers"][0].get("envFrom", []) == [{"secretRef": {"name": "123"}}] * uses_bucket
+        assert ("AWS_ENDPOINT_URL" in variables(template)) == uses_bucket
+        if component != "test":
+            account = find(objects, "ServiceAccount", pod["serviceAccountName"])
+            assert account["metadata"]["annotations"] == ({"role": ODD_TEXT} if uses_bucket else {})
+
+
+def test_network_policy_admits_all_pods_of_the_release_and_leaves_the_bucket_open():
+    policy = find(rendered("bucket"), "NetworkPolicy")["spec"]
+    own, *others = policy["ingress"][0]["from"]
+    assert (policy["policyTypes"], others) == (["Ingress"], VALUES["bucket"]["networkPolicy"]["from"])
+    for template in pod_templates(rendered("bucket")):
+        assert own["podSelector"]["matchLabels"].items() <= template["metadata"]["labels"].items()
+
+
+def test_values_reused_from_0_3_lack_the_newer_keys_and_render_alike():
+    schema = json.loads((CHART / "values.schema.json").read_bytes())["properties"]["backup"]
+    newer = dict.fromkeys(schema["properties"].keys() - {*schema["required"], "resources"})
+    reused = VALUES["own"] | {"networkPolicy": None, "backup": VALUES["own"]["backup"] | newer}
+    assert render(reused) == rendered("own")
+
+
+def test_private_key_as_recipient_is_refused_without_being_shown():
+    private = str(x25519.Identity.generate())
+    with pytest.raises(RefusedError, match="public keys") as refusal:
+        render({"backup": {"recipients": [private]}})
+    assert private not in str(refusal.value)
+
+
 def test_values_stay_text():
     objects = rendered("own")
     template = node_template(objects)
@@ -356,6 +427,13 @@ def test_longest_name_fits_every_object():
         ({"storage": {"size": "0.0Gi"}}, "size"),
         ({"resources": {"limits": {"memory": "2GB"}}}, "not a quantity"),
         ({"backup": {"keep": 0}}, "keep"),
+        ({"backup": {"fullEvery": "weekly"}}, "fullEvery"),
+        ({"backup": {"url": "bucket/shop"}}, "url"),
+        ({"backup": {"enabled": True, "archive": True}}, "backup.url"),
+        ({"backup": {"credentialsSecret": "s3"}}, "backup.url"),
+        ({"backup": {"identitySecret": "key"}}, "recipients"),
+        ({"backup": {"recipients": [RECIPIENT], "fullEvery": "7d"}}, "identitySecret"),
+        (VALUES["bucket"] | {"settings": {"archive_dir": "/mnt"}}, "archive_dir"),
         ({"backup": {"schedule": "nightly"}}, "schedule"),
         ({"tls": {"existingSecret": "forgot-to-enable"}}, "enabled"),
         ({"clusterSecret": {"otherKey": "next"}}, "existingSecret"),

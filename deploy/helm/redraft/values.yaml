@@ -53,6 +53,12 @@ service:
   type: ClusterIP
   annotations: {}
 
+# Admit connections to the nodes only from the release's own pods and from `from`, a list of NetworkPolicy peers
+# that should cover your clients and Prometheus. Outgoing connections, such as those to a bucket, stay open.
+networkPolicy:
+  enabled: false
+  from: []
+
 # Spread pods across hosts and zones. With `preferred` they may share one; with `required` they stay pending.
 spread:
   hosts: preferred
@@ -86,8 +92,24 @@ backup:
   enabled: false
   schedule: "0 3 * * *"
   timeZone: Etc/UTC
-  keep: 7
+  fullEvery: "" # such as 7d: the backups in between are incremental; by default all are full
+  keep: 7 # full backups, each with its incremental ones
   timeoutSeconds: 43200
+
+  # With a URL such as s3://bucket/shop, backups go to URL/backups instead of a volume.
+  url: ""
+  archive: false # the nodes archive their logs to URL/archive; a change restarts them one by one
+  # Access to the bucket. The nodes get it only with `archive`.
+  credentialsSecret: "" # its keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+  serviceAccountAnnotations: {} # such as eks.amazonaws.com/role-arn
+  env: {} # variables that are not secret, such as AWS_REGION and AWS_ENDPOINT_URL
+
+  # The public keys (age1...) for which backups and the archive are encrypted.
+  recipients: []
+  identitySecret: "" # has a private key, for incremental backups and restores; the nodes never get it
+  identityKey: identity
+
+  # The volume that is used without a URL.
   existingClaim: "" # by default the chart creates a claim, which outlives the release
   size: 20Gi
   className: ""

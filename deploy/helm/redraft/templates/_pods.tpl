@@ -47,9 +47,14 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{/*
 The spec of a pod that runs one command as a client of the cluster.
 Arguments: a dict with `root`, `command`, `resources`, and `claim` if it needs the volume of backups.
+With the value `backup` in the dict, the pod gets the bucket and the keys.
 */}}
 {{- define "redraft.clientPod" -}}
+{{- $backup := .backup | default dict -}}
 {{ include "redraft.podSpec" .root }}
+{{- if $backup.url }}
+serviceAccountName: {{ include "redraft.name" .root }}-backup
+{{- end }}
 restartPolicy: Never
 automountServiceAccountToken: false
 containers:
@@ -69,13 +74,29 @@ containers:
       - {name: REDRAFT_KEY, value: /etc/redraft/tls/tls.key}
       - {name: REDRAFT_SNI, value: {{ include "redraft.serviceHost" .root | quote }}}
       {{- end }}
+      {{- with $backup.recipients }}
+      - {name: REDRAFT_RECIPIENT, value: {{ join "," . | quote }}}
+      {{- end }}
+      {{- if $backup.identitySecret }}
+      - {name: REDRAFT_IDENTITY, value: /etc/redraft/identity/identity}
+      {{- end }}
+    {{- with include "redraft.bucketEnv" $backup }}{{ indent 4 . }}{{ end }}
     volumeMounts:
       {{- include "redraft.mounts" .root | nindent 6 }}
+      {{- if $backup.identitySecret }}
+      - {name: identity, mountPath: /etc/redraft/identity, readOnly: true}
+      {{- end }}
       {{- if .claim }}
       - {name: backups, mountPath: /backups}
       {{- end }}
 volumes:
   {{- include "redraft.volumes" .root | nindent 2 }}
+  {{- with $backup.identitySecret }}
+  - name: identity
+    secret:
+      secretName: {{ quote . }}
+      items: [{key: {{ $backup.identityKey | default "identity" | quote }}, path: identity}]
+  {{- end }}
   {{- if .claim }}
   - {name: backups, persistentVolumeClaim: {claimName: {{ .claim | quote }}}}
   {{- end }}

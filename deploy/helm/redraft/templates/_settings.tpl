@@ -31,6 +31,15 @@
 {{- end }}
 {{- $_ := set $settings "protected_mode" "no" }}
 {{- end }}
+{{- if .Values.backup.archive }}
+{{- if or .Values.settings.archive_dir .Values.settings.archive_recipients }}
+{{- fail "backup.archive sets archive_dir and archive_recipients: remove them from settings." }}
+{{- end }}
+{{- $_ := set $settings "archive_dir" (include "redraft.archiveUrl" .Values.backup) }}
+{{- with .Values.backup.recipients }}
+{{- $_ := set $settings "archive_recipients" (join "," .) }}
+{{- end }}
+{{- end }}
 {{- range $name, $value := .Values.settings }}
 {{- if not (kindIs "invalid" $value) }}
 {{- $_ := set $settings $name $value }}

@@ -1,7 +1,9 @@
 {{- with .Values.backup }}
+{{- include "redraft.checkBackup" . }}
 {{- if .enabled }}
-{{- $claim := .existingClaim | default (printf "%s-backups" (include "redraft.name" $)) }}
-{{- $pod := dict "root" $ "resources" .resources "claim" $claim }}
+{{- $makesClaim := not (or .url .existingClaim) }}
+{{- $claim := ternary (printf "%s-backups" (include "redraft.name" $)) .existingClaim $makesClaim }}
+{{- $pod := dict "root" $ "resources" .resources "claim" $claim "backup" . }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -19,7 +21,14 @@ spec:
           labels:
             {{- include "redraft.selector" (list $ "backup") | nindent 12 }}
         spec:
-          {{- $command := list "redraft" "backup" "rotate" "/backups" (printf "--keep=%d" (int .keep)) }}
+          {{- $directory := printf "%s/backups" (.url | default "" | trimSuffix "/") }}
+          {{- $command := list "redraft" "backup" "rotate" $directory (printf "--keep=%d" (int .keep)) }}
+          {{- with .fullEvery }}
+          {{- $command = append $command (print "--full-every=" .) }}
+          {{- end }}
+          {{- if .archive }}
+          {{- $command = append $command (print "--archive=" (include "redraft.archiveUrl" .)) }}
+          {{- end }}
           {{- include "redraft.clientPod" (set $pod "command" $command) | nindent 10 }}
 ---
 # Never scheduled. `kubectl create job --from` makes a pod of it in which backups can be listed and restored.
@@ -40,7 +49,15 @@ spec:
         spec:
           terminationGracePeriodSeconds: 1
           {{- include "redraft.clientPod" (set $pod "command" (list "sleep" "infinity")) | nindent 10 }}
-{{- if not .existingClaim }}
+{{- if .url }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "redraft.metadata" (list $ "backup" "-backup") | nindent 2 }}
+  annotations: {{ .serviceAccountAnnotations | default dict | toJson }}
+{{- end }}
+{{- if $makesClaim }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -59,7 +76,7 @@ spec:
 ---
 # Most storage classes bind a claim only for its first pod, and `helm install --wait` waits for that.
 # A Job can't be changed, so its name follows its content.
-{{- $check := include "redraft.clientPod" (set $pod "command" (list "test" "-w" "/backups")) }}
+{{- $check := include "redraft.clientPod" (set (omit $pod "backup") "command" (list "test" "-w" "/backups")) }}
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -3,7 +3,8 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "redraft.metadata" (list . "node" "") | nindent 2 }}
-  annotations: {{ toJson .Values.serviceAccount.annotations }}
+  {{- $forBucket := and .Values.backup.archive .Values.backup.serviceAccountAnnotations | default dict }}
+  annotations: {{ merge (dict) .Values.serviceAccount.annotations $forBucket | toJson }}
 ---
 # A pod reads the number of replicas, to tell a restart from a cluster that shrinks.
 # A new pod lists the volume claims, so that it never bootstraps a cluster while old data exists.

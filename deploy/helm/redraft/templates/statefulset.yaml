@@ -87,6 +87,9 @@ spec:
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
+          {{- if .Values.backup.archive }}
+          {{- include "redraft.bucketEnv" .Values.backup | indent 10 }}
+          {{- end }}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: primary, containerPort: 7379}
