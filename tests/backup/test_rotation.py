@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import errno
+import hashlib
 from pathlib import Path
 
+import click
 import pytest
 
 from redraft.cli.data.backup import backup
+from redraft.tools.backup.chain import parent_of
+from redraft.tools.backup.destinations import SCRATCH
 from redraft.tools.backup.download import InterruptedBackupError
 from redraft.tools.backup.manifest import (
     FORMAT,
@@ -17,20 +22,27 @@ from redraft.tools.backup.manifest import (
     read_manifest,
     write_json,
 )
-from redraft.tools.backup.rotation import SCRATCH, rotate_backups
+from redraft.tools.backup.rotation import Rotation
 
 DAY_MS = 86_400_000
 
 
-def write_backup(place: Path, day: int, cluster: str = "ours", **fields) -> None:
-    place.mkdir()
-    write_json(
-        place / MANIFEST, Manifest(FORMAT, cluster, (day - 1) * DAY_MS, b"", {}, {}, **fields).sealed()
-    )
+def write_backup(place, day: int, cluster: str = "ours", since=None, **fields) -> None:
+    if isinstance(place, Path):
+        place.mkdir()
+    if since:
+        fields["parent"] = parent_of(place, since)
+    (place / "group-0.log").write_bytes(b"entries")
+    files = {"group-0.log": hashlib.sha256(b"entries").hexdigest()}
+    fields = {"indexes": {0: day}, "files": files, "salt": b"salt"} | fields
+    write_json(place / MANIFEST, Manifest(FORMAT, cluster, (day - 1) * DAY_MS, b"", **fields).sealed())
 
 
-def rotate(directory: Path, day: int, keep: int = 2, cluster: str = "ours") -> Path:
-    return rotate_backups(directory, keep, lambda place: write_backup(place, day, cluster))[0]
+def rotate(directory, day: int, keep: int = 2, cluster: str = "ours", take=None, **options):
+    take = take or (lambda place, parent: write_backup(place, day, cluster, parent))
+    return Rotation(
+        directory, keep, cluster, (day - 1) * DAY_MS, take, lambda _unix_ms: None, **options
+    ).run()
 
 
 @pytest.mark.parametrize("keep", [1, 3, 9])
@@ -61,13 +73,13 @@ def test_only_own_backups_that_nothing_needs_are_deleted(tmp_path):
 
 
 def test_failed_run_deletes_nothing_and_the_next_one_cleans_up(tmp_path):
-    def fail_to_verify(place):
+    def fail_to_verify(place, _parent):
         write_backup(place, 2)
         raise BackupError("It is damaged.")
 
     first = rotate(tmp_path, 1)
     with pytest.raises(BackupError):
-        rotate_backups(tmp_path, 1, fail_to_verify)
+        rotate(tmp_path, 2, keep=1, take=fail_to_verify)
     assert set(tmp_path.iterdir()) == {first, tmp_path / SCRATCH}
     third = rotate(tmp_path, 3)
     assert set(tmp_path.iterdir()) == {first, third}
@@ -75,7 +87,7 @@ def test_failed_run_deletes_nothing_and_the_next_one_cleans_up(tmp_path):
 
 def test_two_runs_at_once_are_refused(tmp_path):
     with pytest.raises(BackupError, match="Another backup"):
-        rotate_backups(tmp_path, 1, lambda _place: rotate(tmp_path, 1))
+        rotate(tmp_path, 1, take=lambda *_: rotate(tmp_path, 1))
 
 
 def test_a_timeout_does_not_promise_that_the_backup_is_resumed(tmp_path, monkeypatch):
@@ -83,5 +95,58 @@ def test_a_timeout_does_not_promise_that_the_backup_is_resumed(tmp_path, monkeyp
         raise InterruptedBackupError("No node answers.")
 
     monkeypatch.setattr("redraft.cli.data.backup.take_backup", time_out)
+    monkeypatch.setattr("redraft.cli.data.backup._cluster_id", lambda _endpoint: "ours")
     with pytest.raises(BackupError, match=r"^No node answers\. No backup was added, and the next run starts"):
         backup.main(["rotate", str(tmp_path), "--keep", "1"], standalone_mode=False)
+
+
+def test_keep_counts_chains(tmp_path):
+    added = [rotate(tmp_path, day, full_every_ms=3 * DAY_MS) for day in range(1, 9)]
+    assert sorted(tmp_path.iterdir()) == added[3:]
+    assert [not read_manifest(each).parent for each in added[3:]] == [True, False, False, True, False]
+
+
+@pytest.mark.parametrize("link", [0, 1])
+@pytest.mark.parametrize("name", [MANIFEST, "group-0.log"])
+def test_damage_anywhere_in_the_chain_leads_to_one_full_backup(tmp_path, link, name):
+    chain = [rotate(tmp_path, day, full_every_ms=9 * DAY_MS) for day in (1, 2)]
+    (chain[link] / name).write_text("damaged")
+    full, child = (read_manifest(rotate(tmp_path, day, full_every_ms=9 * DAY_MS)) for day in (3, 4))
+    assert (bool(full.parent), child.parent.checksum) == (False, full.checksum)
+
+
+def test_backups_of_other_clusters_or_from_the_future_do_not_end_a_chain(tmp_path):
+    _, own, _ = rotate(tmp_path, 99), rotate(tmp_path, 1), rotate(tmp_path, 2, cluster="other")
+    child = read_manifest(rotate(tmp_path, 3, full_every_ms=9 * DAY_MS))
+    assert child.parent.checksum == read_manifest(own).checksum
+
+
+def test_child_behind_a_read_error_keeps_its_parent(tmp_path, monkeypatch):
+    def read(path):
+        if path == child:
+            raise OSError(errno.EIO, "no answer")
+        return read_manifest(path)
+
+    parent, child = (rotate(tmp_path, day, full_every_ms=9 * DAY_MS) for day in (1, 2))
+    monkeypatch.setattr("redraft.tools.backup.rotation.read_manifest", read)
+    with pytest.raises(OSError, match="no answer"):
+        rotate(tmp_path, 3, keep=1, full_every_ms=9 * DAY_MS)
+    *old, new = sorted(tmp_path.iterdir())
+    assert (old, bool(read_manifest(new).parent)) == ([parent, child], False)
+
+
+def test_archive_is_kept_for_a_renamed_backup_even_from_a_wrong_clock(tmp_path, monkeypatch):
+    pruned = []
+    monkeypatch.setattr(
+        "redraft.tools.backup.rotation.prune_archive", lambda *words: pruned.append(words[1:])
+    )
+    rotate(tmp_path, 1, cluster="lost")
+    write_backup(tmp_path / "before the upgrade", 99, indexes={0: 2})
+    rotate(tmp_path, 5, keep=1, archives=[tmp_path / "archive"])
+    assert pruned == [("ours", {0: 2}, 4 * DAY_MS)]
+
+
+@pytest.mark.parametrize("text", ["", "7", "0d", "-1d", "1.5h", "1M", "weekly"])
+def test_bad_duration_is_refused(tmp_path, text):
+    with pytest.raises(click.BadParameter, match="not a duration"):
+        backup.commands["rotate"].make_context("rotate", [str(tmp_path), "--keep=1", f"--full-every={text}"])

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -28,13 +30,15 @@ from redraft.tools.backup.download import InterruptedBackupError, take_backup
 from redraft.tools.backup.manifest import BackupError, files_of, show_time
 from redraft.tools.backup.point_in_time import Replay, read_archive
 from redraft.tools.backup.restore import check_is_empty, check_restorable, restore
-from redraft.tools.backup.rotation import rotate_backups
+from redraft.tools.backup.rotation import Rotation
+from redraft.tools.backup.sources import Sources
 from redraft.tools.backup.state import BackupState, open_backup
-from redraft.tools.client import Client
+from redraft.tools.client import Client, Endpoint, TransferError
 from redraft.tools.transfer.reporter import Reporter
 
 LATEST: Final = "latest"
 
+_UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 _REPORTER: Final = Reporter(click.echo, Progress)
 _DIRECTORY: Final = PathOrUrl(file_okay=False)
 _archive_option = click.option(
@@ -130,11 +134,29 @@ def save(
         _say_needed(earlier.links)
 
 
+def _duration_ms(text: str) -> int:
+    if not re.fullmatch(r"([1-9][0-9]{0,8}[smhdw])+", text):
+        raise ValueError(f"{text!r} is not a duration such as 90m, 12h, 7d, 6d12h or 2w")
+    return 1000 * sum(int(count) * _UNIT_SECONDS[unit] for count, unit in re.findall(r"(\d+)(.)", text))
+
+
 @backup.command()
 @click.argument("directory", type=_DIRECTORY)
 @click.option(
-    "--keep", type=click.IntRange(min=1), required=True, metavar="N", help="How many backups to keep."
+    "--keep",
+    type=click.IntRange(min=1),
+    required=True,
+    metavar="N",
+    help="How many full backups to keep, each with its incremental ones.",
 )
+@click.option(
+    "--full-every",
+    "full_every_ms",
+    type=_duration_ms,
+    metavar="DURATION",
+    help="Take incremental backups until the last full one is this old, such as 12h or 7d.",
+)
+@_archive_option
 @recipient_option
 @identity_option
 @at_option
@@ -143,35 +165,71 @@ def save(
 def rotate(
     directory: Location,
     keep: int,
+    full_every_ms: int | None,
+    archives: Sequence[Location],
     recipients: Sequence[str],
     identities: Sequence[Path],
     address: Address,
     work_dir: Path | None,
     timeout_s: float,
 ) -> None:
-    """Add a full backup to a directory of backups, verify it, and then delete the oldest ones.
+    """Add a backup to a directory of backups, verify it, and then delete the oldest ones.
 
     Each backup is named after its time. Renamed backups and those of other clusters are never deleted.
+    With --archive, also delete the archive's files that no backup in the directory needs.
     """
     keys = Keys(recipients, identities)
+    if full_every_ms and recipients and not identities:
+        raise click.UsageError(
+            "An incremental backup has to decrypt its parent: add --identity, or leave out --full-every."
+        )
+    keys.prepare_to_verify()
     endpoint = node_endpoint(address, timeout_s)
 
-    def take(place: Path) -> None:
+    def take(place: Location, parent: Chain | None) -> None:
         try:
             with Progress("backup") as progress:
-                take_backup(endpoint, place, progress.update, keys=keys)
+                take_backup(endpoint, place, progress.update, since=parent, keys=keys)
         except InterruptedBackupError as error:
             raise BackupError(
                 f"{error.cause} No backup was added, and the next run starts a new one."
             ) from None
         with open_backup(_chain(place, (), keys), work_dir) as state:
             _verify(state)
+        if parent:
+            click.echo(f"It is incremental and builds on {parent.directory}.")
+        if recipients and not identities:
+            click.echo(
+                f"It is {show_encryption(keys.labels)}, and was verified with a temporary key, not yours."
+            )
 
     with file_errors(directory):
-        added, deleted = rotate_backups(directory, keep, take)
-    click.echo(f"Backed up the cluster to {added}.")
-    for each in deleted:
-        click.echo(f"Deleted {each}.")
+        Rotation(
+            directory,
+            keep,
+            _cluster_id(endpoint),
+            int(time.time() * 1000),
+            take,
+            partial(_record, endpoint),
+            full_every_ms or 0,
+            archives,
+            keys,
+            _REPORTER,
+        ).run()
+
+
+def _cluster_id(endpoint: Endpoint) -> str:
+    with closing(Sources(endpoint, Client)) as sources:
+        return sources.cluster_id
+
+
+def _record(endpoint: Endpoint, unix_ms: int) -> None:
+    """A refusal is only reported, because older clusters and narrowly defined users lack the command."""
+    try:
+        with closing(Client(endpoint)) as client:
+            client.retry(partial(client.call, "REDRAFT", "BACKUP-VERIFIED", unix_ms))
+    except TransferError as error:
+        click.echo(f"The cluster has not recorded the backup, so its metrics won't show it. {error}")
 
 
 def _verify(state: BackupState) -> None:

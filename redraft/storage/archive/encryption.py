@@ -56,6 +56,19 @@ class Keys:
         self.labels = tuple(sorted({f"{str(each)[:LABEL_CHARACTERS]}..." for each in self.recipients}))
         """Manifests and messages name the recipients by these abbreviations."""
 
+    def prepare_to_verify(self) -> None:
+        """Ensure that this process can decrypt what it encrypts; raises DecryptionError for a wrong identity.
+
+        Without an identity, this adds a key pair that is never stored and has no label.
+        """
+        if self.recipients and not self.identities:
+            self.identities = (_pyrage().x25519.Identity.generate(),)
+            self.recipients += (self.identities[0].to_public(),)
+        elif self.recipients and {*map(str, self.recipients)}.isdisjoint(
+            str(each.to_public()) for each in self.identities
+        ):
+            raise DecryptionError("The --identity belongs to no --recipient, so it couldn't read the backup.")
+
     def encrypt(self, data: bytes, context: bytes) -> bytes:
         """Return an age file that the identity of any recipient decrypts."""
         output = _YieldingBuffer()

@@ -45,6 +45,7 @@ from redraft.tools.backup.chain import Chain, parent_of
 from redraft.tools.backup.group_file import SYNC_BYTES, GroupWriter, PlainWriter
 from redraft.tools.backup.manifest import (
     FORMAT,
+    KEEP,
     MANIFEST,
     NEWEST_FORMAT,
     UNFINISHED,
@@ -143,7 +144,7 @@ def take_backup(
         raise BackupError("--identity only decrypts: add --recipient to encrypt the new backup.")
     with closing(Sources(endpoint, connect)) as sources:
         if since is not None:
-            _check_parent(since, sources.cluster_id, keys)
+            check_parent(since, sources.cluster_id, keys)
         with locked(directory):
             download = _Download(
                 sources, directory, endpoint.timeout_s, sleep, since=since, spreads=spreads, keys=keys
@@ -167,7 +168,8 @@ def pinned_backup(
         sources.release(download.name)
 
 
-def _check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
+def check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
+    """Raise BackupError unless a backup of this cluster, with these keys, can build on `since`."""
     if since.manifest.cluster_id != cluster_id:
         raise BackupError(f"{since.directory} is a backup of another cluster: take a full backup first.")
     if not since.manifest.is_for(keys):
@@ -209,7 +211,7 @@ def _begin_or_resume(directory: Location, sources: Sources, since: Chain | None,
     if (directory / MANIFEST).exists():
         raise BackupError(f"{directory} already contains a complete backup: choose a new directory.")
     if not path.exists():
-        if {each.name for each in directory.iterdir()} - {"lost+found", "unfinished.new"}:
+        if {each.name for each in directory.iterdir()} - {"lost+found", KEEP, "unfinished.new"}:
             raise BackupError(f"{directory} is not empty: choose a new directory.")
         salt = secrets.token_bytes(16) if sources.semantics >= RELEASE_0_3 else b""  # it may yet go back
         salt = (since.manifest.salt if since else None) or salt

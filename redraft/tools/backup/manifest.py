@@ -5,6 +5,7 @@
     group-N.headers     only in a bucket: a copy of the headers of the snapshot's frames
     manifest.json       written last: a backup without it is not complete
     unfinished.json     until then: what an interrupted backup needs to go on
+    rotation.*          in a bucket: the state of a scheduled backup (`tools.backup.destinations`)
 
 In a bucket, the name of each group file ends with `_` and random digits, so that two runs never write the
 same object.  A log is any number of such objects, in the order of the manifest.
@@ -35,6 +36,8 @@ NEWEST_FORMAT: Final = 3
 """Only encrypted backups and those in a bucket have this format, so release 0.3 still reads the others."""
 MANIFEST: Final = "manifest.json"
 UNFINISHED: Final = "unfinished.json"
+KEEP: Final = "rotation.keep"
+VERIFIED: Final = "rotation.verified"
 
 
 class BackupError(RedraftError):
