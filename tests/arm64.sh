@@ -15,9 +15,10 @@ cp -R tests native pyproject.toml "$work/run" # The package stays behind, so tha
 mmdebstrap --quiet --variant=extract --architectures=arm64 --include=python3,libstdc++6 bookworm - \
     | tar -x -C "$work/root" --exclude=./dev
 python3 -m venv "$work/installer"
+# redis-py needs async-timeout on Debian 12, but pip decides that by the Python that runs it.
 "$work/installer/bin/pip" install --quiet --no-compile --only-binary :all: --python-version 3.11 \
     --platform=manylinux2014_aarch64 $(seq -f --platform=manylinux_2_%g_aarch64 17 36) \
-    --target "$work/root/usr/lib/python3/dist-packages" "$wheel[test]"
+    --target "$work/root/usr/lib/python3/dist-packages" "$wheel[test]" async-timeout
 
 # Python takes this script for its own executable, so the nodes that tests start are emulated too.
 python=$work/root/usr/bin/python

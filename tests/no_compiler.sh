@@ -9,6 +9,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 python3 -m venv "$work/installer"
+# redis-py needs async-timeout on Debian 12, but pip decides that by the Python that runs it.
 "$work/installer/bin/pip" download --quiet --only-binary :all: --python-version 3.11 \
     "--platform=manylinux2014_$(uname -m)" $(seq -f "--platform=manylinux_2_%g_$(uname -m)" 17 36) \
     --dest "$work/check" "$wheel" redis async-timeout
