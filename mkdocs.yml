@@ -108,6 +108,7 @@ nav:
       - reference/cli.md
       - reference/ports.md
       - reference/limits.md
+      - reference/backups.md
       - reference/metrics.md
       - reference/data-directory.md
       - reference/json-paths.md
