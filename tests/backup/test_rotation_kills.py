@@ -154,10 +154,11 @@ def directory(request, tmp_path, monkeypatch):
     return tmp_path if request.param == "directory" else ObjectPath("memory://", "backups")
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_run_may_be_killed_at_every_step(directory, seed, monkeypatch):
+@pytest.mark.parametrize(("seed", "prunes"), [(0, True), (1, True), (2, False)])
+def test_run_may_be_killed_at_every_step(directory, seed, prunes, monkeypatch):
     for steps in itertools.count(1):
         world = World(directory, seed, monkeypatch)
+        world.keep, world.full_every_days = (1, 0) if prunes else (2, 9)
         run = Run(world.rotate)
         for _ in range(steps - 1):
             run.switch()
@@ -167,6 +168,7 @@ def test_run_may_be_killed_at_every_step(directory, seed, monkeypatch):
         kill(run)
         world.settle()
     assert steps > 5
+    assert world.initial.isdisjoint(world.check()) == prunes
 
 
 @pytest.mark.parametrize("seed", range(25))
