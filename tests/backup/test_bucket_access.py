@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
 from redraft.cli.main import run
-from redraft.storage.archive import buckets
+from redraft.storage.archive import buckets, layout
 from redraft.storage.archive.locations import location_of
 from tests.backup.http_mock import http_mock
 from tests.certificates import Authority
@@ -106,6 +107,39 @@ def test_wrong_variables_are_reported_before_any_request(aws, monkeypatch, capfd
 def test_a_refusal_is_one_line(aws, capfd, status, text, expected):
     aws.answer = lambda _request: (status, text)
     assert expected in error_of(capfd)
+
+
+def test_empty_variables_count_as_unset(aws, monkeypatch):
+    empty = dict.fromkeys([*NO_KEY, "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_ENDPOINT_URL_S3"], "")
+    change(monkeypatch, empty | {"AWS_EC2_METADATA_DISABLED": "false"})  # The metadata endpoint is the mock.
+    assert location_of(URL).iterdir() == []
+    assert "Credential=ROLE/" in aws.requests[-1].headers["Authorization"]
+
+
+def test_a_panic_is_an_error_that_a_node_survives(aws, monkeypatch, tmp_path):
+    (token := tmp_path / "token").write_text("of-the-pod\n")
+    change(monkeypatch, NO_KEY | {"AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE": token})
+    change(monkeypatch, {"AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{aws.url}/role"})
+    with pytest.raises(OSError, match="line break"):
+        location_of(URL).iterdir()
+
+
+def test_a_bisection_fetches_one_page_for_each_step(aws):
+    def page(request):
+        query = dict(parse_qsl(urlsplit(request.path).query))
+        first = int(query.get("continuation-token") or query.get("start-after", "1")[-8:])
+        text = "".join(
+            f"<Contents><Key>monday/{number:08}-x.log</Key><Size>1</Size>"
+            "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+            for number in range(first, 10_000)[:100]
+        )
+        more = f"<NextContinuationToken>{first + 100}</NextContinuationToken>" * (first + 100 < 10_000)
+        return 200, f"<ListBucketResult>{text}{more}</ListBucketResult>"
+
+    aws.answer = page
+    assert layout.last_number(location_of(URL)) == 9999
+    assert len(aws.requests) < 30
+    assert len(list(layout.files_from(location_of(URL), 9750))) == 250
 
 
 def test_a_dead_endpoint_is_named(aws, capfd):

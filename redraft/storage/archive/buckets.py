@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 RETRY_S: Final = 120.0
 """A request is repeated for this long, once the bucket has answered this process."""
 REQUEST_S_MAX: Final = 60.0
+CONNECT_S_MAX: Final = 5.0
 FIRST_RETRY_S: Final = 1.0
-FIRST_REQUEST_S_MAX: Final = 5.0
-"""The first request has shorter limits, so that a wrong endpoint is reported quickly."""
+"""The first request is repeated only briefly, so that a wrong endpoint is reported quickly."""
 
 _ENDPOINT: Final = (
     r"https?://([\w.-]+|\[[\w:]+\])"
@@ -64,6 +64,7 @@ _EXPLANATIONS: Final = {
     r'(?s)Error performing \w+ (\w+://[\w.:\[\]-]+)/.*message: "(.*?)"': r"No answer from \1: \2",
     r"Error performing \w+ (\w+://[\w.:\[\]-]+)/": r"No answer from \1",
     r"Error performing \w+ REDACTED": "No answer from the service for credentials",
+    r"InvalidHeaderValue": "A credential or its token file contains a line break or a control character",
     r".*": r"\g<0>",
 }
 """The first pattern that occurs in obstore's message chooses ours."""
@@ -73,17 +74,20 @@ _stores: Final[dict[object, ObjectStore]] = {}
 
 @contextmanager
 def bucket_for(root: str, key: str, retry_s: float) -> Iterator[ObjectStore]:
-    """Yield the client of a bucket such as `s3://name`, for requests about `key`; raises OSError."""
-    from obstore.exceptions import BaseError  # noqa: PLC0415 - most processes never need it
+    """Yield the client of a bucket such as `s3://name`, for requests about `key`; raises OSError.
 
+    Don't use it in the main thread, where it would also catch Ctrl-C.
+    """
+    for name in [name for name, value in os.environ.items() if name.startswith("AWS_") and not value]:
+        del os.environ[name]  # Templates leave unused variables empty, and obstore would use them.
     settings = (root, retry_s, *(each for each in os.environ.items() if each[0].startswith("AWS_")))
     try:
         if settings not in _stores:
             # The reply to a listing tells a missing bucket from a missing key, unlike that to a HEAD.
-            next(_connect(root, FIRST_RETRY_S, FIRST_REQUEST_S_MAX).list(key, chunk_size=1), None)
-            _stores[settings] = _connect(root, retry_s, REQUEST_S_MAX)
+            next(_connect(root, FIRST_RETRY_S).list(key, chunk_size=1), None)
+            _stores[settings] = _connect(root, retry_s)
         yield _stores[settings]
-    except (BaseError, OSError, ValueError) as error:
+    except BaseException as error:  # noqa: BLE001 - a panic in obstore is no Exception, and would end a node
         number = _ERRNOS.get(type(error).__name__, errno.EIO) if settings in _stores else errno.EIO
         text = next(
             found.expand(ours)
@@ -93,11 +97,15 @@ def bucket_for(root: str, key: str, retry_s: float) -> Iterator[ObjectStore]:
         raise OSError(number, text, f"{root}/{key}") from None
 
 
-def _connect(root: str, retry_s: float, request_s_max: float) -> ObjectStore:
+def _connect(root: str, retry_s: float) -> ObjectStore:
     from obstore.store import from_url  # noqa: PLC0415 - most processes never need it
 
     # Plain HTTP is used only if the endpoint's URL asks for it.
-    options: ClientConfig = {"allow_http": True, "timeout": timedelta(seconds=request_s_max)}
+    options: ClientConfig = {
+        "allow_http": True,
+        "timeout": timedelta(seconds=REQUEST_S_MAX),
+        "connect_timeout": timedelta(seconds=CONNECT_S_MAX),
+    }
     if root.startswith("s3:"):
         _check_variables()
         if bundle := os.environ.get("AWS_CA_BUNDLE"):

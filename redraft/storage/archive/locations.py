@@ -110,10 +110,14 @@ class ObjectPath:
         return [*files, *map(self._at, found["common_prefixes"])]
 
     def objects(self, after: str = "") -> Iterator[ObjectPath]:
-        """Yield the objects at any depth below it, or only those whose relative names sort after `after`."""
+        """Yield the objects at any depth below it, or only those whose relative names sort after `after`.
+
+        A page of the listing is fetched only when it is needed.
+        """
         offset = (self / after).key if after else None
-        found = self.request(lambda bucket: bucket.list(self.key, offset=offset).collect()).result()
-        return (self._at(each["path"], each) for each in found if each["path"] != self.key)
+        chunks = self.request(lambda bucket: bucket.list(self.key, offset=offset)).result()
+        while chunk := self.request(lambda _bucket: next(chunks, None)).result():
+            yield from (self._at(each["path"], each) for each in chunk if each["path"] != self.key)
 
     def open(self, _mode: Literal["rb"]) -> io.BufferedIOBase:
         """Open one version of the object.  Reading goes through a cache, so reopening is cheap."""
