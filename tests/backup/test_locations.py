@@ -197,6 +197,13 @@ def test_the_slower_of_two_runs_leaves_the_backup_intact(source, monkeypatch, mo
     assert {each.name for each in list_files(source.backup_dir)} == {MANIFEST, *winners[0].files}
 
 
+def test_a_backup_needs_no_permission_to_delete(source, front, caplog):
+    front.answer = lambda request: (403, "") if request.path.endswith("?delete") else None
+    source.back_up()
+    assert "temporary files remain" in caplog.text
+    assert source.restored() == KEYS
+
+
 def test_a_chain_spans_stores_and_can_be_moved(source, tmp_path):
     first, since = source.backup_dir, None
     for source.backup_dir in (first, first.parent / "second", tmp_path / "third", first.parent / "fourth"):

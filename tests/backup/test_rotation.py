@@ -85,6 +85,14 @@ def test_failed_run_deletes_nothing_and_the_next_one_cleans_up(tmp_path):
     assert set(tmp_path.iterdir()) == {first, third}
 
 
+def test_temporary_files_do_not_protect_a_backup(tmp_path):
+    first = rotate(tmp_path, 1)
+    for name in ("unfinished.json", "group-1.snapshot_0123456789abcdef"):
+        (first / name).touch()
+    rotate(tmp_path, 2, keep=1)
+    assert not first.exists()
+
+
 def test_two_runs_at_once_are_refused(tmp_path):
     with pytest.raises(BackupError, match="Another backup"):
         rotate(tmp_path, 1, take=lambda *_: rotate(tmp_path, 1))

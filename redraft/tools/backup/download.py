@@ -267,9 +267,11 @@ def _commit(directory: Location, manifest: Manifest) -> None:
         with suppress(FileExistsError):
             write_json(directory / MANIFEST, manifest, exclusive=True)
     stored = read_manifest(directory)
-    delete_files(
-        [listed[name] for name in listed.keys() - stored.files if name.startswith(("group-", UNFINISHED))]
-    )
+    unused = [name for name in listed.keys() - stored.files if name.startswith(("group-", UNFINISHED))]
+    try:
+        delete_files([listed[name] for name in unused])
+    except OSError as error:  # Credentials may be allowed only to add objects.
+        log.warning("The backup is complete, but its temporary files remain: %s.", error.strerror)
     if stored != manifest:
         raise BackupError(f"Another run has completed its backup in {directory} first, which is kept.")
 

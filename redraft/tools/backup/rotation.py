@@ -7,10 +7,12 @@ Children are deleted before their parents, and the archive after both, so a run 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from redraft.base.errors import RedraftError
 from redraft.base.plurals import counted
@@ -23,6 +25,7 @@ from redraft.tools.backup.download import check_parent, locked
 from redraft.tools.backup.manifest import (
     KEEP,
     MANIFEST,
+    UNFINISHED,
     VERIFIED,
     BackupError,
     Manifest,
@@ -31,6 +34,9 @@ from redraft.tools.backup.manifest import (
 )
 from redraft.tools.transfer.reporter import SILENT, Reporter
 from redraft.topology.state import TOPOLOGY_GROUP
+
+_GROUP_OBJECT: Final = r"group-\d+\.[a-z]+_[0-9a-f]{16}"
+"""A backup that could not clean up has such objects besides those in its manifest."""
 
 
 @dataclass(frozen=True)
@@ -114,7 +120,8 @@ class Rotation:
             for path, manifest in backups.items()
             if path != added
             and owns(path, manifest)
-            and {each.name for each in path.iterdir()} <= {MANIFEST, KEEP, VERIFIED, *manifest.files}
+            and {each.name for each in path.iterdir() if not re.fullmatch(_GROUP_OBJECT, each.name)}
+            <= {MANIFEST, KEEP, VERIFIED, UNFINISHED, *manifest.files}
         ]
         chains = 0
         for path in (added, *sorted(earlier, key=str, reverse=True)):
