@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import http.client
 import threading
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from tests.cluster.ports import HOST
@@ -22,8 +22,9 @@ class _Handler(BaseHTTPRequestHandler):
         for name, value in headers or [("Content-Length", len(body))]:
             if name != "Transfer-Encoding":
                 self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(body)
+        with suppress(ConnectionError):  # an aborted upload drops its requests
+            self.end_headers()
+            self.wfile.write(body)
 
     do_HEAD = do_PUT = do_POST = do_DELETE = do_GET
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 
 import click
+
+from redraft.cli.client.local_path import LocalPath
 
 
 def _refuse_empty(
@@ -30,7 +31,7 @@ recipient_option = click.option(
 identity_option = click.option(
     "--identity",
     "identities",
-    type=click.Path(path_type=Path),
+    type=LocalPath(),
     multiple=True,
     envvar="REDRAFT_IDENTITY",
     show_envvar=True,

@@ -345,9 +345,16 @@ class _Download:
             self._copy_log_through(group, index)
         files, version = self._finish_files()
         parent = parent_of(self._directory, self._since) if self._since else UNSET
-        state = self._state
         manifest = Manifest(
-            version, state.cluster_id, unix_ms, topology, indexes, files, "", state.salt or UNSET, parent
+            version,
+            self._state.cluster_id,
+            unix_ms,
+            topology,
+            indexes,
+            files,
+            "",
+            self._state.salt or UNSET,
+            parent,
         )
         return (manifest.encrypted(self._keys) if self._keys.recipients else manifest).sealed()
 
@@ -488,9 +495,8 @@ class _Download:
                 self._send_logs()
         else:
             with open_to_append(path := log_path(self._directory, group)) as file:
-                size = file.write(data)
-                needs_sync = file.tell() % SYNC_BYTES < size
-            if needs_sync:
+                file.write(data)
+            if path.stat().st_size % SYNC_BYTES < len(data):
                 fsync_path(path)
         return len(body)
 
