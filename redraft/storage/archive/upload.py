@@ -1,17 +1,19 @@
 """Streams a new object to a bucket.
 
 obstore aborts a failed multipart upload only if it pulls the data itself.  A thread therefore runs its `put`,
-and a pipe feeds that thread and holds back a writer that is faster than the store.
+and takes whole parts from a queue.  The writer fills the next part while obstore signs one, and waits only
+if the store is slower than it is.
 """
 
 from __future__ import annotations
 
-import os
+import io
+import threading
 from collections.abc import Iterator
 from concurrent.futures import wait
-from contextlib import suppress
 from itertools import chain
-from typing import BinaryIO, Final
+from queue import SimpleQueue
+from typing import Final
 
 from redraft.base.limits import MIB
 from redraft.storage.archive.buckets import bucket_for
@@ -28,44 +30,50 @@ class Upload:
     """The object appears only when `finish` is called.  Methods raise OSError."""
 
     def __init__(self, path: ObjectPath, expected_bytes: int = 0) -> None:
-        reader, writer = os.pipe()
-        self._pipe, self._is_whole = os.fdopen(writer, "wb"), False
-        self._sent = in_background(
-            lambda: self._send(path, reader, max(PART_BYTES, expected_bytes // PARTS_MAX + 1))
-        )
+        self._part_bytes = max(PART_BYTES, expected_bytes // PARTS_MAX + 1)
+        self._part, self._is_whole = io.BytesIO(), False
+        self._queue: SimpleQueue[bytes | None] = SimpleQueue()
+        self._room = threading.Semaphore()
+        self._sent = in_background(lambda: self._send(path))
+        self._sent.add_done_callback(lambda _sent: self._room.release())
 
     def write(self, data: bytes) -> None:
         """Append bytes."""
-        try:
-            self._pipe.write(data)
-            self._pipe.flush()
-        except BrokenPipeError:
+        if self._sent.done():
             self._sent.result()
+        self._part.write(data)
+        if self._part.tell() >= self._part_bytes:
+            self._room.acquire()
+            self._queue.put(self._part.getvalue())
+            self._part = io.BytesIO()
 
     def finish(self) -> None:
         """Return when the store has the whole object."""
+        self._queue.put(self._part.getvalue())
         self._is_whole = True
         self.close()
         self._sent.result()
 
     def close(self) -> None:
         """Abort the upload, unless it is finished."""
-        with suppress(BrokenPipeError):
-            self._pipe.close()
+        self._part.close()
+        self._queue.put(None)
         wait([self._sent], ABORT_S_MAX)
 
-    def _send(self, path: ObjectPath, reader: int, part_bytes: int) -> None:
-        with os.fdopen(reader, "rb") as pipe, bucket_for(path.root, path.key, path.retry_s) as bucket:
-            first = next(parts := self._parts(pipe, part_bytes), b"")
+    def _send(self, path: ObjectPath) -> None:
+        with bucket_for(path.root, path.key, path.retry_s) as bucket:
+            first = next(parts := self._parts())
             bucket.put(
                 path.key,
                 chain([first], parts),
-                use_multipart=len(first) == part_bytes,
-                chunk_size=part_bytes,
+                use_multipart=len(first) >= self._part_bytes,
+                chunk_size=self._part_bytes,
                 max_concurrency=PARTS_AT_ONCE,
             )
 
-    def _parts(self, pipe: BinaryIO, part_bytes: int) -> Iterator[bytes]:
-        yield from iter(lambda: pipe.read(part_bytes), b"")
+    def _parts(self) -> Iterator[bytes]:
+        while (part := self._queue.get()) is not None:
+            self._room.release()
+            yield part
         if not self._is_whole:
             raise OSError("The upload was aborted")
