@@ -140,6 +140,7 @@ class NodeParts:
             archived_index=self.archiver.pinned_index,
         )
         self.hosted.before_release = self.snapshots.cancel
+        self.hosted.is_log_needed = self.archiver.needs_log
         self.hosted.before_log_loss = self.archiver.before_log_loss
         self.weigher = Weigher(context, self.snapshots.checkpoints)
         self.steady_wall_clock = SteadyWallClock(

@@ -6,6 +6,7 @@ import random
 import shutil
 
 import pytest
+import trio
 
 from redraft.storage.archive.frames import Frame, Kind, frames_of
 from redraft.storage.archive.writer import ArchiveWriter
@@ -194,6 +195,22 @@ def test_a_damaged_frame_is_a_hole_and_not_the_end(site):
     path.write_bytes(data)
     with pytest.raises(BackupError, match="has a hole in group 1"):
         site.restored(None)
+
+
+def test_a_group_that_moves_between_two_writes_leaves_no_hole(site):
+    """The new replica begins with a snapshot, so only the old one can archive the entries before it."""
+    client, nodes = site.client(), site.cluster.nodes
+    client.call("REDRAFT", "MOVE-GROUP", 1, 1)
+    assert site.cluster.run(20_000, until=lambda: 1 not in {*nodes[2].replicas, *nodes[3].replicas})
+    site.back_up()
+    trio.run(nodes[1].archiver._write_all, site.writers[1], ())
+    client.call("SET", "b", 1)
+    client.call("REDRAFT", "MOVE-GROUP", 1, 2)
+    site.run(1500)
+    site.ship()
+    assert site.cluster.run(2000, until=lambda: 1 not in nodes[1].replicas)
+    site.ship()
+    assert site.restored(None) == {"b": "1"}
 
 
 def test_a_replica_that_goes_before_it_is_archived_is_reported(site):

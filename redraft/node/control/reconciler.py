@@ -97,6 +97,8 @@ class Reconciler:
         self._round_ms = 0.0
         self._led_since_ms: dict[int, float] = {}
         """By group: since when it is being reconfigured, with this node as its leader."""
+        self._leaving: set[int] = set()
+        """These groups have moved away, and their replicas here wait for the archive."""
         context.awake.ask(self._due_ms)
 
     def _due_ms(self, replica: Replica) -> float:
@@ -132,7 +134,8 @@ class Reconciler:
             for each in moving
             if each.leads
         }
-        looked_at = {*changed, *self._topology.reconfiguring}
+        looked_at = {*changed, *self._topology.reconfiguring, *self._leaving}
+        self._leaving.clear()
         if check_all:
             looked_at.update(self._context.awake.replicas)
         due = sorted(group for group in looked_at if group in replicas and group != TOPOLOGY_GROUP)
@@ -187,6 +190,8 @@ class Reconciler:
         if self._context.node_id not in record.voters and not record.reconfiguring and not replica.leads:
             if self._hosted.drop(replica, record.settled_index, record.settled_term):
                 log.info("group %d has moved to other nodes: dropped the local replica", record.group_id)
+            elif self._hosted.is_log_needed(replica):
+                self._leaving.add(record.group_id)
         elif replica.leads:
             self._end_sessions(replica)
             must_wait = self._is_being_split(replica) or self._may_lose_last_copy(record, replica)

@@ -61,6 +61,8 @@ class HostedReplicas:
         """Called with a replica whose state is about to be replaced or dropped: let go of it."""
         self.before_log_loss: Callable[[Replica], None] = lambda _replica: None
         """Called too if its log goes with that state."""
+        self.is_log_needed: Callable[[Replica], bool] = lambda _replica: False
+        """A replica that has moved away is not dropped while this is true."""
         self.topology_installed: Callable[[], None] = lambda: None
         """Called when a snapshot took the place of the topology group's state."""
         self.lends: Callable[[int], bool] = lambda _group: False
@@ -207,7 +209,7 @@ class HostedReplicas:
         configuration has this replica in it, for this node's topology may be old, or if the disk is full.
         """
         group = replica.group.group_id
-        if not replica.raft.may_retire(index, term) or self.lends(group):
+        if not replica.raft.may_retire(index, term) or self.lends(group) or self.is_log_needed(replica):
             return False
         try:
             self._metadata.mark_dropped(group)

@@ -38,6 +38,8 @@ RESTING_GROUPS_MAX: Final = 64
 ANSWER_S: Final = 0.15
 """Watermarks are requested this long before a write.  A later answer goes into the next write."""
 RETRY_S: Final = 2.0
+AWAITED_LAG_S_MAX: Final = 10.0
+"""A replica that has moved away waits for the archive, unless that is further behind than this."""
 FRAME_BYTES: Final = 256 * KIB
 """Entries that are read in one turn of the event loop."""
 SYNC_BYTES: Final = 8 * MIB
@@ -115,6 +117,15 @@ class LogArchiver:
                 yield Frame(Kind.ENTRIES, encode_entries(entries), group, first, index)
         if watermarks:
             yield Frame(Kind.WATERMARKS, msgspec.msgpack.encode(watermarks))
+
+    def needs_log(self, replica: Replica) -> bool:
+        """Return whether entries are about to be archived.  A successor lacks those before its snapshot."""
+        index = self.pinned_index(replica.group.group_id)
+        return (
+            index is not None
+            and max(index, replica.raft.log.first_index - 1) < replica.applier.applied_index
+            and self._lag_s() < AWAITED_LAG_S_MAX
+        )
 
     def before_log_loss(self, replica: Replica) -> None:
         """A replica is about to lose its log."""
