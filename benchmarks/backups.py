@@ -34,6 +34,7 @@ from tests.object_store import SeaweedFS
 
 FOLDER, BUCKET, ENCRYPTED = DESTINATIONS = ("folder", "bucket", "encrypted bucket")
 CHECKED_KEYS = 1000
+WARM_UP_BYTES = 16 << 20
 
 LAUNCHER = """
 import resource, subprocess, sys, time
@@ -138,6 +139,7 @@ def main(
     rows, all_rounds = {}, {}
     with tempfile.TemporaryDirectory(dir=parent) as directory, SeaweedFS(Path(directory)) as store:
         os.environ.update(store.environment)
+        location_of(store.new_url()).write_bytes(os.urandom(WARM_UP_BYTES))
         for each in megabytes:
             with console.status(f"{each} MB"):
                 costs = measure(Path(directory), store, data := Data(each, size), engine, rounds)

@@ -136,7 +136,7 @@ def run(arguments: list[str]) -> int:
     except click.exceptions.Abort:
         return INTERRUPTED
     except click.ClickException as error:
-        error.message = PRIVATE_KEY.sub("[private key]", error.message)
+        error.message = PRIVATE_KEY.sub("[private key]", error.message)  # type: ignore[misc]  # for `show`
         error.show()
         return error.exit_code
     except KeyboardInterrupt:

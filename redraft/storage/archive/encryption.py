@@ -8,6 +8,8 @@ form of a skippable Zstandard frame, so `age -d | zstd -d` unpacks compressed da
 No error quotes what was given as a key, because it may be a private one.  pyrage is imported at first use.
 """
 
+# ruff: noqa: PLC0415 - a node without encryption does not load pyrage
+
 from __future__ import annotations
 
 import codecs
@@ -62,7 +64,9 @@ class Keys:
         Without an identity, this adds a key pair that is never stored and has no label.
         """
         if self.recipients and not self.identities:
-            self.identities = (_pyrage().x25519.Identity.generate(),)
+            import pyrage
+
+            self.identities = (pyrage.x25519.Identity.generate(),)
             self.recipients += (self.identities[0].to_public(),)
         elif self.recipients and {*map(str, self.recipients)}.isdisjoint(
             str(each.to_public()) for each in self.identities
@@ -71,23 +75,25 @@ class Keys:
 
     def encrypt(self, data: bytes, context: bytes) -> bytes:
         """Return an age file that the identity of any recipient decrypts."""
+        import pyrage
+
         output = _YieldingBuffer()
-        _pyrage().encrypt_io(io.BytesIO(_prefix(context) + data), output, self.recipients)
+        pyrage.encrypt_io(io.BytesIO(_prefix(context) + data), output, self.recipients)
         return output.getvalue()
 
     def decrypt(self, ciphertext: bytes, context: bytes, subject: str) -> bytes:
         """Return the data, or raise a DecryptionError whose message begins with `subject`."""
+        import pyrage
+
         if not self.identities:
             raise DecryptionError(f"{subject} is encrypted: pass its private key with --identity FILE.")
         try:
-            plaintext: bytes = _pyrage().decrypt(ciphertext, self.identities)
-        except (_pyrage().DecryptError, OSError) as error:
-            if "No matching keys" in str(error):
-                raise DecryptionError(
-                    f"{subject} can't be decrypted with the given --identity: it needs another key, or it "
-                    "has been altered."
-                ) from None
-            raise DecryptionError(f"{subject} has been altered: it can't be decrypted.") from None
+            plaintext: bytes = pyrage.decrypt(ciphertext, self.identities)
+        except (pyrage.DecryptError, OSError):
+            raise DecryptionError(
+                f"{subject} can't be decrypted with the given --identity: it needs another key, or it has "
+                "been altered."
+            ) from None
         if not plaintext.startswith(prefix := _prefix(context)):
             raise DecryptionError(f"{subject} has been altered: its readable and encrypted parts disagree.")
         return plaintext[len(prefix) :]
@@ -98,20 +104,16 @@ def show_encryption(labels: tuple[str, ...]) -> str:
     return f"encrypted (for {', '.join(labels)})" if labels else "not encrypted"
 
 
-def _pyrage() -> Any:
-    import pyrage  # noqa: PLC0415 - a node without encryption does not load it
-
-    return pyrage
-
-
 def _prefix(context: bytes) -> bytes:
     return struct.pack("<II", _SKIPPABLE_MAGIC, len(context)) + context
 
 
 def _parse_recipient(text: str) -> Any:
+    import pyrage
+
     try:
-        return _pyrage().x25519.Recipient.from_str(text)
-    except (_pyrage().RecipientError, UnicodeError):
+        return pyrage.x25519.Recipient.from_str(text)
+    except (pyrage.RecipientError, UnicodeError):
         problem = "a private key" if PRIVATE_KEY.search(text) else "not a valid key"
         raise ConfigError(
             f"A recipient is {problem}: give the public key that `age-keygen -y FILE` prints, which has 62 "
@@ -120,13 +122,15 @@ def _parse_recipient(text: str) -> Any:
 
 
 def _read_identities(path: Path) -> list[Any]:
+    import pyrage
+
     identities = []
     for number, line in enumerate(_read_text(path).splitlines(), 1):
         key = line.partition("#")[0].strip().strip("\ufeff\"'")
         if key and not key.startswith("Public key:"):  # age-keygen prints this line to stderr
             try:
-                identities.append(_pyrage().x25519.Identity.from_str(key))
-            except _pyrage().IdentityError:
+                identities.append(pyrage.x25519.Identity.from_str(key))
+            except pyrage.IdentityError:
                 raise ConfigError(
                     f"Line {number} of {path} is not a private key of the form AGE-SECRET-KEY-1...; SSH "
                     "keys, plugins and files with a passphrase are not supported."

@@ -172,9 +172,9 @@ def check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
     """Raise BackupError unless a backup of this cluster, with these keys, can build on `since`."""
     if since.manifest.cluster_id != cluster_id:
         raise BackupError(f"{since.directory} is a backup of another cluster: take a full backup first.")
-    if not since.manifest.is_for(keys):
+    if (recipients := since.manifest.recipients or ()) != keys.labels:
         raise BackupError(
-            f"{since.directory} is {show_encryption(since.manifest.recipients or ())}, but the new backup "
+            f"{since.directory} is {show_encryption(recipients)}, but the new backup "
             f"would be {show_encryption(keys.labels)}: use the same recipients, or take a full backup."
         )
     if not since.manifest.salt:

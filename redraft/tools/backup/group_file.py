@@ -21,9 +21,9 @@ import os
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
-from operator import attrgetter
+from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 import zstandard
@@ -252,14 +252,6 @@ def rows_of(frame: StoredFrame) -> Rows:
     return rows
 
 
-class _Span(NamedTuple):
-    """Pairs a frame with its lowest and its highest part."""
-
-    first: int
-    last: int
-    frame: StoredFrame
-
-
 class GroupFile:
     """Reads one, a part at a time.  Raises CorruptionError and OSError."""
 
@@ -272,8 +264,8 @@ class GroupFile:
     ) -> None:
         self.path = path
         self._cached_rows_of = cached_rows_of
-        self._runs: dict[int, list[list[_Span]]] = {}
-        """By kind: frames whose parts ascend."""
+        self._runs: dict[int, list[list[tuple[int, int, StoredFrame]]]] = {}
+        """By kind: frames whose parts ascend, each after its lowest and its highest part."""
         frames = list(frames_of(path, keys=keys, headers=headers))
         if not frames or frames[-1].kind != Kind.CONTENTS:
             raise CorruptionError(f"{path} is damaged: it ends too early.")
@@ -283,9 +275,9 @@ class GroupFile:
         for frame in frames:
             first, last = contents.spans[frame.first - 1] if contents.spans else (frame.first, frame.last)
             runs = self._runs.setdefault(frame.kind, [])
-            if not runs or runs[-1][-1].last > first:
+            if not runs or runs[-1][-1][1] > first:
                 runs.append([])
-            runs[-1].append(_Span(first, last, frame))
+            runs[-1].append((first, last, frame))
 
     def contents(self) -> Contents:
         """Read the last frame."""
@@ -294,8 +286,9 @@ class GroupFile:
     def rows(self, kind: Kind, part: int) -> Iterator[list[Any]]:
         """Yield the rows of a part."""
         for run in self._runs.get(kind, ()):
-            for at in range(bisect_left(run, part, key=attrgetter("last")), len(run)):
-                if (span := run[at]).first > part:
+            for at in range(bisect_left(run, part, key=itemgetter(1)), len(run)):
+                first, last, frame = run[at]
+                if first > part:
                     break
-                read = rows_of if span.first == span.last else self._cached_rows_of
-                yield from read(span.frame).get(part, ())
+                read = rows_of if first == last else self._cached_rows_of
+                yield from read(frame).get(part, ())

@@ -90,10 +90,6 @@ class Manifest(msgspec.Struct, frozen=True):
     def _context(self) -> bytes:
         return msgspec.structs.replace(self, initial_topology=b"").sealed().checksum.encode()
 
-    def is_for(self, keys: Keys) -> bool:
-        """Return whether the backup has exactly the recipients of `keys`, which may be none."""
-        return (self.recipients or ()) == keys.labels
-
     def sealed(self) -> Manifest:
         """Return it with the right checksum."""
         encoded = msgspec.json.encode(msgspec.structs.replace(self, checksum=""))
