@@ -215,6 +215,11 @@ class Coordinator:
 
     @property
     def idle(self) -> bool:
+        """Whether it neither serves clients nor finishes an abandoned transaction."""
+        return self.drained and not self.recovery.active
+
+    @property
+    def drained(self) -> bool:
         """Whether no client's commands wait here, and none has locks."""
         waiting = (queue.items for batches in self.batches for queue in batches.queues.values())
-        return not (self.steps.active or self.recovery.active or any(waiting))
+        return not (self.steps.active or any(waiting))

@@ -85,7 +85,7 @@ class RoleFence(msgspec.Struct):
         context = self.context
         wait_until(
             lambda: (
-                context.transactions.idle
+                context.transactions.drained
                 and not self.requests.has_writes
                 and not any(task.may_write for task in context.scheduler.tasks)
             )

@@ -75,6 +75,10 @@ class Transactions(Protocol):
 
     @property
     def idle(self) -> bool:
+        """Whether it is drained and finishes no abandoned transaction."""
+
+    @property
+    def drained(self) -> bool:
         """Whether no client's commands wait there, and none has locks."""
         ...
 
@@ -90,7 +94,7 @@ class Transactions(Protocol):
 class NoTransactions:
     """Stands in until somebody carries them out."""
 
-    idle = True
+    idle = drained = True
 
     def review(self) -> None:
         """Do nothing."""
