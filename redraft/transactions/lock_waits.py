@@ -18,9 +18,9 @@ from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica import local_reads
 from redraft.replica.replica import Replica
-from redraft.replica.state.group_transactions import YES
+from redraft.replica.state.group_transactions import KEPT_FREE_MS, YES
 from redraft.replica.state.prediction import is_worth_predicting
-from redraft.storage.keyspace.group_votes import TransactionId
+from redraft.storage.keyspace.group_votes import NOBODY, TransactionId
 from redraft.topology.slots import encode_ranges, ranges_of
 
 PATIENT_MS: Final = 400.0
@@ -131,6 +131,9 @@ class LockWaits:
         """Let no transaction lock these slots for a moment, as other commands have waited for them."""
         if wanted := set(slots):  # a refused command may have none
             self._send_step(group, [b"KEEPFREE", encode_ranges(ranges_of(wanted))])
+            if self._node.role.is_standby:  # The group's clock stands still.
+                end = [b"UNCLAIM", TransactionId(NOBODY, min(wanted), len(wanted)).encode()]
+                self._node.scheduler.call_later(lambda: self._send_step(group, end), KEPT_FREE_MS)
 
     def wait_for_turn(
         self, group: int, transaction_id: TransactionId, slots: Collection[int], keys: Keys, *, shares: bool
@@ -140,16 +143,22 @@ class LockWaits:
         One that `shares` its locks need only be the next, as it may get its keys while they are locked.
         """
         node, released, is_granted = self._node, self._released[group], False
+        needs_answer = group not in node.replicas  # It may take longer than ASK_MS, and must not be missed.
 
         def claimed(answer: Answer) -> None:
-            nonlocal is_granted
+            nonlocal is_granted, needs_answer
+            needs_answer = False
             if is_granted := answer.reply == YES:
                 released.notify()
 
         claim = [b"CLAIM", transaction_id.encode(), encode_ranges(ranges_of(set(slots)))]
         self._send_step(group, [*claim, *dict.fromkeys(keys or ())], claimed)
         until_ms = node.now_ms() + (RENEW_MS if group in node.replicas else ASK_MS)
-        while not is_granted and node.now_ms() < until_ms and self.owns(group, slots):
+        while (
+            not is_granted
+            and (node.now_ms() < until_ms or (needs_answer and node.has_leader(group)))
+            and self.owns(group, slots)
+        ):
             wait(released, 0)
             if (
                 (replica := node.replicas.get(group)) is not None

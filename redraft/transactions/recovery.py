@@ -8,13 +8,14 @@ quorum.
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from typing import Final
 
 from redraft.commands.reply import REFUSED
 from redraft.node.runtime.questions import Answer
 from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import NO, is_yes, left_out_by
-from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
+from redraft.storage.keyspace.group_votes import CLAIM_MS, NOBODY, Claim, Phase, TransactionId, Vote
 from redraft.transactions.commit import NOT_FORWARDED, Steps
 
 ABANDONED_MS: Final = 1000.0
@@ -24,6 +25,9 @@ SLOW_MS: Final = 5000.0
 KEPT_MS: Final = 10_000.0
 """Likewise once it is committed: the coordinator may want the replies.  Its slots can't migrate before."""
 
+_Seen = dict[Hashable, tuple[Vote | Claim, float]]
+"""It has each vote or claim, and when this node first saw it.  A renewal replaces the vote or claim."""
+
 
 class Recovery:
     """Finds and finishes the abandoned transactions of the groups that a node leads."""
@@ -31,8 +35,7 @@ class Recovery:
     def __init__(self, steps: Steps) -> None:
         self._steps = steps
         self._node = steps.node
-        self._seen: dict[tuple[int, TransactionId, Phase], tuple[Vote, float]] = {}
-        """Each vote, and when this node first saw it.  A renewal replaces the vote."""
+        self._seen: _Seen = {}
         self.active: set[TransactionId] = set()
         self.abandoned_ms, self.slow_ms, self.kept_ms = ABANDONED_MS, SLOW_MS, KEPT_MS
 
@@ -43,24 +46,36 @@ class Recovery:
         for group, replica in list(self._node.awake_replicas.items()):
             votes = replica.transactions.votes
             if self._node.role.is_standby and replica.can_propose and replica.has_timed_holds:
-                self._steps.send(group, [b"UNCLAIM", b""])
+                self._end_old_claims(group, replica, seen)
             if not votes or not replica.can_propose:
                 continue
             for transaction_id, vote in list(votes.items()):
                 if vote.phase is Phase.REFUSED:
                     continue
                 place = (group, transaction_id, vote.phase)
-                known = seen.get(place)
-                since_ms = known[1] if known and known[0] is vote else now_ms
-                self._seen[place] = vote, since_ms
                 if (
-                    now_ms - since_ms >= self._patience_ms(transaction_id, vote, replica)
+                    self._age_ms(place, vote, seen) >= self._patience_ms(transaction_id, vote, replica)
                     and transaction_id not in self._steps.active
                     and transaction_id not in self.active
                 ):
                     self._seen[place] = vote, now_ms
                     self.active.add(transaction_id)
                     self._node.scheduler.spawn(self._finish, group, transaction_id, vote)
+
+    def _age_ms(self, place: Hashable, held: Vote | Claim, seen: _Seen) -> float:
+        """Note a vote or claim for the next search, and return how long it has been unchanged."""
+        known, now_ms = seen.get(place), self._node.now_ms()
+        self._seen[place] = known if known and known[0] is held else (held, now_ms)
+        return now_ms - self._seen[place][1]
+
+    def _end_old_claims(self, group: int, replica: Replica, seen: _Seen) -> None:
+        """Time out claims by this node's clock, as a standby's stands still.  Any entry ends reservations."""
+        old = [
+            name.encode()
+            for name, claim in replica.transactions.claims.items()
+            if name.origin == NOBODY or self._age_ms((group, name), claim, seen) >= CLAIM_MS
+        ]
+        self._steps.send(group, [b"UNCLAIM", b" ".join(old)])
 
     def _patience_ms(self, transaction_id: TransactionId, vote: Vote, replica: Replica) -> float:
         origin, incarnation, _number = transaction_id

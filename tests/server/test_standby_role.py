@@ -5,7 +5,10 @@ import json
 import pytest
 
 from redraft.node.runtime.questions import send
+from redraft.replica.state.group_transactions import KEPT_FREE_MS
+from redraft.storage.keyspace.group_votes import CLAIM_MS
 from tests.backup.site import Site
+from tests.node.cluster_in_memory import Link
 from tests.server.harness import request
 
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
@@ -117,6 +120,36 @@ def test_claims_end_although_the_clock_stands_still(site):
     slots = str(owner.call("CLUSTER", "KEYSLOT", "b"))
     send(site.fronts[1].node.submit, 1, request("REDRAFT", "TRANSACTION", "KEEPFREE", slots), write=True)
     assert owner.call("MSET", "a", 2, "b", 2) == "OK"
+
+
+def test_claims_last_as_long_as_on_a_primary(site):
+    begin(site)
+    coordinator, votes = site.fronts[1].coordinator, site.fronts[1].node.replicas[1].transactions
+    for _ in range(4):
+        coordinator.steps.send(1, [b"CLAIM", b"1.1.99", b"0"])
+        coordinator.lock_waits.keep_free(1, [7, 5])
+        for duration_ms in (2 * KEPT_FREE_MS, CLAIM_MS // 3):
+            site.run(duration_ms)
+            assert list(votes.claims) == [(1, 1, 99)]
+    site.run(2 * CLAIM_MS)
+    assert not votes.claims
+
+
+def test_a_group_without_a_quorum_does_not_block_the_others(site, monkeypatch):
+    """The recoveries of its transactions overlap for as long as it is down, so no drain waits for them."""
+    deliver = Link.send
+    monkeypatch.setattr(
+        Link, "send", lambda link, group, message: group == 3 or deliver(link, group, message)
+    )
+    for n in range(9):
+        site.client(1 + n % 3).post("MSET", f"{{a}}{n}", 1, f"{{b}}{n}", 1)
+        site.run(300)
+    site.run(12_000)
+    site.client().post("REDRAFT", "STANDBY", "BEGIN", "me", "x")
+    site.run(6000)
+    assert any(front.coordinator.recovery.active for front in site.fronts.values())
+    assert all(front.node.role.is_standby and not front.node.drains_writes for front in site.fronts.values())
+    assert site.client().call("GET", "b") == "1"
 
 
 def test_standby_evicts_only_after_promotion(site):

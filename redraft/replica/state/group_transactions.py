@@ -40,7 +40,7 @@ Who waits for locked keys has a place in a queue, so that nobody waits for ever:
     REDRAFT TRANSACTION CLAIM id slots key ...  -> YES if it may lock them now, else OK
     REDRAFT TRANSACTION KEEPFREE slots          -> OK; for other commands, which don't lock
     REDRAFT TRANSACTION CONTEND milliseconds    -> OK; coordinators should hurry (from release 0.4 on)
-    REDRAFT TRANSACTION UNCLAIM ""              -> OK; empties a standby's queue, as its clock stands still
+    REDRAFT TRANSACTION UNCLAIM "id ..."        -> OK; ends places on a standby, whose clock stands still
 
 CLAIM takes the last place, or renews the one that the transaction has.  Without keys it is about all of the
 slots.
@@ -179,7 +179,8 @@ def execute_step(
         transactions.keep_free(list(decode_slots(words[3])), ctx.now_ms + KEPT_FREE_MS)
         return OK
     if step == b"UNCLAIM":
-        transactions.claims = {}
+        for word in words[3].split():
+            transactions.releases += transactions.claims.pop(TransactionId.decode(word), None) is not None
         return OK
     if step == b"CONTEND":
         transactions.contended_until_ms = ctx.now_ms + int(words[3])
