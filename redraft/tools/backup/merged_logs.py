@@ -72,6 +72,24 @@ class _Group:
         self.size = 0
         self.prepared: dict[TransactionId, _JointCommit] = {}
 
+    def take(self, parts: list[list[Effect]]) -> Iterator[list[list[Effect]]]:
+        """Remove the first item and yield its `parts`.
+
+        If it is a plain request, so are usually the next ones of its entry.  They follow at once, because
+        another comparison of all groups would have the same result.
+        """
+        first = self.items.popleft()
+        self.size -= first.size
+        yield parts
+        while (
+            isinstance(first.event, list)
+            and self.items
+            and self.items[0].entry == first.entry
+            and isinstance(effects := self.items[0].event, list)
+        ):
+            self.size -= self.items.popleft().size
+            yield [effects]
+
 
 class MergedLogs:
     """Applies the entries that the replays were given, as far as needed."""
@@ -126,13 +144,9 @@ class MergedLogs:
             if found is None:
                 return
             _, group, item = found
-            parts = self._pass(item)
-            if parts is None:
+            if (parts := self._pass(item)) is None:
                 return
-            self._groups[group].items.popleft()
-            self._groups[group].size -= item.size
-            if unit := _combined(parts):
-                yield unit
+            yield from filter(None, map(_combined, self._groups[group].take(parts)))
 
     def _all(self) -> Iterator[int]:
         """Yield the groups, also those that a split adds meanwhile."""
