@@ -7,7 +7,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
@@ -146,8 +146,9 @@ class Client:
             self.select(database)
             replies = self.pipeline(commands)
             for reply in replies:
-                if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(_TEMPORARY):
-                    self.checked(reply)
+                if isinstance(reply, hiredis.ReplyError):
+                    with suppress(RefusedError):
+                        self.checked(reply)
             return replies
 
         return self.retry(attempt)

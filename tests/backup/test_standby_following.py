@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from functools import partial
+from unittest import mock
 
 import pytest
 
 from redraft.commands.errors import TRANSACTION_TOO_LARGE
 from redraft.tools.backup.manifest import BackupError
+from redraft.tools.backup.merged_logs import MergedLogs
 from redraft.tools.client import RefusedError, TransferError
 from redraft.tools.standby import following, promotion
 from redraft.tools.standby.promotion import cancel_switch, promote_alone, switch
@@ -132,9 +134,43 @@ def test_a_failed_command_leads_to_a_comparison(sites, pair):
     source, standby = pair
     sites.follow(*pair)
     standby.do(f"REDRAFT STANDBY ATTACH {standby.role.owner}|SET a 1")
-    source.do("RPUSH a x")
+    standby.tool.close()
+    source.do("MULTI|RPUSH a x|SET b 1|EXEC")
+    sites.until(lambda: sites.count("WRONGTYPE"))
+    assert "LOADING" in str(standby.tool.pipeline([("GET", "b")]))
+    with pytest.raises(TransferError, match="--force"):
+        promote_alone(standby.tool, force=False)
+    sites.until(lambda: not standby.role.loading)
     sites.check_equal(*pair)
     assert sites.count("WRONGTYPE") == 1
+
+
+def test_the_follower_waits_for_a_full_standby(sites, pair):
+    """Memory is full when it starts, and the disk when it announces an instant."""
+    standby, disk = pair[1], pair[1].cluster.disks[1]
+    standby.do("SET a 1|CONFIG SET maxmemory 1")
+    standby.run(500)
+    sites.start(*pair, flush=True)
+    sites.until(lambda: sites.count("is full"))
+    standby.do("CONFIG SET maxmemory 0")
+    sites.until(lambda: sites.count("Following"))
+    sites.is_lost = lambda _site, _node, data: setattr(disk, "full", disk.full or b"\nAT\r" in data)
+    sites.until(lambda: disk.full)
+    sites.step(30)
+    sites.is_lost, disk.full = lambda *_: False, False
+    sites.check_equal(*pair)
+    assert not sites.count("new backup")
+
+
+def test_groups_are_not_compared_for_each_request(sites, pair):
+    """That work would grow with the number of groups."""
+    sites.follow(*pair)
+    pair[0].tool.call_all([("RPUSH", "a", n) for n in range(300)])
+    with mock.patch.object(
+        MergedLogs, "has_passed", autospec=True, side_effect=MergedLogs.has_passed
+    ) as calls:
+        sites.check_equal(*pair)
+    assert calls.call_count < 100
 
 
 def test_a_unit_that_no_transaction_holds_is_hidden(sites, pair, monkeypatch):

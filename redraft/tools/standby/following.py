@@ -7,7 +7,8 @@ These rules hold whichever process or node stops, and whenever the link breaks:
    instant, so it never drops a key whose life the source has extended.
 3. The stored position names log indexes only after their writes and definitions have been applied.
 4. There is one way to start and to recover.  A new backup is compared with the standby, which stays readable
-   and can be promoted meanwhile.  Only the differences are written, in one transaction if they fit.
+   and can be promoted meanwhile, unless a command has failed.  Only the differences are written, in one
+   transaction if they fit.
 5. Otherwise they are written under LOADING, which needs nothing more from the source.  The backup is kept
    until the end, so a restarted follower can finish too.
 6. A cluster's data is replaced only if it is a standby of this very source, or if the operator says so.

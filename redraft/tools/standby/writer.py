@@ -138,7 +138,7 @@ class Writer:
         else:  # No transaction can hold this command.  If its reply is lost, the keys are compared again.
             [[(database, words)]] = units
             self.client.select(database)
-            _check_replies([words], self.client.pipeline([words]))
+            self._check_replies([words], self.client.pipeline([words]))
 
     def commit(self, writes: Iterable[Write] = ()) -> bool:
         """Execute writes in one transaction, or return False if they exceed one of its limits."""
@@ -149,15 +149,18 @@ class Writer:
                 commands.append((b"SELECT", selected := database))
             commands.append(words)
         try:
-            _check_replies(commands, self.key.commit(self.position, commands))
+            self._check_replies(commands, self.key.commit(self.position, commands))
         except RefusedError as error:
             if not any(text in error.reply for text in OVER_A_LIMIT):
                 raise
             return False
         return True
 
-
-def _check_replies(commands: list[Command], replies: list[Any]) -> None:
-    for words, reply in zip(commands, replies, strict=False):
-        if has_failed(reply):
-            raise StreamError(f"{words[0]!r} has failed on the standby with {quoted(str(reply).encode())}.")
+    def _check_replies(self, commands: list[Command], replies: list[Any]) -> None:
+        """The rest of a failed command's unit was executed, so the keys are hidden until they are equal."""
+        for words, reply in zip(commands, replies, strict=False):
+            if has_failed(reply):
+                tell(self.client, "LOADING", self._owner)
+                raise StreamError(
+                    f"{words[0]!r} has failed on the standby with {quoted(str(reply).encode())}."
+                )
