@@ -116,6 +116,7 @@ nav:
       - reference/search-aggregation.md
       - reference/performance.md
   - Internals:
+      - internals/tour.md
       - internals/architecture.md
       - internals/batching.md
       - Cluster:
