@@ -6,6 +6,7 @@ strict: true
 hooks: [docs/theme/hooks.py]
 exclude_docs: |
   theme/*.py
+  internals/*.py
   reference/*.py
   __pycache__/
 not_in_nav: /repository/

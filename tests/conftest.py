@@ -27,6 +27,8 @@ from tests.commands.newer_servers import NewerOracle
 from tests.commands.oracle import Oracle
 from tests.object_store import SeaweedFS
 from tests.recordings import recorder
+from tests.rules import checks
+from tests.rules.catalog import RULES, files_by_rule
 from tests.server.three_groups import Ours
 
 LIVE = tuple(Path(__file__).parent / name for name in ("cli", "cluster", "testing"))
@@ -44,12 +46,13 @@ YOUNG_OBJECTS_MAX = 20_000
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the options of longer runs."""
+    """Add the options that select tests and make runs longer."""
     group = parser.getgroup("redraft")
     group.addoption("--slow", action="store_true", help="also run the tests marked `slow`, as CI does")
     group.addoption("--campaign", action="store_true", help="run many seeds and the tests marked `campaign`")
     group.addoption("--times", type=int, default=1, metavar="N", help="make a campaign N times as long")
     group.addoption("--seed", type=int, metavar="N", help="first seed of a campaign, to repeat it")
+    group.addoption("--rule", metavar="NAME", help="run the tests of one rule of docs/internals/rules.md")
     group.addoption("--no-skips", action="store_true", help="fail if a test is skipped, as CI does")
     group.addoption("--record", action="store_true", help="record the replies of the real servers again")
 
@@ -62,6 +65,8 @@ def pytest_configure(config: pytest.Config) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, max(soft, OPEN_FILES_MIN)), hard))
     if PURE_REASON == OUTDATED:
         raise pytest.UsageError(OUTDATED)
+    if (rule := config.getoption("rule")) and rule not in RULES:
+        raise pytest.UsageError(f"there is no rule {rule}; docs/internals/rules.md lists the names")
     if not hasattr(config, "workerinput"):
         _configure_environment(config)
     recorder.is_recording = config.getoption("record")
@@ -101,13 +106,21 @@ def _configure_environment(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Run in this process when files are named on the command line: starting workers takes longer.
+    """Run in this process when files or a rule are named on the command line: starting workers takes longer.
 
     Else there is a worker more than there are cores, as live tests often wait.
     """
-    if config.args_source is pytest.Config.ArgsSource.ARGS:
+    if config.args_source is pytest.Config.ArgsSource.ARGS or config.getoption("rule"):
         return 0
     return len(os.sched_getaffinity(0)) + 1
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """With `--rule`, import only the files that contain the rule's tests."""
+    rule = config.getoption("rule")
+    if rule and collection_path.is_file() and collection_path.resolve() not in files_by_rule()[rule]:
+        return True
+    return None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -138,12 +151,18 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what only longer runs have; a run of named files has their slow tests."""
-    if campaign.times():
+    """Select all tests of `--rule`, or leave out those of longer runs.  Naming files implies `--slow`."""
+    if rule := config.getoption("rule"):
+        mark = checks(RULES[rule]).mark
+        _deselect(config, items, {item for item in items if mark not in item.iter_markers("rule")})
+    if rule or campaign.times():
         return
     with_slow = config.getoption("slow") or config.args_source is pytest.Config.ArgsSource.ARGS
     marks = ("campaign",) if with_slow else ("campaign", "slow")
-    left_out = {item for item in items if any(map(item.get_closest_marker, marks))}
+    _deselect(config, items, {item for item in items if any(map(item.get_closest_marker, marks))})
+
+
+def _deselect(config: pytest.Config, items: list[pytest.Item], left_out: set[pytest.Item]) -> None:
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
 
@@ -162,8 +181,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def pytest_sessionfinish(session: pytest.Session) -> None:
     """Save what was recorded, and enforce `--no-skips`."""
     config = session.config
-    is_partial = session.testsfailed or config.option.keyword or any("::" in each for each in config.args)
-    recorder.save(keeps_others=bool(is_partial))
+    is_partial = config.option.rule or config.option.keyword or any("::" in each for each in config.args)
+    recorder.save(keeps_others=bool(is_partial or session.testsfailed))
     reporter = session.config.pluginmanager.get_plugin("terminalreporter")
     if session.config.getoption("no_skips") and reporter and reporter.stats.get("skipped"):
         session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED

@@ -6,8 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.accel.crc64 import crc64, crc64_python
+from tests.rules import checks, storage_rules
 
 
+@checks(storage_rules.C_MATCHES_PYTHON)
 @given(data=st.binary(max_size=200))
 def test_crc64_c_and_python_agree(data: bytes) -> None:
     """Both return the same checksum for any data."""

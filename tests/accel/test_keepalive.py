@@ -12,6 +12,7 @@ from redraft.accel import keepalive
 from redraft.accel.keepalive import MESSAGE, KeepaliveThread, PythonKeepalive
 from redraft.base.limits import NODES_MAX
 from tests.polling import is_readable
+from tests.rules import checks, raft_rules
 
 DEADLINE_S = 30.0
 
@@ -66,6 +67,7 @@ def test_there_is_room_for_all_peers_of_the_largest_cluster(
         thread.add(ours)
 
 
+@checks(raft_rules.BUSY_LEADER_KEEPS_GROUPS)
 def test_thread_in_a_system_call_is_not_reported(
     thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
 ) -> None:
@@ -78,6 +80,7 @@ def test_thread_in_a_system_call_is_not_reported(
         theirs.recv(1)
 
 
+@checks(raft_rules.LUA_KEEPALIVES_LIMITED)
 @pytest.mark.slow
 def test_thread_inside_lua_is_reported_only_briefly(
     thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]

@@ -22,6 +22,7 @@ from redraft.accel.twins.record import (
     ScanStatus,
 )
 from tests.campaign import runs
+from tests.rules import checks, storage_rules
 
 SEED = 0x12345678
 Record = tuple[int, int, int, int, int, bytes]  # group, type, kind, term, index, data
@@ -128,6 +129,7 @@ def test_scan_returns_what_was_sealed(batches: list[list[Record]], first: int) -
     assert pyrecord.records_verify(content, SEED, found.offsets) == -1
 
 
+@checks(storage_rules.C_MATCHES_PYTHON)
 @settings(max_examples=runs(75, 300))
 @given(
     st.lists(st.lists(records, max_size=3), min_size=1, max_size=4),

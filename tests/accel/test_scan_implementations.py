@@ -13,6 +13,7 @@ from redraft.accel import cscan, scan
 from redraft.accel.twins import scan as pyscan
 from tests.accel.test_scan import FACTS, GROUPS, request
 from tests.campaign import runs
+from tests.rules import checks, storage_rules
 
 NAMES = [facts[0] for facts in FACTS] + [b"GeT", b"unknown", b"", b"x" * 40]
 
@@ -83,6 +84,7 @@ pieces = st.one_of(
 )
 
 
+@checks(storage_rules.C_MATCHES_PYTHON)
 @given(st.lists(pieces, max_size=8).map(b"".join), st.data())
 @settings(max_examples=runs(150, 600), deadline=None)
 def test_scanners_agree_on_any_bytes(data: bytes, draw: st.DataObject) -> None:

@@ -19,6 +19,7 @@ from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import SLOTS
 from tests.balancer.simulated_cluster import SimulatedCluster, fewest_replica_moves, rotated, topology_of
 from tests.campaign import seeds
+from tests.rules import checks, cluster_rules
 
 STRIDE = 16
 """One slot in so many has data, which keeps the tests quick."""
@@ -91,6 +92,7 @@ def test_fixed_layout_is_split_only_at_the_largest_size() -> None:
     assert any("is too large" in each and "controller-groups-max" in each for each in chosen.plan().held)
 
 
+@checks(cluster_rules.CONCURRENT_SENDS_LIMITED)
 @pytest.mark.parametrize("total", [5 * GIB, 200 * GIB])
 def test_three_nodes_grow_to_five_lose_one_and_shrink_to_three(total: float) -> None:
     """Each time evenly, with several replicas on their way at once, and no more moves than needed."""
@@ -164,6 +166,7 @@ def test_group_is_split_at_the_median_of_its_data() -> None:
     assert [load[0] for load in cluster.loads.values()] == pytest.approx([384 * MIB] * 2, rel=0.05)
 
 
+@checks(cluster_rules.SPLITS_AND_MERGES_CONVERGE)
 @pytest.mark.parametrize("keys", [1, 10_000_000], ids=["one key", "many keys"])
 def test_one_huge_slot_does_not_cause_endless_splits(keys: int) -> None:
     """If its keys don't show where it is, splits close in on it, and merges remove the empty halves."""

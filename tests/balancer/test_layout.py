@@ -37,6 +37,7 @@ from redraft.topology.state import (
 )
 from tests.balancer.simulated_cluster import rotated, topology_of
 from tests.campaign import seeds
+from tests.rules import checks, cluster_rules
 
 LAYOUT = {DecisionKind.SPREAD, DecisionKind.GATHER, DecisionKind.FOLLOW}
 GATHERED = SLOTS - 2
@@ -254,6 +255,7 @@ def test_slots_are_spread_to_their_first_ranges() -> None:
     assert not model.topology.gathering.home
 
 
+@checks(cluster_rules.LAYOUT_STORED_IN_TOPOLOGY)
 @pytest.mark.parametrize("stored", [400.0 * MIB, 1.5 * GIB])
 @pytest.mark.parametrize("clients", [at(1, 200_000.0), everywhere(), {1: Traffic(900, cluster=900)}, {}])
 def test_gathered_slots_stay_where_more_leaders_would_not_help(clients: Clients, stored: float) -> None:
@@ -359,6 +361,7 @@ def test_slots_that_an_operator_has_spread_are_not_called_gathered() -> None:
     assert "spread over 2 groups: the layout is fixed" in describe(ClusterState(model.facts(), Thresholds()))
 
 
+@checks(cluster_rules.LAYOUT_DOES_NOT_OSCILLATE)
 @pytest.mark.parametrize("other", [at(2), everywhere(cluster=1.0)])
 def test_loads_that_take_turns_are_followed_more_and_more_slowly(other: Clients) -> None:
     model, times = Model(), []
@@ -383,6 +386,7 @@ def random_load(rng: random.Random, model: Model) -> None:
     model.stored = rng.choice((1, 1, 1, 250, 300, 500, 600)) * MIB
 
 
+@checks(cluster_rules.LAYOUT_DOES_NOT_OSCILLATE)
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize("seed", seeds(5, 200))
 def test_any_steady_load_comes_to_rest(seed: int, nodes: int) -> None:

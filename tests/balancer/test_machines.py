@@ -32,6 +32,7 @@ from redraft.topology.state import (
     topology_group_placement,
 )
 from tests.balancer.simulated_cluster import SimulatedCluster
+from tests.rules import checks, cluster_rules
 from tests.topology.topologies import join, new_topology
 
 
@@ -100,6 +101,7 @@ def test_process_has_the_locality_of_its_machine_at_once() -> None:
     assert topology.nodes[-1].locality == "zone=b"
 
 
+@checks(cluster_rules.ONE_VOTER_PER_MACHINE)
 @pytest.mark.parametrize("seed", range(20))
 def test_commands_never_put_two_replicas_on_a_machine(seed: int) -> None:
     rng, topology = random.Random(seed), new_topology(1)

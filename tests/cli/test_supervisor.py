@@ -28,6 +28,7 @@ from redraft.node.startup.machine_directory import (
 )
 from redraft.node.transport.listening import bind_all, reserve_port
 from tests.cluster.ports import HOST, free_ports
+from tests.rules import checks, cluster_rules
 
 COMMAND = [sys.executable, "-IS", str(Path(__file__).with_name("fake_process.py"))]
 
@@ -95,6 +96,7 @@ def test_new_processes_join_through_one_that_serves(machine: Machine) -> None:
     assert {"1 joins through 0", "2 joins through 0", "0 stop", "1 stop", "2 stop"} <= set(machine.events)
 
 
+@checks(cluster_rules.ONE_CLUSTER_PER_MACHINE)
 def test_a_rebuilt_first_process_founds_no_second_cluster(machine: Machine) -> None:
     """It joins through another process."""
     (machine.path / "identity").unlink()
@@ -176,6 +178,7 @@ def test_surplus_processes_stay_until_the_others_serve(machine: Machine) -> None
     assert machine.folders == ["1", "2"]
 
 
+@checks(cluster_rules.SURPLUS_PROCESS_RUNS_UNTIL_REMOVED)
 def test_a_directory_goes_only_after_the_removal_of_its_process(machine: Machine) -> None:
     """Until then a node can't start alone there."""
     machine.run(

@@ -21,6 +21,7 @@ from tests.cluster.ports import HOST, LOCALHOST
 from tests.cluster.test_slot_migration import MOVES, begin_move, until_no_moves
 from tests.cluster.wait import wait_until
 from tests.commands.oracle import Oracle
+from tests.rules import checks, request_rules
 
 STALLS_MAX = 10
 POLLS = (
@@ -38,6 +39,7 @@ def until_done(jobs: Jobs, more: int) -> None:
     wait_until(lambda: len(jobs.done) >= goal, timeout_s=30, what=f"{more} more jobs are done")
 
 
+@checks(request_rules.ONLY_OWN_NODE_POPS)
 @pytest.mark.campaign
 def test_jobs_are_done_once_while_nodes_die_and_slots_move(directory: Path) -> None:
     """Who waits at a living node sees no error, wherever the slots and the leaders go meanwhile."""
@@ -132,6 +134,7 @@ def seen_by_pollers(host: str, ports: list[int], wait: tuple[object, ...], pushe
     return []
 
 
+@checks(request_rules.ELEMENT_RESERVED_FOR_WAITER)
 @pytest.mark.parametrize(
     "wait", [("BLPOP", "b", 0), ("BLMOVE", "b", "c", "LEFT", "LEFT", 0)], ids=lambda w: w[0]
 )

@@ -22,6 +22,7 @@ from tests.cluster.harness import HOST, ROOT, Cluster
 from tests.cluster.machines import Machine
 from tests.cluster.ports import free_client_port
 from tests.cluster.wait import wait_until
+from tests.rules import checks, storage_rules
 
 pytestmark = pytest.mark.slow
 
@@ -103,6 +104,7 @@ def redraft(capsys):
     return command
 
 
+@checks(storage_rules.SKIP_NEEDS_ALL_REPLICAS)
 @pytest.mark.parametrize("engine", ["hash", "rocksdb"])
 def test_group_goes_on_without_the_request_that_crashes_all_nodes(tmp_path, redraft, engine):
     """The other group serves meanwhile, and every other write survives, in backups too."""
@@ -171,6 +173,7 @@ def test_group_goes_on_without_the_request_that_crashes_all_nodes(tmp_path, redr
             assert contents(cluster, first) == expected
 
 
+@checks(storage_rules.SET_ASIDE_REPLICAS_REBUILT)
 @pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])
 def test_replicas_are_rebuilt_from_the_one_that_applied_the_entry(tmp_path, redraft, engine):
     settings = {"REDRAFT_ENGINE": engine} | plant(tmp_path, "os.abort()")
@@ -212,6 +215,7 @@ def test_single_node_skips_a_whole_transaction(tmp_path, redraft, bug):
         assert cluster.call("MGET", "{b}counter", POISON[1]) == [b"5", None]
 
 
+@checks(storage_rules.ONLY_RECORDED_CRASHES_COUNT)
 @pytest.mark.parametrize("bug", [KILL, "raise OSError(5, 'I/O error')", "signal.raise_signal(signal.SIGBUS)"])
 def test_kills_and_disk_errors_set_nothing_aside(tmp_path, bug):
     with Supervised(tmp_path, size=1, settings=plant(tmp_path, bug)) as cluster:
@@ -222,6 +226,7 @@ def test_kills_and_disk_errors_set_nothing_aside(tmp_path, bug):
         cluster.until(lambda: cluster.call("GET", POISON[1]) == b"x", "the entry is applied")
 
 
+@checks(storage_rules.SKIP_NEEDS_ALL_REPLICAS)
 @pytest.mark.parametrize("loses_notes", [False, True])
 def test_acknowledged_request_is_retried_and_not_skipped(tmp_path, redraft, loses_notes):
     with Supervised(tmp_path, size=1, settings=plant(tmp_path, "")) as cluster:

@@ -6,11 +6,13 @@ import pytest
 
 from tests.cluster.harness import Cluster
 from tests.cluster.wait import wait_until
+from tests.rules import checks, raft_rules
 
 KEYS = 10
 LIFE_MS = 100
 
 
+@checks(raft_rules.KEYS_EXPIRE_THROUGH_LOG)
 def test_expiry_seen_on_one_node_is_seen_on_all(cluster: Cluster) -> None:
     """The read after one that found the key gone finds it gone too, whatever the node's own clock says."""
     clients = [cluster.client(node) for node in cluster.nodes]
@@ -26,6 +28,7 @@ def test_expiry_seen_on_one_node_is_seen_on_all(cluster: Cluster) -> None:
         client.close()
 
 
+@checks(raft_rules.KEYS_EXPIRE_THROUGH_LOG)
 @pytest.mark.slow
 def test_expiry_seen_stays_so_when_the_leader_is_lost(cluster: Cluster) -> None:
     """Keys found gone before a kill -9 of their leader are gone after it; those with time left are not."""

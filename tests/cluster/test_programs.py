@@ -9,6 +9,7 @@ import pytest
 from tests.cluster.harness import Cluster
 from tests.cluster.ports import PRIMARY_DISTANCE, REPLICA_DISTANCE
 from tests.cluster.programs import Terminal, run
+from tests.rules import checks, request_rules
 
 
 def test_redis_cli_at_a_terminal_sets_and_gets(cluster: Cluster) -> None:
@@ -55,6 +56,7 @@ def test_redis_cli_in_cluster_mode_reaches_every_slot(cluster: Cluster, distance
         assert run("redis-cli", port, "-c", "get", f"moved:{number}").endswith(f"{number}\n")
 
 
+@checks(request_rules.REAL_CLUSTER_CLIENTS_WORK)
 def test_redis_cli_in_cluster_mode_reads_from_replicas(cluster: Cluster) -> None:
     """READONLY on a replica port: a read that follows the acknowledged write sees it."""
     with cluster.client(0) as client:

@@ -12,6 +12,7 @@ from redis.cluster import LoadBalancingStrategy, RedisCluster
 
 from tests.cluster.harness import Cluster
 from tests.cluster.ports import HOST
+from tests.rules import checks, request_rules, transaction_rules
 
 KEYS = 100
 
@@ -76,6 +77,7 @@ def test_redis_py_transactions_are_one(cluster: Cluster, protocol: int) -> None:
             assert client.get(f"{tag}a") == "7"
 
 
+@checks(transaction_rules.WATCH_STATE_REPLICATED)
 def test_redis_py_watch_loops_lose_no_update(cluster: Cluster) -> None:
     """Programs on all nodes count by WATCH, GET, MULTI, SET, EXEC, each again until it went through."""
     each, at_once = 20, 4
@@ -124,6 +126,7 @@ def test_redis_py_asyncio_many_at_once(cluster: Cluster) -> None:
     assert sorted(asyncio.run(count())) == list(range(1, KEYS + 1))
 
 
+@checks(request_rules.REAL_CLUSTER_CLIENTS_WORK)
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_redis_py_cluster_seeded_with_a_client_port(cluster: Cluster, protocol: int) -> None:
     """RedisCluster finds the primaries of all slots from one client port, and reads what it wrote."""
@@ -145,6 +148,7 @@ def test_redis_py_cluster_seeded_with_a_client_port(cluster: Cluster, protocol: 
         assert pipe.execute() == [number + 1 for number in range(KEYS)]
 
 
+@checks(request_rules.REAL_CLUSTER_CLIENTS_WORK)
 def test_redis_py_cluster_reads_from_replicas(cluster: Cluster) -> None:
     """With reads sent to replicas too, a read that follows an acknowledged write still sees it."""
     strategy = LoadBalancingStrategy.ROUND_ROBIN
@@ -169,6 +173,7 @@ def test_redis_py_asyncio_cluster(cluster: Cluster) -> None:
     assert asyncio.run(use()) == [str(number).encode() for number in range(KEYS)]
 
 
+@checks(request_rules.FIRST_PIECE_NOT_EMPTY)
 def test_writing_transaction_with_a_long_reply(cluster: Cluster) -> None:
     """C executes it until the reply is long, so the reply begins with one long piece."""
     value = b"x" * 1000

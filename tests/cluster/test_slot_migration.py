@@ -17,6 +17,7 @@ from tests.cluster.parameters import CLIENTS, KILLS, PAUSE_MAX_S, SEED, report
 from tests.cluster.test_engines import EACH_OR_HASH, command_with
 from tests.cluster.wait import wait_until
 from tests.cluster.workload import Workload
+from tests.rules import checks, cluster_rules
 
 GROUPS = 3
 MOVES = runs(3, 8)
@@ -57,6 +58,7 @@ def until_no_moves(cluster: Cluster, node: Node) -> None:
     wait_until(lambda: not status(cluster, node)["moves"], timeout_s=MOVE_S, what="all moves end")
 
 
+@checks(cluster_rules.WRITES_DURING_COPY_RESENT)
 @EACH_OR_HASH
 def test_clients_see_no_error_while_slots_move(directory: Path, engines: tuple[str, ...]) -> None:
     """Random moves, one after another or at once, and every client is served all the time."""
@@ -81,6 +83,7 @@ def test_clients_see_no_error_while_slots_move(directory: Path, engines: tuple[s
         assert max(load.longest_pauses().values()) <= PAUSE_MAX_S
 
 
+@checks(cluster_rules.NEW_LEADER_RESUMES_MIGRATION)
 @pytest.mark.campaign
 def test_moves_go_on_through_kills(directory: Path) -> None:
     """kill -9 of nodes while slots move: every move ends, nothing is lost, doubled or stale."""

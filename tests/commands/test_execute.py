@@ -20,6 +20,7 @@ from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts, set_native_limits
 from tests.commands.oracle import execute_one
 from tests.engine.python_engines import PythonHashEngine
+from tests.rules import checks, raft_rules, request_rules, storage_rules
 
 NOW_MS = 1_700_000_000_000
 
@@ -63,6 +64,7 @@ def test_execute_batch_ignores_wrong_bytes_after_bulk_strings(ctx: Context, prot
     check_counts(ctx.keyspace)
 
 
+@checks(storage_rules.BUG_FAILS_ONLY_ITS_COMMAND)
 def test_execute_undoes_a_handler_that_raises(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
     """A bug affects its own command only: it is undone, reported, and the batch continues."""
 
@@ -148,6 +150,7 @@ def test_execute_limits_the_commands_of_an_entry_together(
     assert ask(ctx, "HKEYS h")[:1] == b"*"
 
 
+@checks(request_rules.LEADER_DECIDES_MEMORY_LIMIT)
 def test_execute_propagates_memory_errors(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
     """They concern this machine alone, so they must not become replies."""
 
@@ -173,6 +176,7 @@ def test_execute_refuses_denyoom_commands_over_the_limit(ctx: Context) -> None:
     assert ask(ctx, "SET a") == b"-ERR wrong number of arguments for 'set' command\r\n"
 
 
+@checks(raft_rules.KEYS_EXPIRE_THROUGH_LOG)
 def test_execute_read_of_an_expired_key_raises(ctx: Context) -> None:
     """A read cannot remove the key; the exception has the deadline that an entry must apply first."""
     ask(ctx, "SET k v PX 100")
@@ -228,6 +232,7 @@ def test_execute_write_in_a_batch_of_reads_is_a_bug(ctx: Context) -> None:
     assert ctx.keyspace.key_count == 0
 
 
+@checks(storage_rules.APPLY_IS_DETERMINISTIC)
 def test_execute_random_choices_depend_on_the_seed_only(ctx: Context) -> None:
     """The same seed and state give the same choice, another seed another one."""
     for number in range(100):

@@ -24,6 +24,7 @@ from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.storage.stores import registry
 from tests.campaign import runs, seeds
 from tests.commands.replicated import ReplicatedGroup, check_consistent, contents
+from tests.rules import checks, raft_rules
 
 KEYS = ["{k}1", "{k}2", "other"]
 FIELDS = [f"f{number}" for number in range(12)]
@@ -185,6 +186,7 @@ def test_hash_without_deadlines_is_stored_as_if_it_never_had_one(tmp_path: Path,
         assert (contents(group.keyspace), group.keyspace.counts) == plain
 
 
+@checks(raft_rules.FIELDS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("value", ["v", LONG])
 def test_read_of_a_hash_with_an_expired_field_needs_an_entry(tmp_path: Path, value: str) -> None:
     """The entry counts even if its command fails, and the field is gone for an earlier clock too."""
@@ -268,6 +270,7 @@ def test_long_read_shows_its_moment_while_fields_are_removed(tmp_path, monkeypat
         assert found == 101 if name == "HLEN" else sorted(set(found) - {"v"}) == sorted(["lasting", *later])
 
 
+@checks(raft_rules.FIELDS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("kind", ["hash", *registry.STORES])
 @pytest.mark.parametrize(("hashes", "lasting"), [(1, True), (1, False), (1000, True)])
 def test_work_does_not_grow_with_the_fields_that_expire_at_once(tmp_path, monkeypatch, kind, hashes, lasting):

@@ -36,6 +36,7 @@ from redraft.storage.keyspace.group_votes import CLAIM_MS, Branch, GroupVotes, T
 from redraft.topology.slots import SLOTS, encode_ranges, ranges_of
 from redraft.transactions.split_commands import for_slots
 from tests.commands.executors import new_context
+from tests.rules import checks, transaction_rules
 
 ONE, TWO = TransactionId(1, 1, 1), TransactionId(2, 1, 1)
 
@@ -119,6 +120,7 @@ def test_transaction_is_executed_at_its_end(group: Group) -> None:
     assert group.read("GET", "a") == b"$1\r\n2\r\n"
 
 
+@checks(transaction_rules.FIRST_VOTE_IS_FINAL)
 def test_first_vote_counts(group: Group) -> None:
     """Who is asked before it has voted votes no, for good; a yes can't be taken back either."""
     assert group.step(b"ASK", ONE) == NO
@@ -128,6 +130,7 @@ def test_first_vote_counts(group: Group) -> None:
     assert group.step(b"ASK", TWO) == YES
 
 
+@checks(transaction_rules.YES_KEPT_UNTIL_ALL_COMMIT)
 def test_yes_is_kept_until_all_groups_have_committed(group: Group) -> None:
     """Another group may ask for it until FORGET."""
     group.prepare(ONE, "SET a 1")
@@ -137,6 +140,7 @@ def test_yes_is_kept_until_all_groups_have_committed(group: Group) -> None:
     assert not group.ctx.keyspace.transactions.votes
 
 
+@checks(transaction_rules.LOCKED_KEYS_NOT_SERVED)
 def test_locked_keys_are_not_served(group: Group) -> None:
     """Neither for reads nor for writes, and their keys don't expire; others are."""
     group.apply("SET", "a", "1", "PX", "10")
@@ -164,6 +168,7 @@ def test_abort_unlocks_and_changes_nothing(group: Group) -> None:
     assert group.read("EXISTS", "a") == b":0\r\n"
 
 
+@checks(transaction_rules.VOTE_CHECKS_WATCHED_KEYS)
 def test_vote_depends_on_watched_keys_and_the_condition(group: Group) -> None:
     """A no of this kind leaves nothing behind."""
     since = group.ctx.keyspace.index
@@ -174,6 +179,7 @@ def test_vote_depends_on_watched_keys_and_the_condition(group: Group) -> None:
     assert group.prepare(ONE, "SET b 1", watched=[(b"a", since + 1)]) == YES
 
 
+@checks(transaction_rules.VOTES_IN_SNAPSHOTS)
 def test_votes_survive_their_encoding(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """As in a snapshot: with locks and claims, and in several parts if they are large."""
     monkeypatch.setattr(group_votes, "PART_BYTES", 0)
@@ -212,6 +218,7 @@ def test_whole_slots_are_locked_by_commands_on_the_whole_keyspace(group: Group) 
     assert group.read("GET", "b") == b"$-1\r\n"
 
 
+@checks(transaction_rules.LOCKS_IN_ARRIVAL_ORDER)
 def test_keys_are_locked_in_the_order_of_the_claims(group: Group) -> None:
     """So a transaction that waits for many keys gets them, however busy they are."""
     third, fourth = TransactionId(3, 1, 1), TransactionId(4, 1, 1)
@@ -284,6 +291,7 @@ def test_lock_is_no_vote(group: Group, step: bytes) -> None:
     assert group.vote(ONE, LOCKED) == NO
 
 
+@checks(transaction_rules.BRANCH_SKIPPED_EVERYWHERE)
 def test_branches_with_locked_keys_are_left_out(group: Group) -> None:
     """The vote names them until it is forgotten; COMMIT also skips those that other groups have left out."""
     group.prepare(ONE, "SET a 1")
@@ -297,6 +305,7 @@ def test_branches_with_locked_keys_are_left_out(group: Group) -> None:
     assert (group.read("EXISTS", "c", "d"), group.read("EXISTS", "a")) == (b":0\r\n", REFUSED)
 
 
+@checks(transaction_rules.COMMIT_AS_OF_VOTE)
 def test_commit_does_not_depend_on_the_limits_of_its_entry(group: Group) -> None:
     """Other groups execute their parts, so memory is judged by the vote, and others' work does not count."""
     group.apply("RPUSH", "a", "2", "1")

@@ -20,6 +20,7 @@ from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
+from tests.rules import checks, raft_rules
 
 KEYS = [b"{%d}%d" % (number % 7, number) for number in range(400)]
 
@@ -39,6 +40,7 @@ def write(ctx: Context, *words: bytes) -> bytes:
     return execute_batch(ctx, encode_request(words), [(1, 2)])[0]
 
 
+@checks(raft_rules.KEY_LISTING_IS_ATOMIC)
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_listing_shows_the_keys_of_its_start(ctx: Context, seed: int) -> None:
     """Keys are made, deleted, renamed and expired between its slices."""

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from redraft.commands import long_double
 from tests.commands.oracle import Oracle, compare, generated
+from tests.rules import checks, storage_rules
 
 DIGITS = st.text("0123456789", max_size=25)
 NUMBERS = st.one_of(
@@ -23,6 +24,7 @@ NUMBERS = st.one_of(
 )
 
 
+@checks(storage_rules.APPLY_IS_DETERMINISTIC)
 @generated
 @given(value=NUMBERS, increments=st.lists(NUMBERS, min_size=1, max_size=4))
 def test_incrbyfloat_is_redis_to_the_last_digit(

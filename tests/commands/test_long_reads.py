@@ -21,6 +21,7 @@ from tests.campaign import seeds
 from tests.commands.executors import NOTHING, set_native_limits, without_packing
 from tests.commands.test_long_strings import use_short_pieces
 from tests.engine.test_engines import ENGINES
+from tests.rules import checks, raft_rules
 
 KEY = b"k"
 OTHER, SMALL, PACKED = b"other", b"small", b"packed"
@@ -168,6 +169,7 @@ def random_read(rng: random.Random, kind: str) -> tuple[bytes, ...]:
     return rng.choice(reads[kind])
 
 
+@checks(raft_rules.LONG_READ_IS_ATOMIC)
 @pytest.mark.parametrize("seed", seeds(1, 6))
 @pytest.mark.parametrize("kind", ["string", "hash", "set", "list", "zset", "stream"])
 def test_slices_show_the_state_at_the_start(group: Group, kind: str, seed: int) -> None:

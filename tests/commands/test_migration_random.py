@@ -34,6 +34,7 @@ from tests.campaign import runs, seeds
 from tests.commands.executors import set_native_limits
 from tests.commands.migrations import encode_slots
 from tests.commands.replicated import ReplicatedGroup, check_consistent, contents
+from tests.rules import checks, cluster_rules
 
 RUNS = runs(1, 6)
 STEPS = 400
@@ -422,6 +423,8 @@ class Run:
             group.close()
 
 
+@checks(cluster_rules.WRITES_DURING_COPY_RESENT)
+@checks(cluster_rules.RESUMED_COPY_MISSES_NO_WRITE)
 @pytest.mark.parametrize("kind", ["hash", "btree", "rocksdb"])
 def test_migrated_slots_equal_those_of_a_single_group(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

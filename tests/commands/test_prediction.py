@@ -27,6 +27,7 @@ from tests.campaign import seeds
 from tests.commands.executors import NOTHING, executed, new_context
 from tests.engine import twins
 from tests.engine.test_cached_disk_engine import continue_checkpoint
+from tests.rules import checks, transaction_rules
 
 ON_KEYS = [
     row
@@ -109,6 +110,7 @@ def ctx(request, tmp_path):
         yield made
 
 
+@checks(transaction_rules.PREDICTION_MATCHES_COMMIT)
 @pytest.mark.parametrize("seed", seeds(1, 30))
 def test_every_command_of_the_table(ctx, seed):
     rng = Random(seed)

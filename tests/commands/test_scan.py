@@ -16,6 +16,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, contiguous_ranges
 from tests.commands.executors import without_packing
 from tests.commands.oracle import execute_one
+from tests.rules import checks, storage_rules
 
 NOW_MS = 1_700_000_000_000
 
@@ -73,6 +74,7 @@ def test_scan_returns_each_key_once(groups: int, count: int) -> None:
     assert sorted(scan_all(contexts, b"COUNT", b"%d" % count)) == sorted(names)
 
 
+@checks(storage_rules.SCAN_CURSOR_PORTABLE)
 def test_scan_returns_keys_that_exist_throughout() -> None:
     """While other keys are created and deleted, in small and in large slots."""
     seed = random.randrange(2**32)
@@ -122,6 +124,7 @@ def test_scan_limits_count(monkeypatch: pytest.MonkeyPatch, command: str) -> Non
     assert execute_one(ctx, request).startswith(b"*2\r\n$1\r\n0\r\n")
 
 
+@checks(storage_rules.SCAN_CURSOR_PORTABLE)
 def test_scan_cursor_is_valid_on_another_replica() -> None:
     """Even if that replica created its keys in another order."""
     names = [b"{big}%d" % number for number in range(1000)] + [b"key:%d" % number for number in range(100)]

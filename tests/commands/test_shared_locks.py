@@ -11,6 +11,7 @@ from redraft.replica.state.group_transactions import SOME, YES, encode_branches
 from redraft.storage.keyspace.group_votes import GroupVotes, TransactionId
 from tests.campaign import seeds
 from tests.commands.test_group_transactions import ONE, TWO, Group, branch
+from tests.rules import checks, transaction_rules
 
 THREE = TransactionId(3, 1, 1)
 
@@ -51,6 +52,7 @@ def test_key_is_not_shared_if_anything_depends_on_all_of_it() -> None:
     assert group.prepare(TransactionId(4, 1, 1), "HSET k c 1") == REFUSED
 
 
+@checks(transaction_rules.SHARED_LOCKS_COMMUTE)
 def test_shared_key_is_locked_until_the_last_transaction_ends() -> None:
     """Also after a snapshot."""
     group = Group()
@@ -65,6 +67,7 @@ def test_shared_key_is_locked_until_the_last_transaction_ends() -> None:
     assert group.read("HLEN", "k") == b":3\r\n"
 
 
+@checks(transaction_rules.SHARED_LOCKS_COMMUTE)
 @pytest.mark.parametrize("seed", seeds(3, 100))
 def test_transactions_with_a_yes_commute(seed: int) -> None:
     """Two groups that commit them in opposite orders give the same replies, and end with the same members."""

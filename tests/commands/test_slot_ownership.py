@@ -30,6 +30,7 @@ from redraft.topology.slots import SLOTS
 from tests.commands.executors import check_counts
 from tests.commands.migrations import NOW_MS, Group, encode_slots
 from tests.commands.test_group_transactions import branch
+from tests.rules import checks, cluster_rules, transaction_rules
 
 A, B = key_slot(b"{a}"), key_slot(b"{b}")
 ACCEPTED, DECLINED = b"+ACCEPTED\r\n", b"+REFUSED\r\n"
@@ -67,6 +68,7 @@ def unfit(reply: bytes) -> bool:
     return reply.startswith(b"-MOVE refused")
 
 
+@checks(cluster_rules.FREEZE_STOPS_READS)
 def test_source_serves_until_it_is_frozen(source: Group) -> None:
     """BEGIN changes nothing for clients; FREEZE stops reads and writes of these slots only."""
     assert source.move("BEGIN", 7, A, 2, 1) == OK
@@ -85,6 +87,7 @@ def test_source_serves_until_it_is_frozen(source: Group) -> None:
     assert source.status(7) == MigrationStatus("frozen", 1)
 
 
+@checks(transaction_rules.FREEZE_WAITS_FOR_TRANSACTIONS)
 def test_slots_of_a_transaction_are_not_frozen(source: Group) -> None:
     """Not before all groups have executed it: somebody may still ask this group for its vote."""
     transaction = TransactionId(1, 1, 1).encode()
@@ -120,6 +123,7 @@ def test_begin_refuses_slots_that_are_not_owned_or_migrating(source: Group, targ
     assert unfit(target.move("BEGIN", 8, A, 2, 1))
 
 
+@checks(cluster_rules.TARGET_DECISION_IS_FINAL)
 def test_higher_attempt_unfreezes_and_lower_one_is_refused(source: Group) -> None:
     """A new leader starts to copy again; late requests of the old one are refused."""
     assert source.move("BEGIN", 7, A, 2, 1) == OK
@@ -131,6 +135,7 @@ def test_higher_attempt_unfreezes_and_lower_one_is_refused(source: Group) -> Non
     assert source.status(7) == MigrationStatus("copying", 2)
 
 
+@checks(cluster_rules.SLOT_OWNERSHIP_REPLICATED)
 @pytest.mark.parametrize("known", [True, False])
 def test_release_deletes_slots_and_updates_counts(source: Group, *, known: bool) -> None:
     """With and without given counts; wrong counts are ignored."""
@@ -153,6 +158,7 @@ def test_release_deletes_slots_and_updates_counts(source: Group, *, known: bool)
     assert not source.keyspace.engine.members(A, 1).count()
 
 
+@checks(cluster_rules.TARGET_DECISION_IS_FINAL)
 def test_unfreeze_serves_the_slots_again(source: Group) -> None:
     """Keys whose deadline has passed meanwhile expire now; a late BEGIN is refused."""
     assert source.move("BEGIN", 7, A, 2, 1) == OK
@@ -168,6 +174,7 @@ def test_unfreeze_serves_the_slots_again(source: Group) -> None:
     assert unfit(source.move("BEGIN", 7, A, 2, 1))
 
 
+@checks(cluster_rules.IMPORTS_ONCE_AND_IN_ORDER)
 def test_imports_are_applied_in_order_and_once(target: Group) -> None:
     """A number that is too high returns a gap; a repeated one returns OK without effect."""
     one, two = ["k", A, b"{a}1", BODY], ["d", A, b"{a}1"]
@@ -184,6 +191,7 @@ def test_imports_are_applied_in_order_and_once(target: Group) -> None:
     assert target.move("IMPORT", 7, A, 1, 3, b"nothing of the kind") == b"-MOVE malformed\r\n"
 
 
+@checks(cluster_rules.IMPORTED_KEYS_INVISIBLE)
 def test_imported_keys_are_invisible(target: Group) -> None:
     """They are not counted, listed or expired, but they use memory."""
     record = with_deadline(BODY, NOW_MS + 100)
@@ -201,6 +209,7 @@ def test_imported_keys_are_invisible(target: Group) -> None:
     assert target.keyspace.engine.members(A, 5).get(b"n") == b"v"
 
 
+@checks(cluster_rules.IMPORTED_KEYS_INVISIBLE)
 def test_accept_makes_imported_keys_visible(target: Group) -> None:
     """This includes counts, deadlines, collection ids, the clock and WATCH; repeating it changes nothing."""
     record = with_deadline(BODY, NOW_MS + 5000)
@@ -242,6 +251,7 @@ def test_accept_takes_effect_within_its_entry(target: Group) -> None:
     check_counts(target.keyspace)
 
 
+@checks(cluster_rules.TARGET_DECISION_IS_FINAL)
 def test_refuse_deletes_imported_keys(target: Group) -> None:
     """The refusal is final: later requests return an error."""
     assert target.imports(7, [A], 1, 1, ["k", A, b"{a}1", BODY], ["m", A, 5, [b"n"], [b"v"]]) == OK
@@ -275,6 +285,7 @@ def test_members_imported_without_their_key_are_deleted(stored_target: Group, *,
     assert target.keyspace.engine.members(A, 5).range() == [(b"n", b"3")]
 
 
+@checks(cluster_rules.IMPORTS_ONCE_AND_IN_ORDER)
 def test_new_attempt_starts_over(target: Group) -> None:
     """Its first import deletes earlier keys; late requests of the old attempt are refused."""
     assert (
@@ -338,6 +349,7 @@ def test_imports_are_refused_over_the_memory_limit(target: Group) -> None:
     assert target.keyspace.engine.get(A, b"{a}1") is None
 
 
+@checks(cluster_rules.SLOT_OWNERSHIP_REPLICATED)
 def test_requests_are_refused_completely(source: Group) -> None:
     """All keys of a request must be served, also in transactions and for watched keys."""
     assert source.move("BEGIN", 7, A, 2, 1) == OK
@@ -413,6 +425,7 @@ def test_ownership_is_the_same_after_encoding() -> None:
     assert again.unserved == group.keyspace.foreign
 
 
+@checks(cluster_rules.MIGRATION_IDS_UNIQUE)
 @pytest.mark.slow
 def test_over_forgets_finished_migrations(target: Group) -> None:
     """Only migrations below the lowest open one can be replaced by a single number."""

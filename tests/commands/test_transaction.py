@@ -24,6 +24,7 @@ from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.slots import SLOTS
 from tests.commands.executors import CheckedKeyspace, check_counts, set_native_limits
 from tests.engine.python_engines import PythonHashEngine
+from tests.rules import checks, storage_rules, transaction_rules
 
 NOW_MS = 1_700_000_000_000
 
@@ -98,6 +99,7 @@ def test_exec_of_several_segments_keeps_their_protocols(group: Group) -> None:
     assert replies == [b"*3\r\n$5\r\n$-1\r\n\r\n$0\r\n\r\n$6\r\n_\r\n_\r\n\r\n", b"$-1\r\n"]
 
 
+@checks(transaction_rules.ONLY_FAILED_COMMAND_UNDONE)
 def test_exec_undoes_failed_commands_only(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """Even if a command fails because of a bug."""
     lines = ["SET a 1", "INCRBY a x", "MSETNX a 1 b 2", "HSET a f v", "APPEND a 2", "SET b 1 EX 0", "GET a"]
@@ -117,6 +119,7 @@ def test_exec_undoes_failed_commands_only(group: Group, monkeypatch: pytest.Monk
     assert len(group.ctx.bugs) == 1
 
 
+@checks(transaction_rules.WATCH_MISSES_NO_CHANGE)
 def test_watch_detects_changes_by_later_entries_only(group: Group) -> None:
     """Also changes earlier in the entry of the EXEC; by an EXEC, by fast branches and by handlers."""
     group.apply("SET a 1")
@@ -191,6 +194,7 @@ def test_watch_detects_flushall(group: Group, monkeypatch: pytest.MonkeyPatch, m
     assert group.apply_words([exec_of(watched=missing)]) == [b"*0\r\n" if most else b"*-1\r\n"]
 
 
+@checks(transaction_rules.WATCH_MISSES_NO_CHANGE)
 def test_watch_in_a_collection(group: Group) -> None:
     """A changed member changes its key, even if the number of members stays the same."""
     group.apply("HSET h f 1")
@@ -226,6 +230,7 @@ def test_keys_that_entries_find_expired_are_counted(
     assert group.ctx.keyspace.expired_keys == (count if version >= semantics.RELEASE_0_3 else 0)
 
 
+@checks(transaction_rules.WATCH_MISSES_NO_CHANGE)
 def test_watch_detects_expired_keys(group: Group) -> None:
     """A watched key that has expired counts as changed, in entries and in reads."""
     for write in (True, False):
@@ -268,6 +273,7 @@ def test_exec_uses_the_entrys_random_numbers(group: Group) -> None:
     assert b"".join(mixed) == plain[0] + b"*4\r\n" + b"".join(plain[1:5]) + plain[5]
 
 
+@checks(storage_rules.UNORDERED_RESULTS_NOT_LOGGED)
 def test_exec_with_keys_does_not_depend_on_engine_order() -> None:
     """KEYS and RANDOMKEY give the same reply on replicas that created the keys in another order."""
     names = [f"{{t}}{number}" for number in range(30)]

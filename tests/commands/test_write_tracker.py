@@ -27,6 +27,7 @@ from redraft.topology.slots import SLOTS, ranges_of
 from tests.commands.executors import without_packing
 from tests.commands.migrations import Group
 from tests.engine.python_engines import PythonDiskEngine
+from tests.rules import checks, cluster_rules
 
 A, B = key_slot(b"{a}"), key_slot(b"{b}")
 
@@ -294,6 +295,7 @@ def test_replaced_collection_is_not_continued(group: Group) -> None:
         assert not isinstance(engine, HashEngine) or A not in engine.table.used_slots()
 
 
+@checks(cluster_rules.WRITES_DURING_COPY_RESENT)
 def test_member_written_after_the_copy_is_sent_again(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """Even if the engine has dropped the member map that a client used before."""
     names = [b"{a}%d" % number for number in range(20)]

@@ -22,11 +22,13 @@ from tests.compatibility import entries, release
 from tests.compatibility.entries import Applied, RecordedLog
 from tests.compatibility.entry_recorder import EntryRecorder
 from tests.compatibility.proposals import Proposer, Request
+from tests.rules import checks, storage_rules
 
 LOGS = {log.name: log for log in entries.load()}
 EXAMPLES = runs(20, 300)
 
 
+@checks(storage_rules.ENTRIES_CARRY_SEMANTICS_VERSION)
 @pytest.mark.parametrize("engine", first_then_slow(["hash", "btree", "rocksdb"]))
 @pytest.mark.parametrize("name", LOGS)
 def test_log_of_the_release_has_the_same_results(name: str, engine: str, tmp_path: Path) -> None:

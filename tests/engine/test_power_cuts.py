@@ -27,6 +27,7 @@ from tests.engine.power_cut_workload import (
 )
 from tests.engine.power_cuts import CUTS, SEED, check_recording, cut_everywhere
 from tests.engine.syscall_recorder import compiled, record
+from tests.rules import checks, storage_rules
 
 ROUNDS = 3
 END = b"\xff" * 600
@@ -141,6 +142,7 @@ def test_power_cut_keeps_a_finished_bulk_load(kind: str, library: Path, root: Pa
     check_recording(disk)
 
 
+@checks(storage_rules.STORE_COPY_AND_DELETION_CRASH_SAFE)
 def test_power_cut_keeps_a_copy_and_a_deletion_of_ranges(kind: str, library: Path, root: Path) -> None:
     """A copy is whole or absent.  Deleting and compacting lose no other key, and bring back none."""
     print("seed", SEED)

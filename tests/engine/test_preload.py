@@ -28,6 +28,7 @@ from tests.campaign import seeds
 from tests.engine import twins
 from tests.engine.python_engines import PythonDiskEngine
 from tests.engine.test_cached_disk_engine import continue_checkpoint
+from tests.rules import checks, raft_rules
 
 
 class WatchedStore(MemoryStore):
@@ -60,6 +61,7 @@ def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int | None) 
             return prefetch
 
 
+@checks(raft_rules.DISK_WAIT_BLOCKS_NO_OTHERS)
 @pytest.mark.parametrize("seed", seeds(4, 200))
 def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     """In replies and contents, with evictions and checkpoints between them."""

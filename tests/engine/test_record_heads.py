@@ -27,6 +27,7 @@ from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.engine.python_engines import PythonDiskEngine
 from tests.engine.test_engines import write_checkpoint
+from tests.rules import checks, storage_rules
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="only the cache in C uses heads")
 
@@ -115,6 +116,7 @@ def check_heads(store: MemoryStore) -> None:
         assert head == head_of(record)
 
 
+@checks(storage_rules.HEAD_WRITTEN_WITH_RECORD)
 @pytest.mark.parametrize("seed", seeds(4, 200))
 def test_heads_change_no_reply_and_no_count(seed: int) -> None:
     """With checkpoints under way, and with restarts of an engine that knows no heads, like release 0.2."""

@@ -1,4 +1,4 @@
-"""Failures of etcd, as tests of redraft; the numbers are issues of etcd-io/etcd.
+"""These failures of etcd are numbered by their issues in etcd-io/etcd.
 
 Each test also runs with mutations that break the rule which prevents the failure (`variants`).
 """
@@ -29,11 +29,11 @@ from tests.node.cluster_in_memory import Cluster
 )
 @pytest.mark.slow
 def test_etcd_inconsistent_apply_after_crash(variant: Variant) -> None:
-    """#13766 (v3.5): the applied index was stored separately from the data that it described.
+    """etcd #13766 (v3.5): After a crash, a member had skipped an entry or applied one twice.
 
-    A crash between the two writes left a member that skipped an entry, or applied one twice. In redraft a
-    snapshot is the only state on disk. It has the index, the keys and the sessions as of one log entry, while
-    later entries are applied.
+    The applied index was stored separately from the data that it described, and the crash came between the
+    two writes. In redraft a snapshot is the only state on disk. It has the index, the keys and the sessions
+    as of one log entry, while later entries are applied.
     """
     cluster, leader, second, crashed = stable_cluster(snapshot_log_bytes=8 * 1024, log_tail_bytes=0)
     with expecting(variant):
@@ -80,10 +80,10 @@ def paused_leader() -> tuple[Cluster, int, int, int]:
 
 @also_mutated(read_index_id_reused="a stale read")
 def test_etcd_stale_read_index_after_a_pause(variant: Variant) -> None:
-    """#20418: a process that continues after a pause finds replies to an earlier request.
+    """etcd #20418: A paused leader mistook old replies for new ones and served a stale read.
 
-    A retry with the same id takes them for its own. In redraft each request starts a round with a new number,
-    and replies to older rounds do not confirm it.
+    Its retry had the same id as the request from before the pause. In redraft each request starts a round
+    with a new number, and replies to older rounds do not confirm it.
     """
     with expecting(variant):
         cluster, old, new, third = paused_leader()
@@ -98,8 +98,9 @@ def test_etcd_stale_read_index_after_a_pause(variant: Variant) -> None:
 
 @also_mutated(follower_reuses_read_index_id="a stale read")
 def test_etcd_stale_read_index_by_a_delayed_reply_to_a_reused_id(variant: Variant) -> None:
-    """#20418: the reply to the first try arrives after the follower has retried for later reads.
+    """etcd #20418: A delayed reply to a request whose ID was reused caused a stale read.
 
+    The reply to the first try arrives after the follower has retried for later reads.
     In redraft each request has a new id, so the reply of the old leader is ignored.
     """
     with expecting(variant):

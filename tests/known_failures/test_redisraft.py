@@ -1,7 +1,6 @@
-"""Failures that Jepsen found in RedisRaft (jepsen.io/analyses/redis-raft-1b3fbf6), as tests of redraft.
+"""Jepsen reported these issues of RedisLabs/redisraft in jepsen.io/analyses/redis-raft-1b3fbf6.
 
-The numbers are issues of RedisLabs/redisraft.  Each test also runs with mutations that break the rule which
-prevents the failure (`variants`).
+Each test also runs with mutations that break the rule which prevents the failure (`variants`).
 """
 
 from __future__ import annotations
@@ -26,13 +25,15 @@ from tests.known_failures.scenarios import (
 from tests.known_failures.variants import Variant, also_mutated, expecting
 from tests.node.cluster_in_memory import Cluster
 from tests.raft.group import TIMEOUT_MS, Envelope, Group
+from tests.rules import checks, raft_rules, request_rules, storage_rules
 
 SMALL_LOG = {"snapshot_log_bytes": 16 * 1024, "log_tail_bytes": 0}
 
 
+@checks(request_rules.BATCHES_DEDUPLICATED)
 @also_mutated(request_batches_not_deduplicated="executed twice")
 def test_redisraft_proxy_that_executes_twice(variant: Variant) -> None:
-    """#13: with follower-proxy one RPUSH was executed again and again.
+    """RedisRaft #13: With proxying, a single RPUSH was executed repeatedly.
 
     In redraft a node forwards numbered request batches. The group's state remembers the replies, so a batch
     that is sent again, to any leader, gets the same reply and is not executed again.
@@ -57,7 +58,7 @@ def test_redisraft_proxy_that_executes_twice(variant: Variant) -> None:
     vote_for_outdated_log="all data is lost|committed entry|does not have",
 )
 def test_redisraft_all_data_lost_at_failover(variant: Variant) -> None:
-    """#14: every failover lost all keys, because a new leader started with an empty state.
+    """RedisRaft #14: Every failover lost all keys, because a new leader started with an empty state.
 
     In redraft every replica applies every committed entry. Only a node with all of them can be elected (Raft
     §5.4.1), and it serves requests after it has applied them.
@@ -87,7 +88,7 @@ def test_redisraft_all_data_lost_at_failover(variant: Variant) -> None:
 
 @also_mutated(membership_change_in_one_step="both sides of the partition")
 def test_redisraft_updates_lost_in_a_membership_change_under_partition(variant: Variant) -> None:
-    """#17: a partitioned leader was told to remove a node, and updates were lost.
+    """RedisRaft #17: A partitioned leader was told to remove a node, and updates were lost.
 
     In redraft voters change by joint consensus (Raft §6). A leader that has no majority of the old voters
     commits neither the change nor any entry after it, and its uncommitted change is removed from the log
@@ -125,7 +126,7 @@ def test_redisraft_updates_lost_in_a_membership_change_under_partition(variant: 
 
 @also_mutated(read_before_apply="an empty read", read_index_before_noop="an empty read")
 def test_redisraft_empty_reads_after_restart(variant: Variant) -> None:
-    """#18: restarted nodes served reads before they had read their log.
+    """RedisRaft #18: Restarted nodes returned empty replies to reads before they had read their log.
 
     In redraft a read waits until an entry of the leader's term is committed (Raft §8), and until the node
     that serves it has applied as much.
@@ -155,9 +156,10 @@ def test_redisraft_empty_reads_after_restart(variant: Variant) -> None:
         assert replies_of(cluster, reads[slow]) == [bulk_reply(b"value")]
 
 
+@checks(raft_rules.NO_READ_BEFORE_OWN_COMMIT)
 @also_mutated(read_index_before_noop="a stale read")
 def test_redisraft_stale_reads_without_a_no_op(variant: Variant) -> None:
-    """#19: a new leader served reads without the last entries that its predecessor had committed.
+    """RedisRaft #19: A new leader served reads without the last entries that its predecessor had committed.
 
     In redraft a leader first commits an entry of its own term.  Then it knows all committed entries (Raft
     §8), and serves reads.
@@ -187,7 +189,7 @@ def test_redisraft_stale_reads_without_a_no_op(variant: Variant) -> None:
 
 @also_mutated(unknown_outcome_reported_as_refused="wrongly reported as not executed")
 def test_redisraft_error_reply_although_committed(variant: Variant) -> None:
-    """#23: clients got -NOLEADER for writes that were in the log and were committed by the next leader.
+    """RedisRaft #23: Clients got -NOLEADER for writes that the next leader then committed.
 
     In redraft an error says "not executed" only if no log and no link has seen the request. Otherwise the
     reply is -TIMEOUT: the outcome is unknown.
@@ -208,11 +210,12 @@ def test_redisraft_error_reply_although_committed(variant: Variant) -> None:
         assert cluster.call(leader, [b"GET", b"n"], write=False) == bulk_reply(b"1")
 
 
+@checks(request_rules.REPLIES_REACH_OWN_CONNECTION)
 @also_mutated(
     replies_swapped_between_clients="another client", replies_to_old_incarnation_accepted="another client"
 )
 def test_redisraft_proxied_replies_crossing_clients(variant: Variant) -> None:
-    """#26: after partitions and crashes a proxy gave clients the replies to other requests.
+    """RedisRaft #26: After partitions and crashes, a proxy gave clients the replies to other requests.
 
     In redraft a reply names its request batch (incarnation, sequence), and the batch gives the replies to its
     requests in order. So neither repeated batches nor replies to a previous process are mixed up.
@@ -246,10 +249,11 @@ def test_redisraft_proxied_replies_crossing_clients(variant: Variant) -> None:
             assert replies == [b":%d\r\n" % number], "another client's reply"
 
 
+@checks(storage_rules.SNAPSHOT_BEFORE_COMPACTION)
 @also_mutated(log_compacted_before_snapshot_is_durable="starts after the last entry|missing")
 @pytest.mark.campaign
 def test_redisraft_gap_between_snapshot_and_log_at_restart(variant: Variant) -> None:
-    """#43: after a restart the log of a node started after the end of its snapshot.
+    """RedisRaft #43: After a restart, the log of a node started after the end of its snapshot.
 
     In redraft the log is compacted only after the snapshot is durable, its name included. So snapshot and log
     are complete together, whenever the power fails. (tests/node/test_snapshot_scheduler.py covers damaged
@@ -277,7 +281,7 @@ def test_redisraft_gap_between_snapshot_and_log_at_restart(variant: Variant) -> 
     append_without_consistency_check="executed twice|histories differ|committed entry|does not have",
 )
 def test_redisraft_duplicate_application_from_dueling_histories(variant: Variant) -> None:
-    """#52: after crashes and partitions lists had elements twice, and differed between nodes.
+    """RedisRaft #52: After crashes and partitions, lists had duplicates and differed between nodes.
 
     In redraft the next leader removes entries that were not committed (Raft §5.3), a request batch that was
     in both histories is executed once, and snapshots have the sessions, which are needed for that.

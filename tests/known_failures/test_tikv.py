@@ -1,4 +1,4 @@
-"""Failures of TiKV, as tests of redraft; the numbers are issues of tikv/tikv.
+"""These failures of TiKV come from the issues of tikv/tikv and from tikv/rfcs.
 
 Each test also runs with mutations that break the rule which prevents the failure (`variants`).
 """
@@ -21,12 +21,11 @@ from tests.known_failures.variants import Variant, also_mutated, expecting
 
 @also_mutated(lease_kept_during_transfer="a stale read")
 def test_tikv_lease_read_during_a_transfer(variant: Variant) -> None:
-    """#1593: the target of a leadership transfer campaigns at once, whatever the voters promised to the
-    old leader.
+    """TiKV #1593: A leader served reads under its lease during a leadership transfer.
 
-    So a lease that rests on these promises is not valid any more, even if the old leader gives up the
-    transfer. In redraft the old leader loses its lease for the rest of the term before it tells the target to
-    campaign.
+    The target of a leadership transfer campaigns at once, whatever the voters promised to the old leader.  So
+    a lease that rests on these promises is not valid any more, even if the old leader gives up the transfer.
+    In redraft the old leader loses its lease for the rest of the term before it tells the target to campaign.
     """
     cluster, old, target, third = stable_cluster(read_mode="lease")
     cluster.call(old, [b"SET", b"a", b"old"], write=True)
@@ -59,11 +58,11 @@ def test_tikv_lease_read_during_a_transfer(variant: Variant) -> None:
 @pytest.mark.parametrize("read_mode", ["index", "lease"])
 @also_mutated(read_before_apply="a stale read")
 def test_tikv_follower_ahead_of_leader_reads(variant: Variant, read_mode: str) -> None:
-    """A follower may apply entries before its leader does, and a later read from the leader returned
-    older data.
+    """TiKV RFCs: A client read from a follower that was ahead, and then saw an older state at the leader.
 
-    So a leader must not reply from whatever state it has (tikv/rfcs, consistent replica read). In redraft
-    every read waits until its read index is applied, on the leader and with a lease too.
+    A follower may apply entries before its leader does, so a leader must not reply from whatever state it has
+    (tikv/rfcs, consistent replica read). In redraft every read waits until its read index is applied, on the
+    leader and with a lease too.
     """
     cluster, leader, follower, _third = stable_cluster(read_mode=read_mode)
     cluster.call(leader, [b"SET", b"a", b"old"], write=True)

@@ -14,6 +14,7 @@ from redraft.node.startup.stages import Stages
 from redraft.topology.state import topology_group_placement
 from tests.campaign import seeds
 from tests.node.bootstrap_world import ADDRESSES, RESTART_S, ViolationError, World
+from tests.rules import checks, cluster_rules
 
 FAULTS = 12
 CALM_S = 30
@@ -141,6 +142,7 @@ def needs_an_operator(world: World) -> bool:
     return any(2 * len(alive.intersection(voters)) <= len(voters) for voters in groups)
 
 
+@checks(cluster_rules.AUTO_JOIN_FORMS_ONE_CLUSTER)
 @pytest.mark.parametrize("seed", seeds(2, 60))
 @pytest.mark.parametrize("trouble", [faults, faults_among_promises, faults_of_the_first_nodes])
 def test_nodes_end_up_in_one_cluster_whatever_happens_to_them(trouble: Story, seed: int) -> None:

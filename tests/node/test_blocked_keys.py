@@ -14,6 +14,7 @@ from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.replica.wait_queue import WOKEN_MS_MAX
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, Link
+from tests.rules import checks, request_rules
 
 BLPOP = BlockingCommand([b"BLPOP", b"q", b"0"])
 
@@ -59,6 +60,7 @@ def test_blocked_request_is_woken_on_every_node(size: int) -> None:
         assert [waiter.woken for waiter in waiters] == [1] * count + [0] * (size - count)
 
 
+@checks(request_rules.NEW_LEADER_LEARNS_WAITERS)
 def test_element_that_came_before_the_request_waited_wakes_it_at_once() -> None:
     """The element is there when the request enters the wait queue: no other change is needed."""
     cluster = Cluster()
@@ -74,6 +76,7 @@ def test_element_that_came_before_the_request_waited_wakes_it_at_once() -> None:
     assert sum(waiter.woken for waiter in waiters) == 1
 
 
+@checks(request_rules.NEW_LEADER_LEARNS_WAITERS)
 @pytest.mark.parametrize("seed", seeds(2, 5))
 def test_next_leader_learns_of_blocked_requests(seed: int) -> None:
     """The leader dies; elements pushed after that wake the requests of other nodes, the oldest first."""
@@ -145,6 +148,7 @@ def test_blocked_request_survives_a_broken_link() -> None:
     assert waiter.woken == 1
 
 
+@checks(request_rules.ONE_WAKE_UP_PER_ELEMENT)
 def test_request_cancelled_during_a_failed_transfer_makes_room_for_the_next() -> None:
     """The leader keeps its wait queue; the next element wakes a request that still waits."""
     cluster = Cluster()
@@ -200,6 +204,7 @@ def lose(patch: pytest.MonkeyPatch, *kinds: type) -> None:
     patch.setattr(Link, "send", lambda link, group, each: type(each) in kinds or send(link, group, each))
 
 
+@checks(request_rules.LOST_WAKE_UP_HEALS)
 @pytest.mark.parametrize("lost", [(Wait,), (Wake, Reserved)], ids=["Wait", "Wake"])
 @pytest.mark.parametrize("again", [False, True], ids=["first", "again"])
 def test_request_is_woken_although_a_message_was_lost(monkeypatch, lost: tuple[type], again: bool) -> None:
@@ -219,6 +224,7 @@ def test_request_is_woken_although_a_message_was_lost(monkeypatch, lost: tuple[t
     assert waiter.woken == again + 1
 
 
+@checks(request_rules.LOST_WAKE_UP_HEALS)
 @pytest.mark.parametrize("was_woken", [False, True])
 @pytest.mark.parametrize("restates", [False, True], ids=["as in release 0.2", "with Waiting"])
 def test_lost_cancel_keeps_no_element_from_the_next_request(monkeypatch, was_woken, restates) -> None:

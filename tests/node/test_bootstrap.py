@@ -20,6 +20,7 @@ from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.transport.handshake import BootstrapStage, Purpose, RefusalKind
 from tests.campaign import seeds
+from tests.rules import checks, cluster_rules
 
 THREE = parse_addresses("127.0.0.1:6379,127.0.0.1:6380,127.0.0.1:6381")
 Start = Callable[..., Bootstrap]
@@ -112,6 +113,7 @@ def test_bootstrap_gives_all_nodes_the_same_cluster(start: Start) -> None:
     assert (nodes[1].first_start, again.first_start) == (True, False)
 
 
+@checks(cluster_rules.BOOTSTRAP_ONCE)
 def test_bootstrap_needs_every_node_once(start: Start) -> None:
     """Two of three nodes form no cluster, and a node needs the promises of all."""
     nodes = [start(0), start(1), start(2)]
@@ -144,6 +146,7 @@ def test_bootstrap_learns_that_the_cluster_is_formed(start: Start) -> None:
     assert restarted.is_formed
 
 
+@checks(cluster_rules.WIPED_NODE_JOINS_AS_NEW)
 def test_bootstrap_refuses_a_wiped_node(start: Start) -> None:
     """A known address with a new node id was wiped.  The reason says what to do."""
     nodes = [start(0), start(1), start(2)]
@@ -158,6 +161,7 @@ def test_bootstrap_refuses_a_wiped_node(start: Start) -> None:
     assert wiped.stage == BootstrapStage.NEW
 
 
+@checks(cluster_rules.BOOTSTRAP_ONCE)
 @pytest.mark.parametrize("seed", seeds(20, 60))
 def test_bootstrap_never_forms_two_clusters(start: Start, seed: int) -> None:
     """Random contacts, unfinished handshakes, restarts and lost disks: only one cluster is ever formed."""
@@ -189,6 +193,7 @@ def test_bootstrap_never_forms_two_clusters(start: Start, seed: int) -> None:
     assert len(formed) <= 1
 
 
+@checks(cluster_rules.WIPED_NODE_JOINS_AS_NEW)
 def test_bootstrap_refuses_a_node_wiped_in_between(start: Start, caplog: pytest.LogCaptureFixture) -> None:
     """If a node loses its promise before the others have promised, no cluster is formed."""
     nodes = [start(0), start(1), start(2)]
@@ -239,6 +244,7 @@ def test_bootstrap_refuses_copies_of_data_directories(start: Start) -> None:
     assert "was restored from an older copy" in refusal.reason
 
 
+@checks(cluster_rules.WIPED_NODE_JOINS_AS_NEW)
 def test_bootstrap_detects_an_older_copy_with_the_same_incarnation(start: Start, tmp_path: Path) -> None:
     """Also after a restart of the node that notices it.  The older copy never starts again."""
     nodes = [start(0), start(1), start(2)]
@@ -346,6 +352,7 @@ def test_cluster_begins_gathered_only_if_all_founders_ask_for_it(start: Start, l
     assert all(node.initial_cluster.topology == topology for node in (*nodes, joiner))
 
 
+@checks(cluster_rules.CLUSTER_ID_COVERS_LAYOUT)
 def test_founders_that_have_promised_different_layouts_form_no_cluster(start: Start) -> None:
     first, second = start(0, gathers=True), start(1, gathers=True)
     introduce(first, second)
@@ -366,6 +373,7 @@ def test_a_node_that_joins_learns_the_version_of_the_oldest_founder(start: Start
     assert start(2).join_info(topology).founding_semantics == oldest
 
 
+@checks(cluster_rules.AUTO_JOIN_FORMS_ONE_CLUSTER)
 @pytest.mark.parametrize("how", [{}, {"auto_join": True}, {"cluster": THREE[:1], "joins": True}])
 def test_directory_that_has_waited_does_not_bootstrap_alone(start: Start, how: dict[str, Any]) -> None:
     """A mistake in the list can still be corrected."""

@@ -14,6 +14,7 @@ from redraft.replica.apply import BatchResult
 from redraft.replica.replica import Replica
 from redraft.storage.engine.hash_engine import HashEngine
 from tests.node.cluster_in_memory import Cluster, follower
+from tests.rules import checks, raft_rules
 
 BUSY_FOR_MS = 10_000
 INTERVAL_MS = 100
@@ -48,6 +49,8 @@ def keep_busy(cluster: Cluster, *numbers: int) -> None:
     cluster.paused.difference_update(numbers)
 
 
+@checks(raft_rules.BUSY_LEADER_KEEPS_GROUPS)
+@checks(raft_rules.UNRELATED_TIMEOUTS_KEEP_RUNNING)
 def test_busy_leader_keeps_its_groups() -> None:
     """Requests that wait for it are answered when it is done, however long that takes."""
     cluster = settled_cluster()
@@ -63,6 +66,7 @@ def test_busy_leader_keeps_its_groups() -> None:
     assert terms(cluster) == before
 
 
+@checks(raft_rules.UNRELATED_TIMEOUTS_KEEP_RUNNING)
 @pytest.mark.parametrize("is_patient", [False, True])
 def test_busy_node_delays_no_timeout_of_requests_that_do_not_need_it(is_patient: bool) -> None:
     """The group has lost its quorum.  Who waits for a lock or a migration may need any node."""
@@ -81,6 +85,7 @@ def test_busy_node_delays_no_timeout_of_requests_that_do_not_need_it(is_patient:
     assert (asked.replies is None) == is_patient
 
 
+@checks(raft_rules.KEEPALIVE_COVERS_CLAIMED_GROUPS)
 def test_new_leader_that_is_busy_at_once_keeps_its_groups() -> None:
     """It may continue with the entry that kept its predecessor busy, before it has ticked."""
     cluster = settled_cluster()
@@ -104,6 +109,7 @@ def test_leader_waits_for_busy_followers() -> None:
     assert terms(cluster) == before
 
 
+@checks(raft_rules.BUSY_VOTER_COUNTS_FOR_NEW_LEADER)
 @pytest.mark.parametrize("has_withdrawn", [False, True])
 def test_new_leader_waits_for_busy_followers_that_have_not_confirmed_it(
     has_withdrawn: bool,
@@ -125,6 +131,7 @@ def test_new_leader_waits_for_busy_followers_that_have_not_confirmed_it(
     assert node.leaders.leads(1) != has_withdrawn
 
 
+@checks(raft_rules.BUSY_LEADER_KEEPS_GROUPS)
 def test_silent_leader_is_replaced() -> None:
     """It hangs or was stopped: nobody says that it is alive."""
     cluster = settled_cluster()
@@ -133,6 +140,7 @@ def test_silent_leader_is_replaced() -> None:
     assert cluster.run(2000, until=lambda: cluster.leader() not in (0, leader))
 
 
+@checks(raft_rules.BUSY_LEADER_KEEPS_GROUPS)
 def test_leader_that_pauses_again_and_again_without_contact_steps_down() -> None:
     """The end of a pause counts as contact once; otherwise it would believe for ever that it leads."""
     cluster = settled_cluster()
@@ -146,6 +154,7 @@ def test_leader_that_pauses_again_and_again_without_contact_steps_down() -> None
     assert not cluster.nodes[leader].leaders.leads(1)
 
 
+@checks(raft_rules.PEERS_HEARD_AFTER_PAUSE)
 def test_withdrawn_support_does_not_let_another_pause_count_as_contact() -> None:
     cluster = settled_cluster()
     leader = cluster.leader()
@@ -163,6 +172,7 @@ def test_withdrawn_support_does_not_let_another_pause_count_as_contact() -> None
     assert not node.leaders.leads(1)
 
 
+@checks(raft_rules.PEERS_HEARD_AFTER_PAUSE)
 def test_leader_grants_no_vote_that_waited_for_the_end_of_its_pause() -> None:
     """It reads the request before it has heard from its quorum again."""
     cluster = settled_cluster()
@@ -175,6 +185,7 @@ def test_leader_grants_no_vote_that_waited_for_the_end_of_its_pause() -> None:
     assert [type(message) for _peer, message in output.messages] == [AppendEntries]
 
 
+@checks(raft_rules.PEERS_HEARD_AFTER_PAUSE)
 def test_transfer_that_waited_for_a_busy_node_is_void() -> None:
     """The leader gave it up long ago; an election would only take the group away from it."""
     cluster = settled_cluster()
@@ -187,6 +198,7 @@ def test_transfer_that_waited_for_a_busy_node_is_void() -> None:
     assert terms(cluster) == before
 
 
+@checks(raft_rules.TRANSFER_ONLY_TO_READY_NODE)
 def test_restarted_node_leads_once_it_has_applied(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its log is whole again long before its state: as a leader it would let all clients wait."""
     stalled: set[HashEngine] = set()
@@ -209,6 +221,7 @@ def test_restarted_node_leads_once_it_has_applied(monkeypatch: pytest.MonkeyPatc
     assert cluster.run(10_000, until=lambda: cluster.leader() == first)
 
 
+@checks(raft_rules.TRANSFER_ONLY_TO_READY_NODE)
 @pytest.mark.campaign
 def test_node_that_loses_its_group_again_and_again_is_offered_it_less_often() -> None:
     """Each change of leader stops the clients; who fails at once will not do better five seconds later."""

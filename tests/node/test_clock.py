@@ -8,8 +8,10 @@ import pytest
 
 from redraft.accel.clock import now_ms_python, wall_ms_python
 from redraft.node.runtime.clock import SystemClock
+from tests.rules import checks, raft_rules
 
 
+@checks(raft_rules.LEASE_CLOCK_COUNTS_SUSPENSION)
 def test_clock_includes_the_time_while_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     """CLOCK_MONOTONIC stops while the machine is suspended, so a leader would resume with a valid lease."""
     slept_s = 3600.0

@@ -6,6 +6,7 @@ import pytest
 
 from redraft.replica.group_clock import STEP_LASTS_MS
 from tests.node.cluster_in_memory import Cluster, Link
+from tests.rules import checks, raft_rules
 
 DAY_MS = 24 * 3_600_000
 WRONG_MS = 400 * DAY_MS
@@ -34,6 +35,7 @@ def number(cluster: Cluster, *words: str) -> int:
     return int(ask(cluster, *words)[1:-2])
 
 
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 @pytest.mark.parametrize("wrong_ms", [WRONG_MS, -WRONG_MS])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_unix_times_mean_the_wall_clock_after_it_was_corrected(wrong_ms: int, restarts: bool) -> None:
@@ -64,6 +66,7 @@ def test_unix_times_mean_the_wall_clock_after_it_was_corrected(wrong_ms: int, re
     assert later.split(b"\r\n")[1] > old.split(b"\r\n")[1], "IDs of a stream never go back"
 
 
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 def test_keys_survive_a_change_of_leader_after_wall_clocks_stepped_forward() -> None:
     """The new leader goes on from the last entry by its monotonic clock."""
     cluster = Cluster()
@@ -80,6 +83,7 @@ def test_keys_survive_a_change_of_leader_after_wall_clocks_stepped_forward() -> 
     assert int(left[1:-2]) == pytest.approx(3_590_000, abs=10_000)
 
 
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 def test_clocks_that_are_wrong_for_a_moment_change_nothing() -> None:
     """Only a step that lasts changes the offset of a group's clock."""
     cluster = Cluster()
@@ -91,6 +95,7 @@ def test_clocks_that_are_wrong_for_a_moment_change_nothing() -> None:
     assert all(node.replicas[1].applier.clock_offset_ms == 0 for node in cluster.nodes.values())
 
 
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 def test_group_clock_keeps_unix_time_while_a_member_knows_no_offset(monkeypatch: pytest.MonkeyPatch) -> None:
     """The entry that changes the offset would mean nothing to an older release."""
     monkeypatch.setattr(Link, "semantics", 1)
@@ -100,6 +105,7 @@ def test_group_clock_keeps_unix_time_while_a_member_knows_no_offset(monkeypatch:
     assert all(node.replicas[1].applier.clock_offset_ms == 0 for node in cluster.nodes.values())
 
 
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 @pytest.mark.slow
 def test_keys_survive_a_restart_of_all_nodes_while_wall_clocks_are_ahead() -> None:
     """The machines have not rebooted: their monotonic clocks tell how long the nodes were down."""

@@ -18,6 +18,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.topology.users import DEFAULT_USER, OPEN_DEFAULT
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, Link
+from tests.rules import checks, request_rules
 
 
 def running(size: int = 3, seed: int = 1) -> Cluster:
@@ -207,6 +208,7 @@ def test_users_have_a_limited_size() -> None:
     assert b"All users together" in change(running(1), 1, b"u", b"~" + b"x" * ACL_BYTES_MAX)
 
 
+@checks(request_rules.USER_CHANGES_REACH_ALL_NODES)
 @pytest.mark.parametrize("seed", seeds(1, 60))
 def test_answered_changes_hold_under_faults(seed: int) -> None:
     """Each change adds a password; a node that would let the default user in has all that were answered."""

@@ -16,6 +16,7 @@ from redraft.node.startup.discovery import form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
+from tests.rules import checks, cluster_rules
 
 
 async def free_ports(count: int) -> list[int]:
@@ -82,6 +83,7 @@ async def test_three_nodes_form_a_cluster_and_restart(tmp_path: Path) -> None:
     assert again[cluster[1].client] == found[cluster[1].client]
 
 
+@checks(cluster_rules.BOOTSTRAP_ONCE)
 async def test_cluster_is_formed_when_the_last_node_starts(tmp_path: Path) -> None:
     """Two of three nodes wait until the third one starts."""
     cluster = await make_cluster()
@@ -109,6 +111,7 @@ async def open_until_up(port: int) -> None:
             return
 
 
+@checks(cluster_rules.WIPED_NODE_JOINS_AS_NEW)
 async def test_wiped_node_is_refused_with_a_reason(tmp_path: Path) -> None:
     """A node whose directory was emptied stops with a reason that says what to do."""
     cluster = await make_cluster()

@@ -17,6 +17,7 @@ from redraft.storage.engine.shrinkage import GRADUAL_BYTES_MIN, SUDDEN_BYTES_MIN
 from redraft.storage.stores import rocksdb_compaction
 from redraft.storage.stores.rocksdb_compaction import Compactions
 from tests.node.test_engines import Mixed
+from tests.rules import checks, storage_rules
 
 KEYS = [b"{k}%d" % number for number in range(300)]
 VALUE_BYTES = 4000
@@ -44,6 +45,7 @@ def stored_bytes(cluster: Mixed) -> int:
     return int(store._compactions.space.total)
 
 
+@checks(storage_rules.STORE_COPY_AND_DELETION_CRASH_SAFE)
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("deleted", ["all", "collection", "keys"])
 def test_idle_node_reclaims_the_space_of_deleted_data(

@@ -38,6 +38,7 @@ from tests.node.cluster_in_memory import Link
 from tests.node.test_engines import Mixed, check_equal
 from tests.node.test_long_operations import restarts, votes
 from tests.node.test_snapshot_transfers import tag_of
+from tests.rules import checks, storage_rules
 
 KEYS, VALUE_BYTES = 60, 4000
 DATA_BYTES = KEYS * VALUE_BYTES
@@ -151,6 +152,7 @@ def test_transfer_resumes_after_broken_links_and_leaves_no_copy(
     assert transfer.sent_bytes < 1.5 * DATA_BYTES
 
 
+@checks(storage_rules.RECEIVED_FILES_VERIFIED)
 @pytest.mark.parametrize("is_given_up", [False, True])
 def test_receiver_keeps_its_complete_files_across_a_restart(begin: Begin, is_given_up: bool) -> None:
     """Also for a later copy of the same store."""
@@ -180,6 +182,7 @@ def test_files_of_another_start_of_the_sender_are_not_kept(begin: Begin) -> None
     assert transfer.sent_bytes > DATA_BYTES
 
 
+@checks(storage_rules.TRANSFER_FILES_CONTAINED)
 @pytest.mark.parametrize("restarts_too", [False, True])
 def test_files_of_a_sender_that_is_gone_are_removed(
     begin: Begin, monkeypatch: pytest.MonkeyPatch, restarts_too: bool
@@ -209,6 +212,7 @@ def test_sender_makes_no_compaction_until_the_transfer_ends(begin: Begin) -> Non
     assert not is_paused(store)
 
 
+@checks(storage_rules.RECEIVED_FILES_VERIFIED)
 def test_damaged_chunk_of_a_file_is_sent_again(begin: Begin, caplog: pytest.LogCaptureFixture) -> None:
     transfer = begin()
     transfer.run_until(0.5)
@@ -392,6 +396,7 @@ def test_files_that_the_receiver_refuses_are_followed_by_the_common_format(
     assert transfer.formats == ["files", "stream"]
 
 
+@checks(storage_rules.TRANSFER_FILES_CONTAINED)
 @pytest.mark.parametrize(
     "name", ["", ".", "..", "/etc/x", "a/b", "a\0", "a\n", "1.sst.new", "damaged", "é", "a" * 101, "CURRENT"]
 )

@@ -18,6 +18,7 @@ from redraft.raft.messages import Pong
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state import execute
 from tests.node.cluster_in_memory import Cluster
+from tests.rules import checks, cluster_rules, raft_rules, request_rules, storage_rules
 
 
 def others(cluster: Cluster, number: int, group: int = 1) -> list[int]:
@@ -32,6 +33,7 @@ def deliver(cluster: Cluster, sender: int, receiver: int) -> None:
         cluster.nodes[receiver].on_frame(sender, *queue.popleft())
 
 
+@checks(raft_rules.READ_NEEDS_FRESH_ROUND)
 def test_gateway_ignores_answers_to_reads_of_an_earlier_process() -> None:
     """A node without a replica restarts with a read under way: its first read gets its own answer."""
     cluster = Cluster(size=4)
@@ -54,6 +56,7 @@ def test_gateway_ignores_answers_to_reads_of_an_earlier_process() -> None:
     assert read.replies == [b"$1\r\nb\r\n"]
 
 
+@checks(raft_rules.READ_NEEDS_FRESH_ROUND)
 def test_gateway_confirms_no_read_by_an_older_round() -> None:
     """Each batch of reads has a round of its own: an answer to an older one proves nothing (thesis §6.4)."""
     cluster = Cluster()
@@ -110,6 +113,7 @@ def test_gateway_accepts_a_late_read_index() -> None:
     assert read.replies == [b"$-1\r\n"]
 
 
+@checks(request_rules.BATCHES_IMMUTABLE)
 def test_gateway_sends_a_batch_again_with_the_same_bytes() -> None:
     """What came after it was first sent goes in another batch: the group may have applied the first one."""
     cluster = Cluster()
@@ -150,6 +154,7 @@ def test_gateway_proposes_forwarded_batches_after_a_failed_transfer() -> None:
     assert write.replies == [b":1\r\n"]
 
 
+@checks(raft_rules.TRANSFER_ENDS_LEASE)
 def test_lease_ends_when_a_transfer_begins() -> None:
     """The target's election ignores the promises behind a lease, so the term has no lease any more."""
     cluster = Cluster(settings={"read_mode": "lease"})
@@ -208,6 +213,7 @@ def test_gateway_survives_a_read_that_timed_out_before_apply() -> None:
     assert cluster.call(follower, [b"GET", b"a"], write=False) == [b"$1\r\n1\r\n"]
 
 
+@checks(storage_rules.BUG_FAILS_ONLY_ITS_COMMAND)
 def test_bug_in_a_command_is_logged_and_the_node_continues(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -257,6 +263,7 @@ def test_forwarded_replies_fit_into_a_frame(monkeypatch: pytest.MonkeyPatch) -> 
     assert [reply[:4] for reply in replies] == [b"$100", b"$100", b"-ERR"]
 
 
+@checks(raft_rules.NO_VOTE_DURING_LEASE)
 def test_lease_outlives_the_link_on_which_it_was_promised() -> None:
     """A follower that loses the link to its leader keeps the promise in its last answer."""
     cluster = Cluster(settings={"read_mode": "lease"})
@@ -273,6 +280,7 @@ def test_lease_outlives_the_link_on_which_it_was_promised() -> None:
     assert raft.is_sticky(node.context.now_ms())
 
 
+@checks(request_rules.NOT_EXECUTED_IS_CERTAIN)
 def test_batch_that_another_leader_may_get_is_not_reported_as_refused() -> None:
     """A node with a full disk begins to lead while the former leader may still get its batch: no -MISCONF."""
     cluster = Cluster()
@@ -299,6 +307,7 @@ def test_batch_that_another_leader_may_get_is_not_reported_as_refused() -> None:
     assert write.replies == [b":1\r\n"]
 
 
+@checks(raft_rules.LEASE_CLOCK_COUNTS_SUSPENSION)
 def test_lease_is_checked_when_the_read_comes() -> None:
     """A suspended process continues with a read in its socket: as of its last tick the lease would hold."""
     cluster = Cluster(settings={"read_mode": "lease"})
@@ -319,6 +328,7 @@ def test_lease_is_checked_when_the_read_comes() -> None:
     assert read.replies == [b"$3\r\nnew\r\n"]
 
 
+@checks(raft_rules.VOTE_DELAYED_AFTER_RESTART)
 def test_lease_outlives_a_restart_of_the_follower_that_promised_it() -> None:
     """It has forgotten what it promised, so it votes for nobody until the promise is over."""
     cluster = Cluster(settings={"read_mode": "lease"})
@@ -390,6 +400,7 @@ def refuse_from(monkeypatch: pytest.MonkeyPatch, key: bytes) -> None:
     monkeypatch.setattr("redraft.replica.apply.execute_batch", guarded)
 
 
+@checks(cluster_rules.REDIRECT_ONLY_AFTER_REJECTION)
 @pytest.mark.parametrize("write", [True, False])
 def test_refused_requests_go_back_to_the_front_end(monkeypatch: pytest.MonkeyPatch, write: bool) -> None:
     """On the leader, a follower and a node without a replica; other reads are answered."""
@@ -423,6 +434,7 @@ def test_refused_read_that_waited_for_an_expiry_goes_back_to_the_front_end(
     assert side.taken == [(read, [REFUSED])]
 
 
+@checks(cluster_rules.REDIRECT_OR_TRYAGAIN)
 def test_refused_command_stays_refused_when_replies_are_too_large(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -462,6 +474,7 @@ def test_gateway_sends_a_delayed_batch_without_another_input() -> None:
     assert late.replies == [b":11\r\n"]
 
 
+@checks(raft_rules.FOLLOWER_READ_NEEDS_QUORUM)
 @pytest.mark.parametrize(("voters", "is_answered"), [(3, True), (5, False)])
 def test_gateway_counts_a_followers_request_towards_its_quorum(voters: int, is_answered: bool) -> None:
     """The read index needs no round if, and only if, leader and follower are a majority."""

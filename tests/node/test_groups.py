@@ -21,6 +21,7 @@ from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import Command, Place
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
+from tests.rules import checks, cluster_rules
 
 SEEDS = pytest.mark.parametrize("seed", seeds(1, 5))
 WITHIN_MS = 60_000
@@ -234,6 +235,7 @@ def test_group_can_be_dropped_while_its_leader_sends_a_snapshot() -> None:
     assert cluster.run(1000, until=lambda: sending.idle)
 
 
+@checks(cluster_rules.EMPTY_REPLICA_CREATED_ONCE)
 @pytest.mark.parametrize("gone", [1, 2])
 @pytest.mark.slow
 def test_removed_group_is_never_created_again(gone: int) -> None:
@@ -265,6 +267,7 @@ def test_removed_group_is_never_created_again(gone: int) -> None:
     assert read_all(cluster, 1) == {b"$1\r\nv\r\n"}
 
 
+@checks(cluster_rules.EMPTY_REPLICA_CREATED_ONCE)
 def test_initial_voter_that_dropped_its_replica_does_not_vote_as_a_new_one() -> None:
     """The group was placed elsewhere: the node no longer has what it acknowledged."""
     cluster = begun(size=4)
@@ -288,6 +291,8 @@ def test_initial_voter_that_dropped_its_replica_does_not_vote_as_a_new_one() -> 
     assert read_all(cluster, 3) == {b"$1\r\nv\r\n"}
 
 
+@checks(cluster_rules.EMPTY_REPLICA_CREATED_ONCE)
+@checks(cluster_rules.INITIAL_VOTER_MAY_VOTE)
 def test_initial_voter_without_a_replica_may_vote() -> None:
     """It was down from the beginning, and the group needs its vote now."""
     cluster = begun(size=3)
@@ -303,6 +308,7 @@ def test_initial_voter_without_a_replica_may_vote() -> None:
     assert read_all(cluster, 3) == {b"$1\r\nv\r\n"}
 
 
+@checks(cluster_rules.ONLY_UNUSED_GROUP_REMOVED)
 def test_requests_to_a_dropped_group_are_answered() -> None:
     """Requests that were not sent fail as not executed, sent ones as unknown; none waits for ever."""
     cluster = begun(request_timeout_ms=60_000, leader_wait_ms=60_000)
@@ -333,6 +339,7 @@ def test_requests_to_a_dropped_group_are_answered() -> None:
     assert late.replies[0].startswith(b"-TRYAGAIN")
 
 
+@checks(cluster_rules.ONLY_UNUSED_GROUP_REMOVED)
 def test_dropped_group_is_kept_while_requests_may_be_under_way() -> None:
     """As long as a request may wait; a new leader of the topology group counts from zero."""
     cluster = begun(request_timeout_ms=5000, leader_wait_ms=5000)

@@ -8,6 +8,7 @@ from redraft.node.startup.known_members import KnownMembers
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, RefusalKind
 from redraft.topology.records import Topology
 from redraft.topology.state import Command, Forget, Remove, Settled, apply
+from tests.rules import checks, cluster_rules
 from tests.topology.topologies import join, member, new_topology
 
 
@@ -87,6 +88,7 @@ def test_known_members_ignore_older_topologies() -> None:
     assert len(known.members()) == 2
 
 
+@checks(cluster_rules.DROPPED_REPLICA_NEVER_VOTES)
 def test_known_members_refuse_removed_nodes() -> None:
     """Also if another node has its address now."""
     known = members(without_node_3())
@@ -109,6 +111,7 @@ def test_known_members_refuse_unknown_wiped_and_foreign_nodes() -> None:
     assert not kind(known, descriptor(9, cluster_id="", stage="new"), Purpose.JOIN)
 
 
+@checks(cluster_rules.WIPED_NODE_JOINS_AS_NEW)
 @pytest.mark.parametrize("stage", ["new", "formed"])
 def test_known_members_detect_restored_directories(stage: str) -> None:
     """A member with the stage NEW has lost its votes."""

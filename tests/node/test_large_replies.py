@@ -14,6 +14,7 @@ from redraft.node.flush_cycle import NextFlush
 from redraft.node.runtime.context import NoClients
 from redraft.node.transport.node_messages import ReadReply
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
+from tests.rules import checks, request_rules
 
 LIMIT = 2500
 VALUE = b"x" * 1000
@@ -149,6 +150,7 @@ def test_leader_postpones_reads_of_a_peer_for_which_much_is_queued(cluster: Clus
     assert reader.all_replies() == [REPLY] * 2
 
 
+@checks(request_rules.POSTPONED_IN_ORDER)
 @pytest.mark.parametrize("kind", ["leader", "follower", "stranger"])
 def test_entry_has_a_limit_of_replies(cluster: Cluster, kind: str) -> None:
     """Reads between writes go through the log, where every replica makes and keeps their replies."""

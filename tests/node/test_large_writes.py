@@ -24,6 +24,7 @@ from tests.campaign import seeds
 from tests.commands.executors import check_counts, set_native_limits
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
 from tests.node.test_large_replies import Reader
+from tests.rules import checks, storage_rules
 
 LONG = 100
 """Length from which arguments are uploaded here."""
@@ -94,6 +95,7 @@ def requests(rng: random.Random) -> list[list[list[bytes]]]:
     return found
 
 
+@checks(storage_rules.LARGE_COMMAND_IS_ATOMIC)
 @pytest.mark.parametrize("seed", seeds(1, 30))
 def test_replies_are_those_of_whole_commands(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Through any node; in the end the same keys are there, and no upload is left."""
@@ -125,6 +127,7 @@ def test_replies_are_those_of_whole_commands(seed: int, monkeypatch: pytest.Monk
     assert max(len(entry.data) for entry in entries) < ENTRY_BYTES_MAX
 
 
+@checks(storage_rules.LARGE_COMMAND_IS_ATOMIC)
 @pytest.mark.parametrize("seed", seeds(1, 30))
 def test_append_is_executed_once_when_leaders_die(seed: int) -> None:
     """Whatever part of the value the leader had when it died."""

@@ -25,6 +25,7 @@ from tests.node.test_defrag import Trees
 from tests.node.test_engines import Mixed, check_equal
 from tests.node.test_snapshot_scheduler import led_where_it_belongs
 from tests.node.test_snapshot_transfers import lose_chunks
+from tests.rules import checks, cluster_rules
 
 SETTINGS = {"snapshot_log_bytes": 64 << 10, "log_tail_bytes": 8 << 10, "engine_memory_bytes": 64 << 10}
 KEYS = 80
@@ -324,6 +325,7 @@ def begin_slow_migration(cluster: Mixed) -> None:
     assert cluster.run(20_000, until=lambda: any(each["keys"] >= KEYS // 2 for each in status()))
 
 
+@checks(cluster_rules.RESUMED_COPY_MISSES_NO_WRITE)
 @pytest.mark.parametrize(("engine", "lost"), [("hash", 1), ("rocksdb", 1), ("btree", 2)])
 def test_migration_goes_on_where_it_was_when_a_leader_is_lost(filled: Make, engine: str, lost: int) -> None:
     """The source's or the target's, although every copied key is written all the time."""

@@ -11,6 +11,7 @@ from redraft.node.requests.read_executor import ReadExecutor
 from tests.commands.executors import set_native_limits
 from tests.node.cluster_in_memory import Cluster
 from tests.node.test_large_replies import Memory, Reader, kinds_of_node
+from tests.rules import checks, raft_rules
 
 MEMBERS = 1000
 SLICE = 10
@@ -50,6 +51,7 @@ def fields_of(reply: bytes) -> dict[bytes, bytes]:
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
+@checks(raft_rules.LONG_READ_IS_ATOMIC)
 @pytest.mark.parametrize("kind", KINDS)
 def test_others_are_answered_between_the_slices(cluster: Cluster, kind: str) -> None:
     """Their clients do not wait for the long reply."""
@@ -84,6 +86,7 @@ def test_commands_of_a_connection_keep_their_order(cluster: Cluster, kind: str) 
         assert all(fields_of(each) == {name: name for name in NAMES} for each in (long, *others))
 
 
+@checks(raft_rules.LONG_READ_IS_ATOMIC)
 @pytest.mark.parametrize("kind", KINDS)
 def test_writes_do_not_hold_up_a_long_read(cluster: Cluster, kind: str) -> None:
     """It shows one moment, though members are written all the time."""

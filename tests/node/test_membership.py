@@ -12,6 +12,7 @@ from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Forget, Place, Remove
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
+from tests.rules import checks, cluster_rules, request_rules
 
 SEEDS = pytest.mark.parametrize("seed", seeds(1, 5))
 WITHIN_MS = 30_000
@@ -115,6 +116,7 @@ def test_group_changes_its_nodes_during_writes(seed: int) -> None:
     assert cluster.call(1, [b"GET", b"k29"], write=False)[0].endswith(b"v\r\n")
 
 
+@checks(cluster_rules.DROPPED_REPLICA_NEVER_VOTES)
 def test_replica_that_comes_back_to_a_node_starts_blank() -> None:
     """A dropped replica leaves its term and vote; a new one starts with a snapshot."""
     cluster = grown()
@@ -133,6 +135,7 @@ def test_replica_that_comes_back_to_a_node_starts_blank() -> None:
     assert cluster.call(3, [b"GET", b"k29"], write=False)[0].endswith(b"v\r\n")
 
 
+@checks(cluster_rules.DROPPED_REPLICA_NEVER_VOTES)
 def test_replica_whose_drop_was_interrupted_is_never_opened() -> None:
     """A crash between the mark and the empty log: what is left must not vote with less than it had."""
     cluster = grown()
@@ -174,6 +177,7 @@ def test_node_can_be_removed_alive_or_dead(seed: int) -> None:
     assert cluster.call(2, [b"GET", b"k9"], write=False)[0].endswith(b"v\r\n")
 
 
+@checks(cluster_rules.EVERY_NODE_REMOVABLE)
 def test_leader_of_all_groups_can_be_removed() -> None:
     """It hands over all groups, learns that it is no member, and the cluster keeps working."""
     cluster = grown(joined=1)
@@ -257,6 +261,7 @@ def test_ports_are_announced() -> None:
     assert cluster.run(WITHIN_MS, until=announced)
 
 
+@checks(request_rules.SESSIONS_END_THROUGH_LOG)
 def test_sessions_of_a_removed_node_end_in_every_group() -> None:
     """Their replies are not kept for ever, and batches still under way do not execute."""
     cluster = grown(joined=1)

@@ -13,12 +13,14 @@ from redraft.node.runtime.questions import topology_question
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
+from tests.rules import checks, cluster_rules, raft_rules
 
 SLOTS = ((0, 8191),)
 KEY = next(key for key in (b"k%d" % number for number in range(100)) if key_slot(key) < 8192)
 OTHER = next(key for key in (b"k%d" % number for number in range(100)) if key_slot(key) >= 8192)
 
 
+@checks(cluster_rules.HANDOVER_IN_SAME_TERM)
 @pytest.mark.parametrize("seed", range(1, 13))
 def test_migration_loses_no_write_when_its_leader_changes_during_the_freeze(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -92,6 +94,7 @@ def test_migration_to_a_full_target_leaves_no_slots_frozen(
     assert cluster.call(1, [b"GET", KEY], write=False, group=2) == [b"$1\r\nv\r\n"]
 
 
+@checks(raft_rules.GROUP_CLOCK_IS_MONOTONIC)
 def test_group_clock_continues_after_slots_from_a_clock_ahead() -> None:
     """Ten minutes: keys written to the slots after that expire in time."""
     cluster = Cluster(groups=1, seed=3)
@@ -113,6 +116,7 @@ def test_group_clock_continues_after_slots_from_a_clock_ahead() -> None:
     assert 20_000 < int(left[1:]) < 58_000, "it runs on from the source's time"
 
 
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
 def test_keys_keep_their_time_in_a_group_whose_clock_has_another_offset() -> None:
     """A group's clock stays ahead after a wrong wall clock was corrected; that of a newer group never was."""
     cluster = Cluster(groups=1, seed=3)
@@ -153,6 +157,7 @@ def test_waiting_migration_is_cancelled_at_once() -> None:
     )
 
 
+@checks(cluster_rules.MIGRATION_IDS_UNIQUE)
 def test_groups_forget_finished_migrations_below_the_oldest_open_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -9,6 +9,7 @@ from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries, AppendReply
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
+from tests.rules import checks, raft_rules, request_rules
 
 SEEDS = seeds(1, 5)
 
@@ -40,6 +41,7 @@ def test_write_that_follows_a_read_at_a_lone_voter_waits_for_no_tick() -> None:
     assert write.replies == [b"+OK\r\n"]
 
 
+@checks(request_rules.READ_STAYS_BETWEEN_WRITES)
 def test_node_read_between_writes_keeps_its_place() -> None:
     """In one pipeline a GET sees the SET before it and not the one after it."""
     cluster = Cluster()
@@ -92,6 +94,7 @@ def test_client_of_another_node_sees_no_error_when_the_leader_dies(seed: int) ->
     assert request.replies == [b":1\r\n"]
 
 
+@checks(request_rules.BATCHES_DEDUPLICATED)
 def test_node_sends_a_batch_again_when_its_reply_was_lost() -> None:
     """The link breaks after the leader applied and before the reply came: the retry gets the first answer."""
     cluster = Cluster()
@@ -130,6 +133,7 @@ def test_node_paused_leader_serves_no_stale_read(seed: int) -> None:
     assert read.replies == [b"$3\r\nnew\r\n"]
 
 
+@checks(request_rules.NOT_EXECUTED_IS_CERTAIN)
 def test_node_minority_says_not_executed_or_unknown() -> None:
     """Cut off from the others: a read and an unsent write are refused as safe to retry."""
     cluster = Cluster()
@@ -151,6 +155,7 @@ def test_node_minority_says_not_executed_or_unknown() -> None:
     assert read.replies[0].startswith(b"-CLUSTERDOWN")
 
 
+@checks(raft_rules.KEYS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("reader", [1, 2, 3])
 def test_node_expired_key_is_gone_for_good_on_every_node(reader: int) -> None:
     """A read past the deadline waits for the entry that removes the key, at leaders and followers."""
@@ -225,6 +230,7 @@ def test_graceful_stop_hands_over_in_milliseconds() -> None:
     assert cluster.leader() != leader
 
 
+@checks(request_rules.LEADER_DECIDES_MEMORY_LIMIT)
 def test_node_over_its_memory_limit_refuses_growth_on_every_replica() -> None:
     """-OOM is part of the entry: no replica applies what another one refused; deletions work."""
     cluster = Cluster(settings={"maxmemory": 20_000})
@@ -262,6 +268,7 @@ def test_node_with_a_full_disk_forwards_its_reads() -> None:
     assert cluster.call(full, [b"GET", b"a"], write=False, within_ms=200) == [b"$2\r\n19\r\n"]
 
 
+@checks(request_rules.LOG_SPACE_CHECKED_FIRST)
 @pytest.mark.parametrize("asked_at", ["leader", "follower"])
 def test_node_with_a_full_disk_lets_another_lead_before_it_refuses(asked_at: str) -> None:
     """Clients see a short wait, and -MISCONF only when no voter has room."""
@@ -302,6 +309,7 @@ def test_disk_counts_as_full_while_a_rejected_write_would_not_fit(asked: int) ->
     assert cluster.call(asked, large, write=True) == [b"+OK\r\n"]
 
 
+@checks(raft_rules.SKEWED_LEADER_STEPS_DOWN)
 def test_node_with_a_wrong_clock_gives_leadership_away() -> None:
     """Its entries would have a time that the other nodes do not have: another voter leads instead."""
     cluster = Cluster()
@@ -314,6 +322,7 @@ def test_node_with_a_wrong_clock_gives_leadership_away() -> None:
     assert cluster.run(15_000, until=lambda: cluster.leader() == 1)
 
 
+@checks(request_rules.LOG_SPACE_CHECKED_FIRST)
 @pytest.mark.parametrize("asked", [1, 2])
 def test_node_checks_for_disk_space_before_it_sends_a_batch(asked: int) -> None:
     """A write refused with -MISCONF is in no log, and does not appear later."""
@@ -331,6 +340,7 @@ def test_node_checks_for_disk_space_before_it_sends_a_batch(asked: int) -> None:
     assert cluster.call(3, [b"GET", b"a"], write=False) == [b"$-1\r\n"]
 
 
+@checks(request_rules.SESSIONS_END_THROUGH_LOG)
 @pytest.mark.campaign
 def test_session_of_a_silent_member_is_kept() -> None:
     """Its first batch, which opens a session, arrives again minutes later: it is not executed again."""
@@ -348,6 +358,7 @@ def test_session_of_a_silent_member_is_kept() -> None:
     assert cluster.call(3, [b"GET", b"n"], write=False) == [b"$1\r\n1\r\n"]
 
 
+@checks(request_rules.LEADER_DECIDES_MEMORY_LIMIT)
 def test_node_over_its_memory_limit_applies_what_its_leader_allowed() -> None:
     """Each node has its own limit and notices at its own time; the entry says what the leader decided."""
     cluster = Cluster()
@@ -367,6 +378,7 @@ def test_node_over_its_memory_limit_applies_what_its_leader_allowed() -> None:
     assert found == {1}
 
 
+@checks(raft_rules.KEYS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("reader", [1, 2, 3])
 def test_read_finds_a_key_expired_only_when_its_removal_is_applied(reader: int) -> None:
     """No read may find a key that an earlier one has found expired: the clock alone does not decide."""

@@ -27,6 +27,7 @@ from redraft.storage.engine.store_reader import CHUNK_KEYS_MAX, COLD_FACTOR, Not
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.worker import Worker
 from tests.node.cluster_in_memory import Cluster
+from tests.rules import checks, raft_rules
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
 
@@ -135,6 +136,7 @@ def fill(client, count, name="{b}%d"):
     return keys
 
 
+@checks(raft_rules.DISK_WAIT_BLOCKS_NO_OTHERS)
 @pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_cached_keys_are_served_while_others_wait_for_the_disk(site: Site) -> None:
     """Also in the same group and the same bundle; each connection keeps its order."""
@@ -247,6 +249,7 @@ def fill_all_types(client) -> None:
     client.call("RPUSH", "{b}numbers", *range(20, 30))
 
 
+@checks(raft_rules.DISK_WAIT_BLOCKS_NO_OTHERS)
 def test_no_command_makes_a_node_wait_for_its_disk() -> None:
     """Nor its followers; and the replies are those of the engine in memory."""
     with Site(3) as site, ServedCluster(1) as in_memory:
@@ -267,6 +270,7 @@ def test_no_command_makes_a_node_wait_for_its_disk() -> None:
             assert not SlowStore.waits, commands
 
 
+@checks(raft_rules.STALE_FETCH_DROPPED)
 @pytest.mark.parametrize("change", ["write", "checkpoint", "flush"])
 def test_fetched_value_never_replaces_a_newer_one(site: Site, change: str) -> None:
     """The key changes after a thread has read it, and before the node hears of that."""
@@ -489,6 +493,7 @@ def write_meanwhile(site: Site, client, *commands) -> None:
     site.cluster.jobs += held
 
 
+@checks(raft_rules.LONG_READ_IS_ATOMIC)
 @pytest.mark.parametrize("name", ["MGET", "EXISTS"])
 def test_many_cold_keys_are_read_in_slices_as_of_one_moment(site: Site, name: str) -> None:
     """Whatever is written meanwhile, in C or by handlers."""

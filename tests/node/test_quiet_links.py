@@ -13,6 +13,7 @@ from redraft.raft.liveness import ROUNDS_KEPT
 from redraft.raft.messages import DISK_FULL, Ping
 from redraft.topology.state import TOPOLOGY_GROUP
 from tests.node.cluster_in_memory import Cluster, Link
+from tests.rules import checks, raft_rules
 
 SIZE = 14
 LAST = SIZE
@@ -101,6 +102,7 @@ def test_new_leader_asks_its_replicas_at_once(cluster):
     assert cluster.nodes[new].liveness.peer(third).contact_ms == cluster.now
 
 
+@checks(raft_rules.SILENT_ONLY_IF_PINGED)
 def test_all_nodes_notice_a_stopped_one_and_count_its_silence_from_then(cluster):
     others = set(cluster.nodes) - {LAST}
     cluster.run(SIZE * HEARTBEAT_MS)
@@ -116,6 +118,7 @@ def test_all_nodes_notice_a_stopped_one_and_count_its_silence_from_then(cluster)
     assert all(LAST in answering(cluster, node) for node in others)
 
 
+@checks(raft_rules.SILENT_ONLY_IF_PINGED)
 def test_node_that_only_the_topologys_leader_misses_answers_for_the_others(cluster):
     leader = cluster.leader(TOPOLOGY_GROUP)
     cluster.silence(leader, LAST)

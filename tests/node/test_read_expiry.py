@@ -19,6 +19,7 @@ from redraft.replica.state.group_reads import encode_lookup
 from tests.node.cluster_in_memory import Cluster
 from tests.node.test_engines import Mixed
 from tests.node.test_snapshot_scheduler import keys, led_where_it_belongs
+from tests.rules import checks, raft_rules
 
 EARLIER = 500
 LATE = [b"late:%d" % number for number in range(30)]
@@ -39,6 +40,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return cluster
 
 
+@checks(raft_rules.KEYS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("reader", [1, 2])
 def test_read_of_expired_keys_does_not_wait_for_earlier_ones(cluster: Cluster, reader: int) -> None:
     """One entry removes all that it names, for good, and they count as expired."""

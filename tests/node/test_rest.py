@@ -16,6 +16,7 @@ from redraft.node.node import Node
 from redraft.raft.core import FOLLOWER
 from redraft.replica.group_clock import SLEW_MS_MAX, STEP_LASTS_MS, GroupClock
 from tests.node.cluster_in_memory import Cluster, follower
+from tests.rules import checks, raft_rules
 
 
 def rests(cluster: Cluster) -> bool:
@@ -53,6 +54,7 @@ def test_ticks_cost_the_same_with_many_groups() -> None:
     assert calls_while_idle(45) <= calls_while_idle(3) + 40
 
 
+@checks(raft_rules.FAILOVER_WHILE_RESTING)
 @pytest.mark.parametrize("seed", range(3))
 def test_silent_leader_is_replaced_and_steps_down_on_time(seed: int) -> None:
     cluster = resting_cluster(seed=seed)
@@ -66,6 +68,7 @@ def test_silent_leader_is_replaced_and_steps_down_on_time(seed: int) -> None:
     assert cluster.now - began <= 2 * config.election_timeout_ms + config.heartbeat_ms
 
 
+@checks(raft_rules.RESTING_TIMEOUTS_STAY_RANDOM)
 def test_followers_of_a_resting_leader_that_steps_down_keep_their_random_timeouts() -> None:
     cluster = resting_cluster()
     old = cluster.nodes[cluster.leader()]
@@ -81,6 +84,7 @@ def test_followers_of_a_resting_leader_that_steps_down_keep_their_random_timeout
     assert cluster.run(cluster.config.election_timeout_ms + 2 * TICK_MS, until=lambda: cluster.leader() != 0)
 
 
+@checks(raft_rules.RESTING_HEARTBEATS_COUNT)
 def test_resting_leader_outlasts_a_short_loss_of_all_links() -> None:
     cluster = resting_cluster()
     old = cluster.leader()
@@ -103,6 +107,7 @@ def test_resting_leaders_count_towards_the_transfers_at_once(monkeypatch: pytest
     assert sum(each.raft.transferring_to == 2 for each in node.replicas.values()) == 2
 
 
+@checks(raft_rules.WAKE_FOR_EXPIRY_AND_SNAPSHOT)
 def test_key_of_a_resting_group_expires_on_time() -> None:
     cluster = resting_cluster()
     leader = cluster.leader()
@@ -116,6 +121,7 @@ def test_key_of_a_resting_group_expires_on_time() -> None:
     assert cluster.nodes[leader].health.used_bytes() == empty
 
 
+@checks(raft_rules.WAKE_FOR_EXPIRY_AND_SNAPSHOT)
 def test_resting_replica_is_written_after_the_snapshot_interval() -> None:
     cluster = resting_cluster(snapshot_interval=10)
     node = cluster.nodes[1]
@@ -124,6 +130,7 @@ def test_resting_replica_is_written_after_the_snapshot_interval() -> None:
     assert cluster.run(11_000, until=lambda: node.snapshots.durable_index(replica) > 0)
 
 
+@checks(raft_rules.WAKE_ON_CLOCK_JUMP)
 def test_resting_group_follows_wall_clocks_that_step() -> None:
     cluster = resting_cluster()
     applier = cluster.nodes[cluster.leader()].replicas[1].applier
@@ -132,6 +139,7 @@ def test_resting_group_follows_wall_clocks_that_step() -> None:
     assert cluster.run(STEP_LASTS_MS + 3000, until=lambda: applier.clock_offset_ms > 50_000)
 
 
+@checks(raft_rules.WAKE_ON_CLOCK_JUMP)
 def test_clock_that_was_not_read_for_long_does_not_jump() -> None:
     clock = GroupClock(0, 1000.0, 0.0)
     assert clock.read(1000.0 + 3_600_000 + 60_000, 3_600_000) == 1000 + 3_600_000 + SLEW_MS_MAX
@@ -145,12 +153,14 @@ def dozing_cluster() -> Cluster:
     return cluster
 
 
+@checks(raft_rules.DOZING_DELAYS_NOTHING)
 def test_write_ends_the_doze_of_all_nodes() -> None:
     cluster = dozing_cluster()
     assert cluster.call(follower(cluster), (b"SET", b"key", b"value"), write=True) == [b"+OK\r\n"]
     assert not any(node.doze_if_possible() for node in cluster.nodes.values())
 
 
+@checks(raft_rules.RESTING_TIMEOUTS_STAY_RANDOM)
 @pytest.mark.parametrize("link_breaks", [False, True])
 def test_dozing_followers_get_out_of_step_when_their_leader_dies(link_breaks: bool) -> None:
     """If they ticked at the same moments, they would often campaign together."""
@@ -172,6 +182,7 @@ def test_dozing_followers_get_out_of_step_when_their_leader_dies(link_breaks: bo
     assert max(first, second) < TICK_MS / 1000
 
 
+@checks(raft_rules.DOZING_DELAYS_NOTHING)
 def test_doze_ends_before_an_election_is_due() -> None:
     cluster = dozing_cluster()
     other = follower(cluster)
@@ -180,6 +191,7 @@ def test_doze_ends_before_an_election_is_due() -> None:
     assert cluster.run(within_ms, until=lambda: not cluster.nodes[other].doze_if_possible())
 
 
+@checks(raft_rules.DOZING_DELAYS_NOTHING)
 @pytest.mark.parametrize("heartbeat_ms", [50, 100, 250])
 @pytest.mark.parametrize("wall_ms", [1.0, 37.0, 99.0])
 def test_dozing_nodes_get_in_step_without_missing_a_heartbeat(heartbeat_ms: int, wall_ms: float) -> None:

@@ -9,6 +9,7 @@ from redraft.node.control.semantics_upgrade import LEARNING_MS
 from redraft.node.node import Node
 from redraft.topology.state import TOPOLOGY_GROUP
 from tests.node.cluster_in_memory import Cluster, Link
+from tests.rules import checks, storage_rules
 
 DELAY_MS = 2000
 
@@ -50,6 +51,7 @@ def test_clients_of_a_new_node_wait_for_the_version(monkeypatch: pytest.MonkeyPa
     assert not any(node.api.overloaded for node in cluster.nodes.values())
 
 
+@checks(storage_rules.ENTRIES_CARRY_SEMANTICS_VERSION)
 def test_older_member_keeps_the_cluster_at_its_version(monkeypatch: pytest.MonkeyPatch) -> None:
     """Entries that a member could not apply are never written; the last upgrade starts the delay."""
     monkeypatch.setattr(Link, "semantics", semantics.OLDEST)

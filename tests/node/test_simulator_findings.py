@@ -11,6 +11,7 @@ from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Announce, Remove
 from tests.known_failures.scenarios import in_flight, replies_of, stable_cluster
 from tests.node.cluster_in_memory import Cluster
+from tests.rules import checks, raft_rules
 
 
 class Stuck:
@@ -70,6 +71,7 @@ def test_replica_can_be_dropped_while_it_asks_for_the_read_index() -> None:
     assert replies_of(cluster, read) == [[b"$-1\r\n"]]
 
 
+@checks(raft_rules.NEW_VOTERS_REACHABLE)
 @pytest.mark.parametrize("another_is_dead", [False, True])
 def test_topology_group_waits_for_the_replacement_of_a_voter(*, another_is_dead: bool) -> None:
     """With two voters it would stop as soon as one of them is down, and be lost with one disk."""

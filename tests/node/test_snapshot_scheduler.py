@@ -14,6 +14,7 @@ from redraft.base.errors import CorruptionError
 from redraft.raft.messages import InstallSnapshot
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster
+from tests.rules import checks, raft_rules, request_rules, storage_rules
 
 SETTINGS = {"snapshot_log_bytes": 64 * 1024, "log_tail_bytes": 8 * 1024}
 SEEDS = seeds(1, 5)
@@ -168,6 +169,7 @@ def test_snapshot_arrives_despite_changes_of_leader(seed: int) -> None:
     assert keys(cluster, late) == 40
 
 
+@checks(request_rules.REPLIES_KEPT_UNTIL_ACKNOWLEDGED)
 def test_node_answers_its_own_batches_that_a_snapshot_contains() -> None:
     """A batch applied while its origin was away is answered from the leader's session, once."""
     cluster = Cluster(settings=SETTINGS)
@@ -194,6 +196,7 @@ def test_node_answers_its_own_batches_that_a_snapshot_contains() -> None:
     assert cluster.call(late, [b"GET", b"n"], write=False) == [b"$1\r\n1\r\n"]
 
 
+@checks(request_rules.REPLIES_KEPT_UNTIL_ACKNOWLEDGED)
 def test_node_keeps_sessions_in_snapshots() -> None:
     """What was executed before a snapshot is not executed again after it."""
     cluster = Cluster(settings=SETTINGS)
@@ -218,6 +221,7 @@ def flip_a_bit(cluster: Cluster, number: int) -> None:
     cluster.snapshot_files[number].flip(name, 20_000, 1)
 
 
+@checks(storage_rules.SNAPSHOT_BEFORE_COMPACTION)
 @pytest.mark.parametrize(
     ("damage", "what"),
     [
@@ -250,6 +254,7 @@ def test_replica_without_a_valid_snapshot_gets_one_from_its_peers(
     assert cluster.call(late, [b"DBSIZE"], write=False) == [b":120\r\n" if idle else b":130\r\n"]
 
 
+@checks(raft_rules.NO_VOTE_WITHOUT_LOG)
 def test_blank_replica_votes_for_nobody() -> None:
     """With one of three blank and one dead the third must not lead: entries of both might be lost."""
     cluster = Cluster(settings=SETTINGS)
@@ -271,6 +276,7 @@ def test_blank_replica_votes_for_nobody() -> None:
     assert keys(cluster, blank) == 121
 
 
+@checks(raft_rules.NO_VOTE_WITHOUT_LOG)
 def test_blank_replica_votes_only_with_all_that_it_acknowledged() -> None:
     """The leader's snapshot ends one entry before the last one that the lost log had, and that was committed.
 
@@ -341,6 +347,7 @@ def test_damaged_stream_is_sent_again(caplog: pytest.LogCaptureFixture) -> None:
     assert f"the snapshot that node {leader} sent is damaged" in caplog.text
 
 
+@checks(storage_rules.SNAPSHOT_BEFORE_COMPACTION)
 def test_single_node_does_not_start_with_a_damaged_snapshot() -> None:
     """A flipped bit: the file and the offset, before anything is served."""
     cluster = Cluster(size=1, settings=SETTINGS)

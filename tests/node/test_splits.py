@@ -31,6 +31,7 @@ from tests.node import test_engines
 from tests.node.cluster_in_memory import Cluster
 from tests.node.test_engines import Make
 from tests.node.test_groups import KEYS, WITHIN_MS, comes_to, owner, put, read_all, stands, write_all
+from tests.rules import checks, cluster_rules
 
 made = test_engines.made
 VALUE = {b"$1\r\nv\r\n"}
@@ -113,6 +114,7 @@ def step_reached(cluster: Cluster, number: int, step: str) -> Callable[[], bool]
     return has_reached
 
 
+@checks(cluster_rules.CHILD_STATE_IS_DETERMINISTIC)
 @pytest.mark.parametrize("engines", first_then_slow(IN_PLACE), ids="-".join)
 def test_split_copies_nothing(made: Make, engines: tuple[str, ...]) -> None:
     """Both halves serve before any election timer ends, and the new log begins after the parent's BEGIN."""
@@ -134,6 +136,7 @@ def test_split_copies_nothing(made: Make, engines: tuple[str, ...]) -> None:
     check(cluster, 1)
 
 
+@checks(cluster_rules.DIVISION_NEVER_OVERWRITES_CHILD)
 @pytest.mark.parametrize("engines", first_then_slow(IN_PLACE), ids="-".join)
 @pytest.mark.parametrize("step", first_then_slow(["ended", "known", "begun", "divided", "elected"]))
 @pytest.mark.parametrize("seed", seeds(1, 5))
@@ -164,6 +167,7 @@ def test_split_divides_the_hashes_whose_fields_expire(made: Make) -> None:
     check(cluster, 1, 2)
 
 
+@checks(cluster_rules.PARENT_KEPT_UNTIL_CHILD_DURABLE)
 def test_groups_without_snapshots_are_made_again_one_from_the_other(made: Make) -> None:
     """A node alone, which needs no leader for that; the third group was split off the second."""
     cluster = filled(made, "hash")
@@ -183,6 +187,7 @@ def test_groups_without_snapshots_are_made_again_one_from_the_other(made: Make) 
     assert not copied(cluster)
 
 
+@checks(cluster_rules.PARENT_KEPT_UNTIL_CHILD_DURABLE)
 @pytest.mark.slow
 def test_parent_stays_until_the_new_group_is_on_disk(made: Make) -> None:
     """Although it has settled on other nodes."""
@@ -207,6 +212,7 @@ def test_split_with_other_nodes_moves_the_replicas_afterwards(made: Make) -> Non
     assert copied(cluster) == 1, "one snapshot"
 
 
+@checks(cluster_rules.PARENT_LOG_DECIDES_SPLIT)
 def test_group_with_a_btree_is_split_by_a_migration(made: Make) -> None:
     """Straight to the nodes that were asked for."""
     cluster = filled(made, "hash", "btree", "hash", size=4)
@@ -243,6 +249,7 @@ def test_btrees_divide_by_a_copy_when_nobody_else_can(made: Make) -> None:
     assert cluster.nodes[1].topology.records[2].birth is not None
 
 
+@checks(cluster_rules.END_AFTER_CHILD_COMMITS)
 @pytest.mark.slow
 def test_split_waits_for_room_on_a_majority_of_the_disks(made: Make) -> None:
     """The parent keeps the keys, and serves its own half."""
@@ -260,6 +267,7 @@ def test_split_waits_for_room_on_a_majority_of_the_disks(made: Make) -> None:
     check(cluster, 1, 2)
 
 
+@checks(cluster_rules.PARENT_LOG_DECIDES_SPLIT)
 def test_cancelled_split_leaves_an_empty_group(made: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """As a cancelled migration does."""
     cluster = filled(made, "hash")

@@ -12,6 +12,7 @@ from redraft.commands import transaction
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Cluster, RecordedRequest
+from tests.rules import checks, transaction_rules
 
 SEEDS = seeds(1, 5)
 
@@ -53,6 +54,7 @@ def test_exec_on_every_node() -> None:
             assert cluster.call(other, exec_of(watched=[watched]), write=False) == [b"*-1\r\n"]
 
 
+@checks(transaction_rules.WATCH_STATE_REPLICATED)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("changed", [False, True])
 def test_watch_holds_across_a_change_of_leader(seed: int, changed: bool) -> None:
@@ -80,6 +82,7 @@ def test_exec_that_only_reads_leaves_the_stored_state_as_it_is() -> None:
     assert encode_checkpoint(applier, 1, 1, b"") == before
 
 
+@checks(transaction_rules.WATCH_STATE_REPLICATED)
 @pytest.mark.parametrize("changed", [False, True])
 def test_watch_holds_across_snapshots_and_restarts(changed: bool) -> None:
     """All nodes restart from snapshots, which contain when each slot was last changed."""
@@ -103,6 +106,7 @@ def test_watch_holds_across_snapshots_and_restarts(changed: bool) -> None:
     assert reply == [b"*-1\r\n" if changed else b"*1\r\n:1\r\n"]
 
 
+@checks(transaction_rules.TRANSACTION_IS_ONE_ENTRY)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_exec_sent_again_to_the_next_leader_executes_once(seed: int) -> None:
     """The leader dies with the EXEC anywhere between its socket and its reply."""
@@ -124,6 +128,7 @@ def test_exec_sent_again_to_the_next_leader_executes_once(seed: int) -> None:
     assert cluster.call(other, [b"MGET", b"n", b"log"], write=False) == [b"*2\r\n$1\r\n2\r\n$1\r\nx\r\n"]
 
 
+@checks(transaction_rules.TRANSACTION_IS_ONE_ENTRY)
 def test_exec_whose_reply_was_lost_gets_the_first_reply() -> None:
     """The watched key was changed by the EXEC itself: sent again, it is not refused for that."""
     cluster = Cluster()
@@ -144,6 +149,7 @@ def test_exec_whose_reply_was_lost_gets_the_first_reply() -> None:
     assert cluster.call(leader, [b"GET", b"n"], write=False) == [b"$1\r\n1\r\n"]
 
 
+@checks(transaction_rules.WATCH_STATE_REPLICATED)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_watch_loops_lose_no_update(seed: int) -> None:
     """WATCH, GET, EXEC of SET on all nodes at once while leaders die: every EXEC that succeeded counts."""

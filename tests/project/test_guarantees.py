@@ -1,116 +1,101 @@
-"""docs/internals/rules.md names tests and mutations that exist, and every test of tests/known_failures."""
+"""Every rule has a test, every mutation has a rule, and docs/internals/rules.md is up to date."""
 
 from __future__ import annotations
 
-import ast
-import functools
 import re
+import subprocess
+import sys
 from pathlib import Path
-from typing import NamedTuple
+from types import ModuleType
 
+import pytest
+
+from docs.internals.rules_page import FAILURES, rules_page
 from redraft.simulation.mutations.catalog import MUTATIONS
+from tests.rules import Rule, Section
+from tests.rules.catalog import RULES, TESTS, checked_rules, files_by_rule, known_failures, sections
 
-ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs/internals/rules.md").read_text(encoding="utf-8")
-TEST = re.compile(r"`(tests/[^`]*)`")
-NAME = re.compile(r"`([^`]*)`")
-HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
-DETAIL = re.compile(r"    - \*(Without it|Tests|Mutations):\* (.+)")
-FAILURES = "Failures of other systems"
+ROOT = TESTS.parent
+CHECKS = "@checks(raft_rules.DURABLE_VOTES)\n"
 
 
-class Rule(NamedTuple):
-    """An item of a list, and the items nested in it by their labels."""
-
-    text: str
-    details: dict[str, str]
+def sources(pattern: str) -> str:
+    return "".join(path.read_text(encoding="utf-8") for path in TESTS.glob(pattern))
 
 
-@functools.cache
-def collected(path: Path) -> set[str]:
-    """The tests that pytest finds in a file: functions at its top level, each defined once."""
-    if not path.name.startswith("test_") or not path.is_file():
-        return set()
-    body = ast.parse(path.read_text(encoding="utf-8")).body
-    functions = [each.name for each in body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)]
-    return {name for name in functions if name.startswith("test_") and functions.count(name) == 1}
-
-
-def exists(test: str) -> bool:
-    """Whether `path::name` is a test."""
-    path, _, name = test.partition("::")
-    return name in collected(ROOT / path)
-
-
-def rules(page: str) -> dict[str, list[Rule]]:
-    """The items of the list in each section that has one."""
-    _, *parts = HEADING.split(page)
-    found = {}
-    for section, text in zip(parts[::2], parts[1::2], strict=True):
-        items: list[Rule] = []
-        for line in text.splitlines():
-            if line.startswith("- "):
-                items.append(Rule(line[2:], {}))
-            elif items and line:
-                detail = DETAIL.fullmatch(line)
-                assert detail, line
-                assert detail[1] not in items[-1].details, line
-                items[-1].details[detail[1]] = detail[2]
-        if items:
-            assert section not in found, f"two sections are called {section!r}"
-            found[section] = items
-    return found
-
-
-def names(rule: Rule, label: str) -> list[str]:
-    """The names in a detail of a rule, which may have nothing else."""
-    text = rule.details.get(label, "")
-    assert not NAME.sub("", text).strip(", "), rule.text
-    return NAME.findall(text)
+def test_rules_page_is_up_to_date() -> None:
+    """`python -m docs.internals.rules_page > docs/internals/rules.md` has run since the last change."""
+    assert (ROOT / "docs/internals/rules.md").read_text(encoding="utf-8") == rules_page()
 
 
 def test_guarantees_names_tests_that_exist() -> None:
-    """A test that was renamed or removed would leave a rule without a check."""
-    named = TEST.findall(PAGE)
-    assert [test for test in named if not exists(test)] == []
+    """Tests appear only as links to files, which test_manual.py checks.  A name in a text could go stale."""
+    assert "::test_" not in rules_page() + sources("rules/*_rules.py")
 
 
 def test_guarantees_rules_each_have_their_tests() -> None:
-    """Every section has rules, and every rule has the failure that it prevents and a test."""
-    found = rules(PAGE)
-    assert list(found) == HEADING.findall(PAGE)[1:]
-    for section, items in found.items():
-        for rule in items:
-            assert section == FAILURES or "Without it" in rule.details, rule.text
-            assert names(rule, "Tests"), rule.text
-            assert all(map(exists, names(rule, "Tests"))), rule.text
+    """Every section has a unique title and rules.  Every rule has a test and a failure that it prevents."""
+    titles = re.findall(r"(?m)^## (.+)", rules_page())
+    assert len(titles) == len(set(titles))
+    for section, rules in sections():
+        assert rules, section.title
+        for name, rule in rules.items():
+            assert rule.text, name
+            assert rule.without_it, name
+            assert files_by_rule()[name], f"no test checks {name}"
+
+
+def test_no_rule_is_hidden() -> None:
+    """A name that is used twice, or a module that the catalog lacks, would drop a rule from the page."""
+    defined = re.findall(r"(?m)^(\w+) = (?:Rule|Section)\(", sources("rules/*.py"))
+    assert len(defined) == len(RULES) + len(sections())
 
 
 def test_guarantees_list_every_mutation() -> None:
-    """The page is the only list of them in the manual."""
-    listed = {name for items in rules(PAGE).values() for rule in items for name in names(rule, "Mutations")}
-    assert listed == set(MUTATIONS)
+    """Every mutation belongs to a rule, and the rules name only mutations that exist."""
+    assert {name for rule in RULES.values() for name in rule.mutations} == set(MUTATIONS)
 
 
 def test_guarantees_list_every_known_failure() -> None:
     """Each test of a failure of another system is listed once, and nothing else is."""
-    listed = sorted(name for rule in rules(PAGE)[FAILURES] for name in names(rule, "Tests"))
-    known = ROOT / "tests" / "known_failures"
-    expected = [
-        f"tests/known_failures/{path.name}::{name}" for path in known.glob("*.py") for name in collected(path)
-    ]
-    assert listed == sorted(expected)
+    listed = re.findall(r"(?m)^- .+", rules_page().partition(FAILURES)[2])
+    assert len(set(listed)) == len(listed) == sources("known_failures/*.py").count("def test_")
 
 
-def test_guarantees_check_can_fail() -> None:
-    """A missing file, a missing function and a helper are not tests."""
-    here = "tests/project/test_guarantees.py"
-    assert exists(f"{here}::test_guarantees_check_can_fail")
-    for wrong in (f"{here}::test_nothing", f"{here}::rules", here, "tests/none/test_x.py::test_x"):
-        assert not exists(wrong)
+def test_guarantees_check_can_fail(tmp_path: Path) -> None:
+    """A function that pytest would not run checks no rule, and a known failure needs a source."""
+
+    def written(source: str, name: str = "test_x.py") -> Path:
+        (tmp_path / name).write_text(source, encoding="utf-8")
+        return tmp_path / name
+
+    test = "def test_x(): ...\n"
+    assert checked_rules(written(CHECKS + test)) == {"DURABLE_VOTES"}
+    for source, name in (
+        (CHECKS + test, "helpers.py"),
+        (CHECKS + "def helper(): ...", "test_x.py"),
+        (CHECKS + test + test, "test_x.py"),
+        (f"def outer():\n {CHECKS} {test}", "test_x.py"),
+    ):
+        with pytest.raises(ValueError, match="not a top-level test"):
+            checked_rules(written(source, name))
+    with pytest.raises(ValueError, match="no rule NOTHING"):
+        checked_rules(written("@checks(raft_rules.NOTHING)\n" + test))
+    with pytest.raises(ValueError, match="SOURCE"):
+        known_failures(written(test))
 
 
 def test_guarantees_rules_are_found_in_any_section() -> None:
-    """A new section is checked without being named here, at any level and with text before its list."""
-    page = "# Title\n\n## Prose\ntext\n\n### New rules\ntext\n\n- One.\n    - *Tests:* `a`\n"
-    assert rules(page) == {"New rules": [Rule("One.", {"Tests": "`a`"})]}
+    """A new section is checked without being listed anywhere."""
+    module, rule = ModuleType("new_rules"), Rule("One.", without_it="None.")
+    vars(module).update(EMPTY=Section("Empty"), NEW=Section("New", "Text."), ONE=rule)
+    assert sections([module]) == [(Section("Empty"), {}), (Section("New", "Text."), {"ONE": rule})]
+
+
+@pytest.mark.slow
+def test_rule_option_selects_the_tests_of_a_rule() -> None:
+    command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "--rule", "DURABLE_VOTES"]
+    output = subprocess.check_output(command, cwd=ROOT, text=True)
+    decorated = re.findall(rf"(?ms)^{re.escape(CHECKS)}.*?def (\w+)", sources("*/test_*.py"))
+    assert decorated
+    assert set(re.findall(r"::(\w+)", output)) == set(decorated)

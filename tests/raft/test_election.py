@@ -8,6 +8,7 @@ from redraft.raft.core import RaftOptions, Role
 from redraft.raft.entry import EntryKind, HardState
 from redraft.raft.messages import AppendEntries, AppendReply, RequestVote, VoteReply
 from tests.raft.group import TIMEOUT_MS, Group, raft_of, sent
+from tests.rules import checks, raft_rules
 
 LEASE = RaftOptions(election_timeout_ms=TIMEOUT_MS, lease=True)
 
@@ -47,6 +48,7 @@ def test_election_of_a_sole_voter_or_a_new_group_needs_no_timeout() -> None:
     assert sent(new) == [(2, ask(1, pre=True)), (3, ask(1, pre=True))]
 
 
+@checks(raft_rules.NO_EARLY_CAMPAIGN)
 @pytest.mark.parametrize(("voters", "term", "may_vote_from_ms"), [(3, 1, 0.0), (3, 0, 100.0), (1, 1, 100.0)])
 def test_election_is_not_early_where_a_lease_may_rely_on_the_node(
     voters: int, term: int, may_vote_from_ms: float
@@ -77,6 +79,7 @@ def test_election_prevote_changes_neither_term_nor_vote() -> None:
         assert raft.log.hard_state == HardState(0, 0)
 
 
+@checks(raft_rules.DURABLE_VOTES)
 def test_election_own_vote_is_durable_before_votes_are_requested() -> None:
     """RequestVote reveals the candidate's vote for itself, so it is sent after a sync (figure 2)."""
     raft = raft_of()
@@ -91,6 +94,7 @@ def test_election_own_vote_is_durable_before_votes_are_requested() -> None:
     assert raft.log.hard_state == HardState(1, 1)
 
 
+@checks(raft_rules.DURABLE_VOTES)
 def test_election_vote_is_durable_before_it_is_sent() -> None:
     """A vote lost in a crash could be given twice (figure 2)."""
     raft = raft_of()
@@ -199,6 +203,7 @@ def test_election_ignores_late_and_foreign_votes() -> None:
 # ---- whom to vote for ----
 
 
+@checks(raft_rules.ELECTION_RESTRICTION)
 @pytest.mark.parametrize("pre", [False, True])
 @pytest.mark.parametrize(
     ("index", "term", "granted"),
@@ -220,6 +225,7 @@ def test_election_one_vote_per_term() -> None:
         assert sent(raft) == [(candidate, VoteReply(1, False, granted))]
 
 
+@checks(raft_rules.DURABLE_VOTES)
 def test_election_vote_survives_a_restart() -> None:
     """votedFor is persistent (figure 2)."""
     raft = raft_of(term=5, voted_for=2)
@@ -315,6 +321,7 @@ def test_election_node_in_a_higher_term_makes_the_leader_step_down() -> None:
     assert len({raft.term for raft in group.rafts.values()}) == 1
 
 
+@checks(raft_rules.CHECK_QUORUM)
 def test_election_leader_without_a_quorum_steps_down() -> None:
     """An election timeout after its last contact with a quorum (CheckQuorum, thesis §6.2)."""
     raft = Group.of(3).elect(1)
@@ -369,6 +376,7 @@ def test_election_with_leases_a_broken_link_changes_nothing() -> None:
     assert (raft.leader_id, raft.next_deadline_ms()) == (2, deadline)
 
 
+@checks(raft_rules.NO_VOTE_DURING_LEASE)
 @pytest.mark.parametrize(("config", "voted_for"), [(LEASE, 0), (None, 3)])
 def test_election_with_leases_keeps_the_promise_in_a_new_term(
     config: RaftOptions | None, voted_for: int
@@ -384,6 +392,7 @@ def test_election_with_leases_keeps_the_promise_in_a_new_term(
     assert raft.voted_for == 3
 
 
+@checks(raft_rules.NO_VOTE_DURING_LEASE)
 def test_election_with_leases_counts_heartbeats() -> None:
     """Heartbeats alone renew the lease of an idle leader, and count after a change of term too."""
     heard = [100.0]
@@ -395,6 +404,7 @@ def test_election_with_leases_counts_heartbeats() -> None:
     assert raft.voted_for == 0
 
 
+@checks(raft_rules.VOTE_DELAYED_AFTER_RESTART)
 def test_election_restarted_node_waits_before_it_votes() -> None:
     """It does not know its promises before the crash, so it waits until they have expired."""
     raft = raft_of(may_vote_from_ms=3000.0)

@@ -20,6 +20,7 @@ from redraft.raft.messages import (
     WithdrawSupport,
 )
 from tests.campaign import seeds
+from tests.rules import checks, raft_rules
 
 VOTERS = (1, 2, 3)
 NEVER = float("-inf")
@@ -119,6 +120,7 @@ def test_liveness_round_is_confirmed_by_a_quorum_of_supporters() -> None:
     assert pairs.contact() == 50.0
 
 
+@checks(raft_rules.LEASE_STARTS_AT_SEND)
 def test_liveness_contact_starts_when_the_round_was_sent() -> None:
     """A lease starts when the round was sent, not when it was answered."""
     pairs = led_by_1()
@@ -160,6 +162,7 @@ def test_liveness_claims_are_sent_before_the_ping() -> None:
     assert to_2[1].set_version == 1
 
 
+@checks(raft_rules.LIVENESS_NEEDS_SUPPORT)
 def test_liveness_peer_that_does_not_follow_does_not_count() -> None:
     """It replies, but follows another leader."""
     pairs = Pairs()
@@ -188,6 +191,7 @@ def test_liveness_support_comes_when_the_core_follows_later() -> None:
     assert pairs.confirmed() == number, "its term was not beyond ours then, for it follows us now"
 
 
+@checks(raft_rules.LIVENESS_NEEDS_SUPPORT)
 def test_liveness_withdrawal_is_sent_before_the_pong() -> None:
     """Otherwise a node in the next term would renew the old leader's lease."""
     pairs = led_by_1()
@@ -220,6 +224,7 @@ def test_liveness_pong_sent_before_the_withdrawal_counts() -> None:
     assert pairs.contact() < 50.0, "from the withdrawal on it counts for nothing"
 
 
+@checks(raft_rules.LIVENESS_NEEDS_SUPPORT)
 def test_liveness_support_is_for_the_term() -> None:
     """In a later term a leader starts without supporters."""
     pairs = led_by_1()
@@ -253,6 +258,7 @@ def test_liveness_late_support_for_an_older_term_is_ignored() -> None:
     assert pairs[1].peer(2).supporters == {}
 
 
+@checks(raft_rules.LIVENESS_NEEDS_SUPPORT)
 def test_liveness_restarted_leader_has_no_claims() -> None:
     """A restarted node sends heartbeats but no longer leads."""
     pairs = led_by_1()
@@ -286,6 +292,7 @@ def test_liveness_replies_to_an_earlier_incarnation_are_ignored() -> None:
     assert pairs.contact() == NEVER
 
 
+@checks(raft_rules.LIVENESS_NEEDS_SUPPORT)
 def test_liveness_replies_from_an_older_link_are_ignored() -> None:
     """The peer may have restarted in between and lost its promises."""
     pairs = led_by_1()
@@ -535,6 +542,8 @@ def test_liveness_oldest_contact_is_a_lower_bound_for_every_quorum() -> None:
     assert pairs[1].quorum_contact_ms(G, Configuration(VOTERS)) == NEVER
 
 
+@checks(raft_rules.BUSY_LEADER_KEEPS_GROUPS)
+@checks(raft_rules.KEEPALIVE_COVERS_CLAIMED_GROUPS)
 def test_liveness_busy_peer_is_alive_but_confirms_nothing() -> None:
     """It feeds election timers and CheckQuorum; rounds and leases need an answer."""
     pairs = led_by_1()

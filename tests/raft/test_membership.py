@@ -16,6 +16,7 @@ from redraft.raft.messages import (
 )
 from tests.raft.group import TIMEOUT_MS, Envelope, Group, raft_of, sent
 from tests.raft.memory_log import MemoryLog, entries_of
+from tests.rules import checks, raft_rules
 
 
 def entry_of(term: int, index: int, configuration: Configuration) -> Entry:
@@ -64,6 +65,7 @@ def test_learner_starts_with_a_snapshot_of_its_membership() -> None:
     assert group[4].last_index == leader.last_index
 
 
+@checks(raft_rules.LEARNERS_DO_NOT_COUNT)
 def test_learner_counts_for_no_majority() -> None:
     """With two voters down, a learner's copy does not commit an entry."""
     group, leader = with_learners(4, 5)
@@ -124,6 +126,7 @@ def test_learner_becomes_a_voter_and_a_voter_a_learner() -> None:
 # ---- a change (§6) ----
 
 
+@checks(raft_rules.JOINT_CONSENSUS)
 def test_change_is_in_force_once_appended_and_needs_both_majorities() -> None:
     """ "A server always uses the latest configuration in its log", committed or not (§6)."""
     for silent, enough in (({5, 6}, False), ({2, 3}, False), ({3, 6}, True)):
@@ -135,6 +138,7 @@ def test_change_is_in_force_once_appended_and_needs_both_majorities() -> None:
         assert (leader.commit_index >= joint) is enough
 
 
+@checks(raft_rules.JOINT_CONSENSUS)
 def test_change_needs_both_majorities_to_elect() -> None:
     """ "Agreement (for elections and entry commitment)" requires both (§6)."""
     group, leader = with_learners(4, 5, 6)
@@ -263,6 +267,7 @@ def test_change_waits_for_an_entry_of_this_term() -> None:
     assert leader.may_change
 
 
+@checks(raft_rules.JOINT_CONSENSUS)
 def test_change_waits_for_the_last_one() -> None:
     """Only one change at a time."""
     group, leader = with_learners(4)
@@ -281,6 +286,7 @@ def test_change_waits_for_a_transfer() -> None:
     assert not leader.may_change
 
 
+@checks(raft_rules.JOINT_CONSENSUS)
 def test_change_promotes_no_uninitialized_learner() -> None:
     """An uninitialized replica grants no votes.  Without its leader the group would block."""
     group, leader = with_learners(4)
@@ -474,6 +480,7 @@ def test_requests_of_non_members_are_handled() -> None:
 # ---- a replica that comes back (no log: what did it promise?) ----
 
 
+@checks(raft_rules.NO_VOTE_WITHOUT_LOG)
 def test_uninitialized_replica_grants_no_vote() -> None:
     """It may have acknowledged entries before that an old candidate does not have."""
     raft = raft_of(voters=0, term=3)

@@ -11,6 +11,7 @@ from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.messages import AppendEntries, AppendReply, RequestVote, VoteReply
 from tests.raft.group import TIMEOUT_MS, Group, raft_of, sent
 from tests.raft.memory_log import MemoryLog, entries_of, terms_of
+from tests.rules import checks, raft_rules
 
 PARTS = EntryKind.BATCHES
 
@@ -38,6 +39,7 @@ def lead(raft: Raft, now: float = 2000.0) -> Raft:
 # ---- the follower (Raft §5.3) ----
 
 
+@checks(raft_rules.ONLY_SYNCED_ENTRIES_COUNT)
 def test_append_is_acknowledged_only_once_durable() -> None:
     """ "Updated on stable storage before responding to RPCs" (figure 2)."""
     raft = raft_of()
@@ -66,6 +68,7 @@ def test_append_of_an_old_term_is_rejected() -> None:
     assert raft.leader_id == 0
 
 
+@checks(raft_rules.LOG_MATCHING)
 @pytest.mark.parametrize(
     ("terms", "matched"),
     [
@@ -105,6 +108,7 @@ def test_append_hint_skips_all_entries_of_newer_terms_at_once() -> None:
     assert sent(raft) == [(1, AppendReply(4, False, 40, 3, 1))]
 
 
+@checks(raft_rules.LOG_MATCHING)
 def test_append_that_is_late_truncates_nothing() -> None:
     """Only a conflict removes entries.  A late append may end before the log does (Raft §5.3)."""
     raft = raft_of(1, 1, 1)
@@ -188,6 +192,7 @@ def test_leader_commits_without_its_own_disk() -> None:
     assert leader.commit_index == 2
 
 
+@checks(raft_rules.ONLY_SYNCED_ENTRIES_COUNT)
 def test_leader_with_a_majority_of_slow_disks_does_not_commit() -> None:
     """Nothing is committed that a crash could lose."""
     group = Group.of(3)
@@ -222,6 +227,7 @@ def test_leader_ignores_syncs_of_an_older_term() -> None:
     assert raft.own_match_index == 0
 
 
+@checks(raft_rules.COMMIT_IN_OWN_TERM)
 def test_leader_commits_older_entries_only_with_one_of_its_term() -> None:
     """An entry of an older term on a majority may still be overwritten (figure 8, §5.4.2)."""
     leader = lead(raft_of(1, 2, term=3))  # (c): S1 leads in term 4, entry 2 of term 2 comes to a majority

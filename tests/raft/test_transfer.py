@@ -8,6 +8,7 @@ from redraft.raft.core import Role
 from redraft.raft.entry import EntryKind
 from redraft.raft.messages import AppendEntries, RequestVote, TimeoutNow
 from tests.raft.group import TIMEOUT_MS, Group
+from tests.rules import checks, raft_rules
 
 
 def test_transfer_to_an_up_to_date_node_takes_one_round() -> None:
@@ -46,6 +47,7 @@ def test_transfer_refuses_proposals() -> None:
         leader.propose(EntryKind.BATCHES, b"x")
 
 
+@checks(raft_rules.TRANSFER_ENDS_LEASE)
 def test_transfer_is_aborted_after_an_election_timeout() -> None:
     """The target may be down.  The leader resumes, but without a lease in this term."""
     group = Group.of(3)

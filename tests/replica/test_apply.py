@@ -15,6 +15,7 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.raft.memory_log import MemoryLog
+from tests.rules import checks, storage_rules
 
 CLOCK_MS = 1_700_000_000_000
 KEYS = [b"key:%d" % number for number in range(50)]
@@ -40,6 +41,7 @@ def values(applier: Applier) -> set[bytes]:
     return set(applier.read(data, [(len(KEYS), 2)], CLOCK_MS))
 
 
+@checks(storage_rules.ONLY_WHOLE_COMMITTED_ENTRIES)
 @pytest.mark.parametrize("bytes_max", [1, 100, 10_000])
 def test_apply_slice_is_of_whole_entries(bytes_max: int) -> None:
     """However small a slice, a read between two of them sees all of an entry's batches or none."""
@@ -52,6 +54,7 @@ def test_apply_slice_is_of_whole_entries(bytes_max: int) -> None:
         assert values(applier) == {b"$%d\r\n%d.2\r\n" % (len(b"%d.2" % reached), reached)}
 
 
+@checks(storage_rules.ONLY_WHOLE_COMMITTED_ENTRIES)
 def test_apply_stops_at_the_commit_index() -> None:
     """An entry that is only in the log may still be overwritten."""
     applier = applier_of(entry_of(1), entry_of(2))
@@ -61,6 +64,7 @@ def test_apply_stops_at_the_commit_index() -> None:
     assert values(applier) == {b"$3\r\n1.2\r\n"}
 
 
+@checks(storage_rules.ENTRIES_CARRY_SEMANTICS_VERSION)
 def test_apply_refuses_an_unknown_semantics_version() -> None:
     """A node that is too old for an entry stops: it would get another state than the other replicas."""
     later = entry_of(2)
@@ -80,6 +84,7 @@ def test_apply_refuses_a_version_that_was_never_released() -> None:
         applier_of(replace(entry, data=bytes([3]) + entry.data[1:])).apply_slice(1, 1)
 
 
+@checks(storage_rules.ENTRIES_CARRY_SEMANTICS_VERSION)
 def test_apply_never_goes_back_to_an_older_semantics_version() -> None:
     """A new leader may not know yet that the cluster has switched: the group keeps its version."""
     first = entry_of(1)

@@ -26,6 +26,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import ranges_of
 from tests.campaign import seeds
 from tests.engine.python_engines import PythonHashEngine
+from tests.rules import checks, cluster_rules
 
 MIGRATION, CHILD = 7, 2
 TAGS = [b"{%d}" % number for number in range(6)]
@@ -83,6 +84,8 @@ def described(applier: Applier) -> tuple[object, ...]:
     return digest.hexdigest, applier.applied_index, applier.semantics, weights, keyspace.expiry_queue.first()
 
 
+@checks(cluster_rules.BEGIN_FREEZES_SLOTS)
+@checks(cluster_rules.CHILD_STATE_IS_DETERMINISTIC)
 @pytest.mark.parametrize("seed", seeds(2, 50))
 def test_child_is_the_same_from_any_state_and_engine(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Shared in C and in its twin, copied key by key, or made of a copy of the store; then both go on."""
@@ -117,6 +120,7 @@ def test_child_is_the_same_from_any_state_and_engine(seed: int, monkeypatch: pyt
     assert parents == parents[:1] * 4
 
 
+@checks(cluster_rules.PARENT_LOG_DECIDES_SPLIT)
 @pytest.mark.parametrize("first", [Action.BEGIN, Action.DECLINE])
 def test_first_of_begin_and_decline_counts(first: Action) -> None:
     """Repeated and late entries change nothing, and END deletes slots only after BEGIN."""

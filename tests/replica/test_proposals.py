@@ -6,6 +6,7 @@ from redraft.commands.reply import REFUSED
 from redraft.replica.proposals import CLUSTERDOWN, MISCONF, TIMEOUT, Proposals
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.request_batch import RequestBatch, decode_batches, encode_payload
+from tests.rules import checks, request_rules
 
 
 class RecordedRequest(Request):
@@ -35,6 +36,7 @@ def decoded(data: bytes) -> RequestBatch:
     return batch
 
 
+@checks(request_rules.REPLIES_REACH_OWN_CONNECTION)
 def test_proposals_hand_each_connection_its_own_replies() -> None:
     """The replies to one batch are distributed by the number of each request's commands."""
     first, second = RecordedRequest(count=2), RecordedRequest(count=1)
@@ -54,6 +56,7 @@ def test_proposals_ignore_a_second_answer() -> None:
     assert request.replies == [b"a"]
 
 
+@checks(request_rules.LATE_DUPLICATES_IGNORED)
 def test_proposals_acknowledge_only_below_the_oldest_open_batch() -> None:
     """A batch answered out of order is not acknowledged before the ones below it are answered."""
     proposals = proposals_with(RecordedRequest(), RecordedRequest(), RecordedRequest(), commands_max=1)
@@ -72,6 +75,7 @@ def test_proposals_register_until_the_group_has_answered() -> None:
     assert not decoded(proposals.next_batch(0).data).registers
 
 
+@checks(request_rules.NOT_EXECUTED_IS_CERTAIN)
 def test_proposals_say_not_executed_only_of_what_was_never_sent() -> None:
     """CLUSTERDOWN for pending requests, TIMEOUT for batches that may be in somebody's log."""
     sent, waiting = RecordedRequest(), RecordedRequest()
@@ -84,6 +88,7 @@ def test_proposals_say_not_executed_only_of_what_was_never_sent() -> None:
     assert proposals.pending_bytes == 0
 
 
+@checks(request_rules.NOT_EXECUTED_IS_CERTAIN)
 def test_proposals_fail_a_refused_batch_only_if_no_other_leader_may_have_it() -> None:
     """A full disk at the second leader says nothing about the first one's log."""
     request = RecordedRequest()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.read_index import ReadIndexQueue
 from redraft.replica.request import Request
+from tests.rules import checks, raft_rules
 
 
 class RecordedRead(Request):
@@ -21,6 +22,7 @@ class RecordedRead(Request):
         self.replies = replies
 
 
+@checks(raft_rules.READ_WAITS_FOR_APPLY)
 def test_read_waits_for_the_read_index_to_be_applied() -> None:
     """A confirmed read is executed only when last_applied has reached its index (thesis §6.4)."""
     queue = ReadIndexQueue(unconfirmed_max=2)
@@ -32,6 +34,7 @@ def test_read_waits_for_the_read_index_to_be_applied() -> None:
     assert queue.take_ready(10) is not None
 
 
+@checks(raft_rules.READ_NEEDS_FRESH_ROUND)
 def test_read_is_confirmed_only_by_its_round_or_a_later_one() -> None:
     """An older round was sent before the read came: it proves nothing about now."""
     queue = ReadIndexQueue(unconfirmed_max=2)

@@ -23,6 +23,7 @@ from redraft.storage.snapshot.format import Decoder
 from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.engine.python_engines import PythonHashEngine
+from tests.rules import checks, transaction_rules
 
 SLOT = key_slot(b"{t}")
 SAME_CRC = b"{t}plumless", b"{t}buckeroo"
@@ -67,6 +68,7 @@ class Replica:
         return builder.hexdigest
 
 
+@checks(transaction_rules.WATCH_INVENTS_NO_CHANGE)
 @pytest.mark.parametrize(
     ("slots", "limit"), [(SMALL_GROUP_SLOTS, RECENT_KEYS), (SMALL_GROUP_SLOTS - 1, SMALL_GROUP_RECENT_KEYS)]
 )
@@ -82,6 +84,7 @@ def test_writes_of_other_keys_are_no_change(slots: int, limit: int) -> None:
     assert all(replica.has_changed(key, since - 1) for key in watched)
 
 
+@checks(transaction_rules.WATCH_INVENTS_NO_CHANGE)
 @pytest.mark.parametrize("seed", seeds(3, 100))
 def test_changes_are_exact_within_the_limit(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Beyond it none is missed.  Engines, the order within an entry and restarts make no difference."""
@@ -130,6 +133,7 @@ def test_change_of_whole_slots_leaves_other_slots_exact(monkeypatch: pytest.Monk
         assert not replica.has_changed(b"{u}c", since)
 
 
+@checks(transaction_rules.WATCH_INVENTS_NO_CHANGE)
 @pytest.mark.parametrize("restarts", [False, True])
 def test_release_0_2_has_buckets_until_the_switch(restarts: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its entries keep their false alarms.  What they wrote is known by slot afterwards, and not missed."""

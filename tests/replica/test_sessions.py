@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from redraft.replica.request_batch import RequestBatch
 from redraft.replica.sessions import Sessions
+from tests.rules import checks, request_rules
 
 
 def batch(
@@ -20,6 +21,7 @@ def execute(sessions: Sessions, given: RequestBatch, reply: bytes) -> list[bytes
     return session.replies.setdefault(given.sequence, [reply])
 
 
+@checks(request_rules.BATCHES_DEDUPLICATED)
 def test_sessions_answer_a_repeated_batch_with_its_first_replies() -> None:
     """A retry after a lost reply takes effect once and gets the first answer."""
     sessions = Sessions()
@@ -27,6 +29,7 @@ def test_sessions_answer_a_repeated_batch_with_its_first_replies() -> None:
     assert execute(sessions, batch(1), b"second") == [b"first"]
 
 
+@checks(request_rules.LATE_DUPLICATES_IGNORED)
 def test_sessions_never_execute_below_the_acknowledged_mark() -> None:
     """A late duplicate after its reply was acknowledged must not run again."""
     sessions = Sessions()
@@ -36,11 +39,13 @@ def test_sessions_never_execute_below_the_acknowledged_mark() -> None:
     assert sessions.replies_to(1, 1, 1) is None
 
 
+@checks(request_rules.SESSIONS_END_THROUGH_LOG)
 def test_sessions_refuse_an_incarnation_that_never_registered() -> None:
     """A batch whose session is not in the log is not executed, however young it looks."""
     assert Sessions().admit(batch(5, registers=False)) is None
 
 
+@checks(request_rules.SESSIONS_END_THROUGH_LOG)
 def test_sessions_end_with_a_newer_incarnation() -> None:
     """Batches of a process that was replaced are dropped, registering or not."""
     sessions = Sessions()
@@ -51,6 +56,7 @@ def test_sessions_end_with_a_newer_incarnation() -> None:
     assert sessions.replies_to(1, 2, 1) == [b"new"]
 
 
+@checks(request_rules.BATCHES_IN_ANY_ORDER)
 def test_sessions_take_batches_of_one_origin_in_any_order() -> None:
     """Batches overtake each other after a change of leader; each still executes once."""
     sessions = Sessions()
@@ -66,6 +72,7 @@ def test_sessions_of_two_nodes_do_not_touch() -> None:
     assert execute(sessions, batch(1, origin=2), b"b") == [b"b"]
 
 
+@checks(request_rules.SESSIONS_END_THROUGH_LOG)
 def test_sessions_of_a_removed_node_end_for_good() -> None:
     """Its batches may still be under way, even the first one, and may have executed already: never again."""
     sessions = Sessions()

@@ -20,6 +20,7 @@ from redraft.topology.slots import SLOTS
 from tests.campaign import seeds
 from tests.commands.executors import check_counts
 from tests.raft.memory_log import MemoryLog
+from tests.rules import checks, storage_rules
 
 COMMANDS = (
     b"SET %s %d",
@@ -81,6 +82,7 @@ def state_of(applier: Applier) -> dict[str, object]:
     }
 
 
+@checks(storage_rules.ENTRIES_APPLIED_ONCE)
 @pytest.mark.parametrize("seed", seeds(3, 25))
 def test_snapshot_is_the_state_at_its_index(seed: int) -> None:
     """Made in slices between entries, by the hot loop and the handlers; loaded, then both apply the rest."""
@@ -129,6 +131,7 @@ def test_aborted_snapshot_lets_another_begin() -> None:
     assert again.header.index == source.applied_index
 
 
+@checks(storage_rules.ENTRIES_APPLIED_ONCE)
 @pytest.mark.parametrize("count", [999, 1000, 1001, 2000])
 def test_snapshot_ends_after_a_slice_with_only_newer_keys(count: int) -> None:
     """A large slot, emptied and filled again since: its last slice is empty, and the footer still due."""

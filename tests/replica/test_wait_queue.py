@@ -19,6 +19,7 @@ from redraft.storage.engine.value_record import LIST, STREAM, ZSET
 from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
 from tests.campaign import seeds
 from tests.commands.executors import new_context
+from tests.rules import checks, request_rules
 
 
 class State:
@@ -103,6 +104,7 @@ def test_available_elements_are_counted() -> None:
     assert not state.available("XREAD BLOCK 0 STREAMS s 5-1")
 
 
+@checks(request_rules.ONE_WAKE_UP_PER_ELEMENT)
 def test_as_many_requests_are_woken_as_there_are_elements() -> None:
     """Those that have waited longest, in whatever order they came; others only when there is more."""
     queue = (state := State()).queue
@@ -117,6 +119,7 @@ def test_as_many_requests_are_woken_as_there_are_elements() -> None:
     assert state.woken() == [(7, 1)]
 
 
+@checks(request_rules.ONE_WAKE_UP_PER_ELEMENT)
 def test_request_that_takes_nothing_makes_room_for_the_next() -> None:
     """Its client or its node is gone; one that waits again keeps its place."""
     queue = (state := State()).queue
@@ -208,6 +211,7 @@ def test_entry_reserves_the_keys_that_it_names_or_that_have_elements() -> None:
     assert reserved(state, "LPOP a") == []
 
 
+@checks(request_rules.RESERVATIONS_LIMITED)
 def test_request_that_comes_to_a_backlog_has_no_claim() -> None:
     """Else each refused try would cause the next refusal.  A consumer waits for its turn without one."""
     queue = (state := State()).queue
@@ -229,6 +233,7 @@ def test_requests_that_come_together_to_too_few_elements_all_have_claims() -> No
     assert [(each.ticket, each.has_claim) for each in queue.take_woken(state.applier)] == [((1, 1), True)]
 
 
+@checks(request_rules.LOCKS_STARVE_NO_WAITER)
 def test_request_behind_a_lock_has_a_claim_and_is_woken_in_the_end() -> None:
     """So no further transaction shares the lock; and its node can ask for its other keys."""
     queue = (state := State()).queue
@@ -252,6 +257,7 @@ def test_woken_request_that_stays_silent_makes_room_for_the_next() -> None:
         assert state.woken() == expected
 
 
+@checks(request_rules.IDLE_WAITERS_ARE_CHEAP)
 def test_idle_requests_cost_writes_of_other_keys_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Even in the same slot: their keys are neither looked at nor reserved."""
     queue = (state := State()).queue
@@ -268,6 +274,7 @@ def test_idle_requests_cost_writes_of_other_keys_nothing(monkeypatch: pytest.Mon
     assert reserved(state, "RPUSH {t}7 x") == looked_at == [b"{t}7"]
 
 
+@checks(request_rules.IDLE_WAITERS_ARE_CHEAP)
 def test_sweep_finds_changes_that_name_no_key() -> None:
     """Some keys in each tick."""
     queue = (state := State()).queue

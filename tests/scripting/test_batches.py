@@ -23,6 +23,7 @@ from redraft.server.scripts.host import ScriptHost
 from redraft.transactions.attempt import Attempt
 from redraft.transactions.recovery import SLOW_MS
 from redraft.transactions.scripting.programs import sha1hex
+from tests.rules import checks, transaction_rules
 from tests.server.harness import Client, Site, request
 
 INCREMENT = "local n = (redis.call('get', 'a') or 0) + 1 redis.call('set', 'a', n) return n"
@@ -88,6 +89,7 @@ def test_script_at_the_leader_needs_an_entry_or_a_read_round(
     assert [write for group, _data, _count, write in site.node.submitted if group] == writes
 
 
+@checks(transaction_rules.SCRIPT_READS_CONFIRMED)
 def test_script_that_only_reads_is_answered_from_a_confirmed_state(site: Site) -> None:
     """The key changes before each round, so the second try begins with one; it takes no lock."""
     interfere(site, b"INCR", b"a", when=lambda each: not each.write)
@@ -96,6 +98,7 @@ def test_script_that_only_reads_is_answered_from_a_confirmed_state(site: Site) -
     client.expect(b"$1\r\n2\r\n")
 
 
+@checks(transaction_rules.SCRIPT_TIME_CHECKED)
 @pytest.mark.parametrize(
     "script",
     [
@@ -115,6 +118,7 @@ def test_script_does_not_keep_the_time_of_a_deposed_leader(
     assert client.ask("PTTL", "a") == b":9000\r\n"
 
 
+@checks(transaction_rules.SCRIPT_TIME_CHECKED)
 def test_vote_checks_the_time_of_a_script_in_several_groups(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,6 +11,7 @@ from redraft.commands.semantics import NEWEST
 from redraft.commands.table.claims import versions
 from redraft.transactions.scripting.interpreter import AbortError, Interpreter
 from redraft.transactions.scripting.programs import parse_script
+from tests.rules import checks, raft_rules
 
 
 class FailingHost:
@@ -132,6 +133,7 @@ def test_settings_of_cjson_end_with_the_script(interpreter: Interpreter) -> None
     assert run(interpreter, "return cjson.encode(1.25)") == b"$4\r\n1.25\r\n"
 
 
+@checks(raft_rules.LUA_KEEPALIVES_LIMITED)
 def test_keepalive_thread_knows_when_lua_computes(
     interpreter: Interpreter, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.resp import error
 from redraft.commands.errors import WRONG_TYPE
 from redraft.replica.request import Request
+from tests.rules import checks, request_rules
 from tests.server.harness import Site, request
 
 
@@ -67,6 +68,7 @@ def test_blocked_client_gets_a_null_at_its_timeout(site: Site) -> None:
     assert not len(site.node.blocked_keys)
 
 
+@checks(request_rules.TIMEOUT_WAITS_FOR_TRY)
 def test_timeout_waits_for_the_try_in_flight(site: Site) -> None:
     """What the try pops is the client's, although it has timed out."""
     waits = site.client()
@@ -206,6 +208,7 @@ def test_blmove_waits_for_its_source_only(site: Site) -> None:
     pops.expect(b"*2\r\n$4\r\n{q}2\r\n$1\r\na\r\n")
 
 
+@checks(request_rules.ONLY_OWN_NODE_POPS)
 def test_client_that_hangs_up_pops_nothing(site: Site) -> None:
     """Elements that are pushed later are for others."""
     waits, pushes = site.client(), site.client()

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from redraft.server.clients.blocked_clients import QUICK_TRIES_MAX, RETRY_MS_MAX
+from tests.rules import checks, request_rules
 from tests.server.harness import Client, request
 from tests.server.test_redirects import MigratingSite, slot_of
 
@@ -40,6 +41,7 @@ def test_blocked_client_follows_its_slot(migrating: MigratingSite) -> None:
     waits.expect(taken(key, "x"))
 
 
+@checks(request_rules.WAITERS_FOLLOW_MIGRATION)
 @pytest.mark.parametrize("moves", [False, True])
 def test_blocked_client_waits_while_its_slot_is_frozen(migrating: MigratingSite, moves: bool) -> None:
     """However long that lasts, with a try a second at most; also when it blocks during the freeze."""
@@ -62,6 +64,7 @@ def test_blocked_client_waits_while_its_slot_is_frozen(migrating: MigratingSite,
     waits.expect(taken(key, "x"))
 
 
+@checks(request_rules.WAITERS_FOLLOW_MIGRATION)
 def test_blocked_client_follows_keys_that_migrate_to_several_groups(migrating: MigratingSite) -> None:
     """Two migrations during a refused try: each key wakes the client at its new group only."""
     first, second, third = migrating.key(1), migrating.key(1, 1), migrating.key(2)
@@ -110,6 +113,7 @@ def test_element_of_one_group_does_not_wait_for_a_try_at_another(migrating: Migr
     both.expect(taken(there, "a"))
 
 
+@checks(request_rules.UNSENT_TRY_WITHDRAWN)
 def test_client_that_ends_before_its_try_is_sent_pops_nothing(migrating: MigratingSite) -> None:
     """The group has no leader: the try is withdrawn at the timeout, or when the client disconnects."""
     key, pushes = migrating.key(1), migrating.client()

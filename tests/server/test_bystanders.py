@@ -12,6 +12,7 @@ from redraft.node.peers import broadcast_budget
 from redraft.node.peers.broadcast_budget import BURST_FRAMES, FRAME_BYTES, FRAMES_PER_S, BroadcastBudget
 from redraft.node.requests.key_usage import MS_PER_MESSAGE
 from redraft.server.pubsub.channels import ChannelKind, Channels
+from tests.rules import checks, request_rules
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
 
@@ -116,6 +117,7 @@ def test_a_busy_channel_spares_other_nodes_and_leaves_the_budget_to_quiet_ones()
         assert texts(subscriber) == [1, "early"]
 
 
+@checks(request_rules.SUBSCRIPTION_KNOWN_BEFORE_CONFIRMED)
 @pytest.mark.usefixtures("no_budget")
 def test_a_peer_gets_all_messages_until_it_has_named_its_subscribers_on_a_new_link():
     with CountingCluster(3) as served:
@@ -219,6 +221,7 @@ def test_a_quiet_leader_sends_events_to_a_subscriber_that_it_does_not_know_yet()
         assert texts(subscriber) == [1, "b"]
 
 
+@checks(request_rules.MULTI_KEY_HOLD_BROADCAST)
 def test_a_hold_goes_to_the_nodes_that_use_the_group_unless_it_has_several_keys():
     with CountingCluster(6) as served:
         pusher, waiter = served.client(2), served.client(4)

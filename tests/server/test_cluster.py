@@ -19,6 +19,7 @@ from redraft.node.transport.reactor import Reactor
 from redraft.server.cluster.cluster_addresses import id_of_port, replica_id
 from redraft.server.frontend import FrontEnd
 from redraft.topology.cluster_map import Member, initial_map
+from tests.rules import checks, request_rules
 from tests.server.fake_node import THREE, FakeNode, keyspaces
 from tests.server.harness import Client, Site
 
@@ -38,6 +39,7 @@ def shared(site: Site) -> Site:
     return site
 
 
+@checks(request_rules.ONE_ROLE_PER_ADDRESS)
 def test_nodes_lists_masters_and_replicas_by_address(shared: Site) -> None:
     """A node is a master at its primary port, a replica at its replica port; `myself` is the asked one."""
     lines = nodes_of(shared.client(shared.front.primary_port))

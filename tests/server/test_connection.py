@@ -12,6 +12,7 @@ from redraft.base.limits import CLIENT_READ_BYTES, COMMAND_ARGUMENTS_MAX, PIPELI
 from redraft.base.long_reply import LongReply
 from redraft.server.clients.connection import Connection
 from tests.campaign import seeds
+from tests.rules import checks, request_rules
 from tests.server.harness import Client, Site, request
 
 GROUPS = {1: b"k13", 2: b"k1", 3: b"k0"}
@@ -37,6 +38,7 @@ def test_pipeline_is_one_request_when_one_group_owns_all_keys() -> None:
         assert site.node.submitted == [(1, data, 3, True)]
 
 
+@checks(request_rules.READ_STAYS_BETWEEN_WRITES)
 @pytest.mark.parametrize("odd", [b"", request("PING")], ids=["plain", "with one for no group"])
 def test_pipeline_is_split_by_group_in_order(site: Site, odd: bytes) -> None:
     """Each group gets its commands in one request, in the order sent; without writes it is a read."""
@@ -49,6 +51,7 @@ def test_pipeline_is_split_by_group_in_order(site: Site, odd: bytes) -> None:
     assert site.node.submitted == [(1, first[0] + first[2], 2, True), (2, first[1], 1, False)]
 
 
+@checks(request_rules.REPLIES_IN_COMMAND_ORDER)
 @pytest.mark.parametrize("odd", [b"", request("PING")], ids=["plain", "with one for no group"])
 def test_replies_come_in_the_order_of_commands_whatever_the_groups_order(site: Site, odd: bytes) -> None:
     """Groups that reply late or in another order make no difference to the client."""
@@ -64,6 +67,8 @@ def test_replies_come_in_the_order_of_commands_whatever_the_groups_order(site: S
     client.expect(replies + (b"+PONG\r\n" if odd else b""))
 
 
+@checks(request_rules.ONE_PIPELINE_IN_FLIGHT)
+@checks(request_rules.WRITE_WAITS_FOR_READ)
 def test_connection_has_one_pipeline_in_flight(site: Site) -> None:
     """What arrives meanwhile is not even read; it is the next pipeline."""
     client = site.client()

@@ -11,6 +11,7 @@ from redraft.topology.slot_migrations import BeginMigration
 from tests.node.cluster_in_memory import Cluster
 from tests.node.test_prefetch import Site, SlowStore
 from tests.node.test_rest import resting_cluster, rests
+from tests.rules import checks, raft_rules
 from tests.server.served_cluster import ServedCluster
 from tests.server.test_eviction import LIMIT, VALUE, pipeline
 
@@ -41,6 +42,7 @@ READS = {
 }
 
 
+@checks(raft_rules.FIELDS_EXPIRE_THROUGH_LOG)
 @pytest.mark.parametrize("fields", [MANY[:10], MANY], ids=["packed", "large"])
 def test_field_that_was_seen_gone_is_gone_for_any_later_leader(fields) -> None:
     """Whatever its clock says: the replicated state has it, although nothing removes fields unasked."""

@@ -15,6 +15,7 @@ from redraft.replica.request import Request, deliver, refuse_all
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.execution import planner
 from redraft.server.sessions.session import Session
+from tests.rules import checks, request_rules
 from tests.server.harness import Client, Site, request
 
 NIL, QUEUED = b"$-1\r\n", b"+QUEUED\r\n"
@@ -160,6 +161,7 @@ def test_fast_path_joins_transactions_into_one_request(site: Site) -> None:
     assert site.front.memory.buffered_bytes == 0
 
 
+@checks(request_rules.PUBLISH_AFTER_EARLIER_COMMANDS)
 @pytest.mark.parametrize("is_split", [False, True])
 @pytest.mark.parametrize("is_transaction", [False, True])
 def test_message_is_published_after_the_write_before_it(
@@ -205,6 +207,7 @@ def test_waiting_message_is_dropped_with_its_permission(
     assert client.closed or client.read().startswith(OK + b"-NOPERM")
 
 
+@checks(request_rules.COMMANDS_WAIT_FOR_WATCH)
 @pytest.mark.parametrize("is_split", [False, True])
 def test_commands_after_a_watch_wait_for_its_reply(site: Site, is_split: bool) -> None:
     """A change between the two makes the transaction fail, also if the group refuses the WATCH at first."""
@@ -345,6 +348,7 @@ def random_run(seed: int) -> list[object]:
         ]
 
 
+@checks(request_rules.PUBLISH_AFTER_EARLIER_COMMANDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_fast_path_changes_no_reply_and_no_counter(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients send anything at any time, also while only some of their groups have replied."""

@@ -18,6 +18,7 @@ from redraft.commands.reply import OK, array, bulk
 from redraft.node.runtime.questions import send
 from redraft.replica.state.group_transactions import YES, branches_of_step
 from redraft.server.clients.connection import FAST_PATH
+from tests.rules import checks, request_rules
 from tests.server.harness import Client, Site, request
 from tests.server.test_fast_path import NIL, QUEUED, attached
 from tests.server.test_locked_keys import lock, step
@@ -34,6 +35,7 @@ def send_together(site: Site, *pipelines: str) -> list[Client]:
     return clients
 
 
+@checks(request_rules.PIPELINE_BUNDLED_WHOLE)
 def test_writes_share_one_branch(site: Site) -> None:
     """The commands of a pipeline keep their order, also those of one group."""
     clients = send_together(site, "SET a 1; MSET a 2 b 2; INCR a", "MULTI; INCR c; DEL c {a}1; EXEC")
@@ -53,6 +55,7 @@ def test_reads_share_one_lookup(site: Site) -> None:
     assert len(site.node.submitted) == 3
 
 
+@checks(request_rules.PIPELINE_BUNDLED_WHOLE)
 @pytest.mark.parametrize("name", ["DEL", "EXISTS"])
 def test_a_locked_key_delays_only_its_client(site: Site, name: str) -> None:
     """Each command is executed and counted once."""

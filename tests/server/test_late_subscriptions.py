@@ -10,6 +10,7 @@ from redraft.node.peers.kept_messages import KEPT_MS
 from redraft.node.peers.peer_questions import ANSWER_MS_MAX
 from redraft.node.transport.client_messages import PeerQuestion
 from redraft.node.transport.keyspace_messages import Listen
+from tests.rules import checks, request_rules
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
 
@@ -39,6 +40,7 @@ def delay_news(node):
     return read
 
 
+@checks(request_rules.MESSAGES_KEPT_FOR_LATE_SUBSCRIBERS)
 @pytest.mark.usefixtures("no_budget")
 @pytest.mark.parametrize(
     ("subscribe", "publish", "is_confirmed"),
@@ -68,6 +70,7 @@ def test_a_node_that_learns_of_a_subscription_late_sends_what_it_has_kept(
     assert not served.cluster.nodes[1].publisher.kept.channels()
 
 
+@checks(request_rules.MESSAGES_KEPT_FOR_LATE_SUBSCRIBERS)
 def test_a_burst_has_no_gap_for_a_subscriber_whose_node_was_busy(served):
     """The budget covers only its start, and all of it is older than the subscription."""
     publisher, subscriber = served.client(1), served.client(2)
@@ -82,6 +85,7 @@ def test_a_burst_has_no_gap_for_a_subscriber_whose_node_was_busy(served):
     assert texts(subscriber) == [1, *numbers]
 
 
+@checks(request_rules.MESSAGES_KEPT_FOR_LATE_SUBSCRIBERS)
 @pytest.mark.usefixtures("no_budget")
 def test_messages_that_can_not_be_kept_go_to_all_nodes(served, monkeypatch):
     monkeypatch.setattr(kept_messages, "KEPT_BYTES_MAX", 4 * kept_messages.MESSAGE_BYTES)
@@ -94,6 +98,7 @@ def test_messages_that_can_not_be_kept_go_to_all_nodes(served, monkeypatch):
     assert texts(subscriber) == [1, *"0123456789"]
 
 
+@checks(request_rules.CONFIRMATION_WAITS_FOR_BACKLOG)
 def test_a_confirmation_waits_for_a_living_node_behind_a_backlog(served):
     subscriber = served.client(2)
     read = delay_news(served.cluster.nodes[1])
@@ -105,6 +110,7 @@ def test_a_confirmation_waits_for_a_living_node_behind_a_backlog(served):
     assert subscriber.next() == ["subscribe", "news", 1]
 
 
+@checks(request_rules.MESSAGES_KEPT_FOR_LATE_SUBSCRIBERS)
 @pytest.mark.usefixtures("no_budget")
 def test_a_leader_that_was_busy_sends_the_events_since_then():
     with ServedCluster(5, notify_keyspace_events="E$", election_timeout_ms=2000) as served:

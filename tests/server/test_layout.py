@@ -14,6 +14,7 @@ from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_repor
 from redraft.node.control import controller
 from redraft.topology.slots import SLOTS, slot_count
 from tests.node.cluster_in_memory import Cluster
+from tests.rules import checks, cluster_rules
 from tests.server.served_cluster import ServedCluster
 
 SECOND_MS = 100
@@ -69,6 +70,7 @@ def masters(site, node):
     return [site.fronts[node].leaders.last_leader_id(group) for group in (1, 2, 3)]
 
 
+@checks(cluster_rules.GROUP_KEEPS_SLOT_AND_PRIMARY)
 def test_slots_are_gathered_follow_their_clients_and_are_spread_for_cluster_clients():
     """Blocked clients, keys and the masters that cluster clients see last through all of it."""
     with ServedCluster(**ON) as site:
@@ -139,6 +141,7 @@ def test_older_clusters_are_gathered_only_on_request(facts):
         assert use(site, [(client, "n")], 8, lambda: slots(site) == [GATHERED, 1, 1])
 
 
+@checks(cluster_rules.LAYOUT_STORED_IN_TOPOLOGY)
 @pytest.mark.parametrize(
     ("port", "command"),
     [
@@ -183,6 +186,7 @@ def test_traffic_counts_commands_on_keys_by_port():
         assert take() == Traffic(10, 0, 1)
 
 
+@checks(cluster_rules.GATHERING_WAITS_FOR_UPGRADE)
 def test_load_report_is_that_of_older_releases_until_the_switch():
     with ServedCluster() as site:
         node = site.cluster.nodes[1]

@@ -15,6 +15,7 @@ from redraft.base.limits import REPLIES_BYTES_MAX
 from redraft.server.clients import connection
 from redraft.server.ports import open_files
 from tests.campaign import seeds
+from tests.rules import checks, request_rules
 from tests.server.harness import PATIENCE_S, Client, Site, request
 
 MIB = 1 << 20
@@ -147,6 +148,7 @@ def test_client_that_does_not_read_holds_one_reply() -> None:
         assert site.front.memory.buffered_bytes == 0
 
 
+@checks(request_rules.POSTPONED_IN_ORDER)
 def test_client_may_send_everything_before_it_reads() -> None:
     """What it sends meanwhile is read, or both would wait for ever; nothing of it is executed."""
     with Site() as site:
@@ -306,6 +308,7 @@ def test_unfinished_requests_have_a_limit_together() -> None:
         assert site.client().ask("PING") == b"+PONG\r\n"
 
 
+@checks(request_rules.OVERLOAD_STOPS_READING)
 def test_overloaded_node_stops_reading_until_it_is_not(site: Site) -> None:
     """Backpressure: no client's socket is read, and nothing is lost."""
     client = site.client()

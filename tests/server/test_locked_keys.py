@@ -12,6 +12,7 @@ from redraft.replica.state.group_transactions import ALL, YES, encode_branches, 
 from redraft.server.clients.blocked_clients import RETRY_MS_MAX
 from redraft.server.execution.redirects import LOCKS_MS_MAX
 from tests.commands.test_group_transactions import branch
+from tests.rules import checks, request_rules, transaction_rules
 from tests.server.fake_node import NOW_UNIX_MS
 from tests.server.harness import Site, request
 
@@ -82,6 +83,7 @@ def test_waiting_commands_share_one_request_to_keep_their_slots_free(site: Site)
     assert sum(data.count(b"KEEPFREE") for _, data, _, _ in site.node.submitted) == 1
 
 
+@checks(transaction_rules.KEYSPACE_READS_WAIT_FOR_LOCKS)
 @pytest.mark.parametrize(
     ("command", "reply"),
     [
@@ -117,6 +119,7 @@ def test_scan_waits_at_a_locked_slot(site: Site) -> None:
     client.expect(b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\na\r\n")
 
 
+@checks(transaction_rules.POP_WAITS_FOR_LOCK)
 def test_pop_does_not_pass_over_a_locked_key(site: Site) -> None:
     """The first key that has elements counts."""
     client = site.client()
@@ -128,6 +131,7 @@ def test_pop_does_not_pass_over_a_locked_key(site: Site) -> None:
     client.expect(b"*2\r\n$1\r\na\r\n$1\r\n1\r\n")
 
 
+@checks(transaction_rules.POP_WAITS_FOR_LOCK)
 def test_abort_wakes_a_blocked_client(site: Site) -> None:
     """Although it changes no key."""
     client = site.client()
@@ -175,6 +179,7 @@ NOT_EMPTY = [
 ]
 
 
+@checks(request_rules.NULL_ONLY_AFTER_FULL_TRY)
 @pytest.mark.parametrize("outlasts", [False, True], ids=["short lock", "long lock"])
 @pytest.mark.parametrize(("fill", "command"), NOT_EMPTY)
 def test_locked_is_not_taken_for_empty(site: Site, fill: str, command: str, outlasts: bool) -> None:
@@ -206,6 +211,7 @@ def test_invalid_stream_id_is_an_error_although_the_key_is_locked(site: Site) ->
     assert client.reply().startswith(b"-ERR Invalid stream ID")
 
 
+@checks(request_rules.LOCKS_STARVE_NO_WAITER)
 def test_lock_on_another_key_of_the_slot_delays_no_wake_up(site: Site) -> None:
     """Neither for this client, nor for one behind a client that needs the locked key."""
     first, second = site.client(), site.client()

@@ -15,6 +15,7 @@ from redraft.commands.semantics import OLDEST
 from redraft.server.execution import queued_commands
 from redraft.transactions.scripting.programs import sha1hex
 from tests.commands.oracle import Oracle
+from tests.rules import checks, transaction_rules
 from tests.server.harness import Client, Site, request
 
 SCRIPT = "return(redis.call('incr','a'))"
@@ -166,6 +167,7 @@ def test_transaction_in_a_pipeline_is_redis_s(
     theirs.close()
 
 
+@checks(transaction_rules.TRANSACTION_IS_ONE_ENTRY)
 def test_transaction_is_one_request_of_its_group(site: Site) -> None:
     """The group gets one command, with the plain ones around it; a transaction of reads is a read."""
     site.node.submitted = []
@@ -288,6 +290,7 @@ def test_transaction_refused_by_its_group_executes_no_local_commands(one: Site) 
     assert client.ask("CLIENT", "GETNAME") == b"$-1\r\n"
 
 
+@checks(transaction_rules.INTERNAL_EXEC_REJECTED)
 def test_exec_with_arguments_is_refused_for_clients(one: Site) -> None:
     """In and outside MULTI; only nodes may send it to groups."""
     client = one.client()

@@ -9,6 +9,7 @@ from redraft.accel.scan import key_slot
 from tests.campaign import runs
 from tests.commands.oracle import TOLERANCE, Oracle
 from tests.commands.test_oracle_generated import REQUESTS
+from tests.rules import checks, transaction_rules
 from tests.server.harness import Site
 from tests.server.test_multi import Theirs
 
@@ -39,6 +40,7 @@ SETTINGS = settings(
 )
 
 
+@checks(transaction_rules.WATCH_MISSES_NO_CHANGE)
 @SETTINGS
 @given(before=st.lists(STEADY, max_size=15), between=st.lists(LASTING, max_size=2))
 def test_watch_sees_every_change_that_redis_sees(

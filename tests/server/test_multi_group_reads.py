@@ -30,6 +30,7 @@ from redraft.transactions import workspace
 from tests.campaign import seeds
 from tests.commands.executors import set_native_limits
 from tests.commands.oracle import Oracle
+from tests.rules import checks, transaction_rules
 from tests.server.harness import Site, request
 
 WRITES = """
@@ -102,6 +103,7 @@ def _in_any_order(words: Sequence[str], reply: bytes) -> bytes | list[bytes]:
     return sorted(reply.split(b"\r\n")) if words[0] in {"SUNION", "SINTER", "SDIFF"} else reply
 
 
+@checks(transaction_rules.CROSS_GROUP_READ_IS_ATOMIC)
 @pytest.mark.parametrize("replicas", [True, False], ids=["all replicas here", "none here"])
 @pytest.mark.parametrize("seed", seeds(2, 5))
 def test_reads_are_of_one_instant(site: Site, keys: tuple[str, str], seed: int, replicas: bool) -> None:

@@ -12,6 +12,7 @@ from redraft.replica.request import Request
 from redraft.server.clients.blocked_clients import RETRY_MS_MAX
 from redraft.transactions import coordinator
 from tests.commands.oracle import Oracle
+from tests.rules import checks, transaction_rules
 from tests.server.harness import Site, request
 from tests.server.test_multi_group_reads import WRITES, commands, groups_of, key_of
 
@@ -80,6 +81,7 @@ def test_writes_in_several_groups_do_what_redis_does(site: Site, redis_server: O
     _assert_same_keys(site, redis_server, names)
 
 
+@checks(transaction_rules.KEYSPACE_COMMANDS_LOCK_ALL)
 @pytest.mark.parametrize("proto", [2, 3])
 def test_transactions_over_several_groups_do_what_redis_does(
     site: Site, redis_server: Oracle, proto: int
@@ -166,6 +168,7 @@ def test_expiry_survives_a_rename_between_groups(site: Site) -> None:
     assert client.ask("PTTL", "s:3") == b":100000\r\n"
 
 
+@checks(transaction_rules.VOTE_CHECKS_WATCHED_KEYS)
 def test_watched_keys_of_several_groups(site: Site) -> None:
     """A change of any of them fails EXEC, which executes nothing then; without one it succeeds."""
     client, other = site.client(), site.client()
@@ -214,6 +217,7 @@ def test_sort_whose_patterns_have_its_tag_is_not_combined(site: Site) -> None:
         assert all(b"FETCH" in data for _, data, _, _ in site.node.submitted)
 
 
+@checks(transaction_rules.READ_LOCKS_HELD_UNTIL_WRITE)
 @pytest.mark.parametrize("name", ["LMOVE", "RENAME", "SORT"])
 def test_combined_keys_that_keep_changing_are_locked(site: Site, name: str) -> None:
     """So the command is executed however busy the keys are, and nothing is left locked."""
@@ -301,6 +305,7 @@ def test_old_nodes_keep_crossslot(site: Site) -> None:
     assert client.ask("EXISTS", "a", "b", "c") == b":0\r\n"
 
 
+@checks(transaction_rules.LOCKED_KEYS_NOT_SERVED)
 def test_locked_keys_are_released(site: Site) -> None:
     """Nothing is left of a transaction once all groups have forgotten it."""
     client = site.client()
@@ -353,6 +358,7 @@ def test_write_over_the_limit_locks_nothing(site: Site, monkeypatch: pytest.Monk
     assert not any(b"SET" in data for _, data, _, _ in site.node.submitted)
 
 
+@checks(transaction_rules.KEYSPACE_READS_WAIT_FOR_LOCKS)
 @pytest.mark.parametrize("renames", [1, 3])
 def test_dbsize_sees_no_half_of_a_transaction(site: Site, renames: int) -> None:
     """A key moves between a group that has counted and one that has not."""

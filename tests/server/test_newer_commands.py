@@ -21,6 +21,7 @@ from redraft.server.execution.fast_path import FastPath
 from redraft.server.scripts import host
 from tests.commands.executors import new_context
 from tests.node.cluster_in_memory import Link
+from tests.rules import checks, storage_rules
 from tests.server.harness import Site, request
 from tests.server.served_cluster import ServedCluster
 
@@ -54,6 +55,7 @@ def refusal(name: bytes) -> bytes:
     return b"-ERR %b works once the upgrade of the cluster is complete" % name
 
 
+@checks(storage_rules.NEW_COMMANDS_WAIT_FOR_UPGRADE)
 @pytest.mark.parametrize("line", REFUSED)
 def test_newer_request_is_refused_until_all_nodes_know_it(site: Site, line: str) -> None:
     """Alone, in a pipeline, in a transaction and in a script; afterwards it works like any other."""
@@ -117,6 +119,7 @@ def test_version_of_a_command_does_not_change_its_kind_in_the_scan() -> None:
             assert CommandKind(kind) is command.kind, command.name
 
 
+@checks(storage_rules.NEW_COMMANDS_WAIT_FOR_UPGRADE)
 def test_newer_command_in_an_older_entry_has_the_reply_of_older_releases() -> None:
     """A leader that lags behind may have stamped it so: all replicas must stay equal."""
     context = new_context()

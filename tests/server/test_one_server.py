@@ -14,6 +14,7 @@ from redraft.node.peers.peer_questions import ANSWER_MS_MAX, SILENT_MS_MAX
 from redraft.server.node_commands.keyspace import SCAN_REQUESTS_MAX
 from redraft.server.pubsub.peer_subscriptions import TOLD_BYTES_MAX
 from redraft.topology.slots import SLOTS
+from tests.rules import checks, request_rules
 from tests.server.harness import Site, request
 
 
@@ -65,6 +66,7 @@ def test_a_subscription_is_confirmed_when_the_other_nodes_know_it(served):
     assert subscriber.messages() == [["subscribe", "a", 1], ["subscribe", "b", 2], ["message", "b", "x"]]
 
 
+@checks(request_rules.SUBSCRIPTION_KNOWN_BEFORE_CONFIRMED)
 @pytest.mark.parametrize(("proto", "words", "reply"), [(2, ("PING",), ["pong", ""]), (3, ("EXISTS", "b"), 0)])
 @pytest.mark.parametrize("is_pipelined", [False, True])
 def test_a_later_command_waits_for_a_withheld_confirmation(served, proto, words, reply, is_pipelined):

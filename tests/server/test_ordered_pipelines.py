@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.replica.request import TRYAGAIN
+from tests.rules import checks, request_rules
 from tests.server.harness import Site, request
 from tests.server.served_cluster import ServedCluster
 from tests.server.test_redirects import MigratingSite, slot_of
@@ -35,6 +36,7 @@ def test_worker_sees_no_job_before_its_data(is_ordered: bool) -> None:
         assert (worker.call("RPOP", QUEUE), worker.call("HLEN", JOB)) == (JOB, 1)
 
 
+@checks(request_rules.ORDERED_PIPELINES)
 @pytest.mark.parametrize("before", ["PING", "GET a", "SELECT 1"], ids=["plain", "fast path", "database"])
 @pytest.mark.parametrize(
     ("lines", "batches"),
@@ -83,6 +85,7 @@ def test_pipeline_goes_on_after_an_error() -> None:
         client.expect(TRYAGAIN + b":1\r\n")
 
 
+@checks(request_rules.ORDERED_PIPELINES)
 @pytest.mark.parametrize(("command", "reply"), [("INCR", b":1\r\n"), ("STRLEN", b":0\r\n")])
 def test_redirected_commands_keep_their_order(command: str, reply: bytes) -> None:
     """They were for one group, until a slot migrated."""

@@ -14,6 +14,7 @@ from redraft.base.resp import error
 from redraft.commands import semantics
 from redraft.commands.errors import CROSSSLOT, PARTLY_EXECUTED
 from redraft.replica.request import TRYAGAIN
+from tests.rules import checks, cluster_rules
 from tests.server.harness import Client, Site, request
 from tests.server.migrating import MigratingNode
 
@@ -61,6 +62,7 @@ def start_transaction(client: Client, *commands: tuple[str, ...]) -> None:
 # ---- where refused commands go ----
 
 
+@checks(cluster_rules.REDIRECT_ONLY_AFTER_REJECTION)
 def test_refused_command_goes_to_the_new_owner_once_the_map_shows_it(migrating: MigratingSite) -> None:
     """The old owner has not executed it; the client sees latency only."""
     client, key = migrating.client(), migrating.key(1)
@@ -106,6 +108,7 @@ def test_waiting_command_is_not_retried_when_another_slot_migrates(migrating: Mi
     assert migrating.node.refusals == 1
 
 
+@checks(cluster_rules.SLOT_COMMANDS_AT_ONE_GROUP)
 def test_commands_after_a_refused_one_wait(migrating: MigratingSite) -> None:
     """Order holds for the commands of one group; other groups' are not delayed."""
     client = migrating.client()
@@ -120,6 +123,7 @@ def test_commands_after_a_refused_one_wait(migrating: MigratingSite) -> None:
     assert [args[2] for _, args in executed(migrating, "RPUSH")] == [b"1", b"4", b"2", b"3"]
 
 
+@checks(cluster_rules.SLOT_COMMANDS_AT_ONE_GROUP)
 def test_pipeline_waits_for_its_refused_commands(migrating: MigratingSite) -> None:
     """What the client sends meanwhile is not even read."""
     client, key = migrating.client(), migrating.key(1)
@@ -131,6 +135,7 @@ def test_pipeline_waits_for_its_refused_commands(migrating: MigratingSite) -> No
     assert migrating.client().ask("GET", key) == b"$2\r\n12\r\n"
 
 
+@checks(cluster_rules.REDIRECT_OR_TRYAGAIN)
 def test_refused_command_is_not_executed_after_a_while(migrating: MigratingSite) -> None:
     """-TRYAGAIN is true: none of the refused commands was executed, or will be."""
     client = migrating.client()
@@ -234,6 +239,7 @@ def test_command_is_split_when_its_keys_migrate_to_several_groups(migrating: Mig
     client.expect(b":2\r\n+OK\r\n$1\r\n1\r\n")
 
 
+@checks(cluster_rules.REDIRECT_OR_TRYAGAIN)
 def test_late_part_says_not_executed_only_if_no_group_executed_its_part(migrating: MigratingSite) -> None:
     """DEL is partly executed when one group has executed its part, and the other's slot stays frozen."""
     migrating.node.semantics = semantics.OLDEST
@@ -292,6 +298,7 @@ def test_transaction_whose_keys_migrate_between_two_tries(migrating: MigratingSi
     assert client.ask("MGET", one, two, other) == b"*3\r\n$-1\r\n$1\r\n1\r\n$1\r\n2\r\n"
 
 
+@checks(cluster_rules.SLOT_COMMANDS_AT_ONE_GROUP)
 def test_commands_of_one_slot_go_to_one_group_in_a_pipeline(migrating: MigratingSite) -> None:
     """The map changes between two pipelines of one scan, so the rest is scanned again."""
     migrating.node.semantics = semantics.OLDEST
@@ -338,6 +345,7 @@ def test_read_whose_keys_migrate_to_several_groups_is_answered(migrating: Migrat
     client.expect(b"+OK\r\n" + both)
 
 
+@checks(cluster_rules.REDIRECTED_WRITES_NOT_REPEATED)
 def test_writes_are_executed_once_when_large_replies_postpone_reads_before_them(
     migrating: MigratingSite,
 ) -> None:
@@ -371,6 +379,7 @@ def test_transaction_follows_its_keys(migrating: MigratingSite) -> None:
     client.expect(b"*2\r\n:3\r\n+PONG\r\n")
 
 
+@checks(cluster_rules.MIGRATED_TRANSACTION_REJECTED_WHOLE)
 def test_transaction_whose_keys_migrate_to_several_groups(migrating: MigratingSite) -> None:
     """It is executed, whether the node knew or not."""
     client = migrating.client()
@@ -400,6 +409,7 @@ def test_such_a_transaction_keeps_its_watch_and_local_commands(migrating: Migrat
     client.expect(b"*-1\r\n" if changes else b"*4\r\n+PONG\r\n:1\r\n+PONG\r\n:5\r\n")
 
 
+@checks(cluster_rules.MIGRATION_TRIGGERS_WATCH)
 def test_transaction_fails_when_a_watched_slot_has_migrated(migrating: MigratingSite) -> None:
     """The watch refers to the log of the old group, so the migration counts as a change."""
     client, key = migrating.client(), migrating.key(1)
@@ -417,6 +427,7 @@ def test_transaction_fails_when_a_watched_slot_has_migrated(migrating: Migrating
     assert client.ask("EXEC") == b"*1\r\n:1\r\n"
 
 
+@checks(cluster_rules.MIGRATION_TRIGGERS_WATCH)
 def test_transaction_fails_when_a_watched_slot_has_migrated_and_returned(migrating: MigratingSite) -> None:
     """Its group is the same again, but has not seen the changes made elsewhere."""
     client, key = migrating.client(), migrating.key(1)
@@ -440,6 +451,7 @@ def test_transaction_succeeds_when_a_watched_slot_was_only_frozen(migrating: Mig
     client.expect(b"*1\r\n:1\r\n")
 
 
+@checks(cluster_rules.MIGRATION_TRIGGERS_WATCH)
 def test_watch_uses_the_index_of_the_group_that_replied(migrating: MigratingSite) -> None:
     """One group refused the WATCH, another one has answered it."""
     client, other, key = migrating.client(), migrating.client(), migrating.key(1)
@@ -475,6 +487,7 @@ def test_watched_keys_that_migrate_to_several_groups_fail_the_transaction(migrat
 # ---- the whole keyspace ----
 
 
+@checks(cluster_rules.EACH_SLOT_COUNTED_ONCE)
 @pytest.mark.parametrize("shown_before", [True, False])
 def test_whole_keyspace_command_counts_each_slot_once(migrating: MigratingSite, shown_before: bool) -> None:
     """Slots that migrate meanwhile are requested from their new owner."""
@@ -506,6 +519,7 @@ def test_whole_keyspace_command_counts_each_slot_once(migrating: MigratingSite, 
     assert ask("RANDOMKEY") == b"$-1\r\n"
 
 
+@checks(cluster_rules.EACH_SLOT_COUNTED_ONCE)
 @pytest.mark.parametrize("version", [semantics.OLDEST, semantics.NEWEST])
 def test_flush_that_misses_a_slot(migrating: MigratingSite, version: int) -> None:
     """A slot stays frozen: no group deletes anything, or all but one before transactions over groups."""
@@ -530,6 +544,7 @@ def test_group_without_slots_is_not_asked(migrating: MigratingSite) -> None:
     assert {group for group, *_ in migrating.node.submitted} == {1, 3}
 
 
+@checks(cluster_rules.EACH_SLOT_COUNTED_ONCE)
 def test_scan_finds_keys_of_migrating_slots(migrating: MigratingSite) -> None:
     """Every key that exists throughout is found once, wherever its slot is at that time."""
     client = migrating.client()
@@ -562,6 +577,7 @@ def test_countkeysinslot_follows_its_slot(migrating: MigratingSite) -> None:
     client.expect(b":1\r\n")
 
 
+@checks(cluster_rules.MIGRATED_TRANSACTION_REJECTED_WHOLE)
 @pytest.mark.parametrize("known", [True, False], ids=["map", "group"])
 @pytest.mark.parametrize("name", ["FLUSHALL", "DBSIZE"])
 def test_whole_keyspace_in_a_transaction_never_means_a_part(

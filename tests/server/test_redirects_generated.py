@@ -13,6 +13,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import CROSSSLOT, KEYS_KEPT_LOCKED
 from redraft.replica.request import TRYAGAIN
 from tests.campaign import seeds
+from tests.rules import checks, cluster_rules
 from tests.server.harness import Client, Site, request, whole_reply
 from tests.server.migrating import MigratingNode
 
@@ -298,6 +299,7 @@ def world(seed: int) -> Iterator[World]:
         yield world
 
 
+@checks(cluster_rules.REDIRECT_ONLY_AFTER_REJECTION)
 @pytest.mark.parametrize("seed", seeds(1, 6))
 def test_slot_migrations_lose_duplicate_and_reorder_nothing(world: World) -> None:
     """Each command is executed once or not at all, in order for a connection and key, with its own reply."""

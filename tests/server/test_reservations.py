@@ -22,6 +22,7 @@ from redraft.transactions.plan import ClientCommand
 from redraft.transactions.workspace import Workspace
 from tests.campaign import seeds
 from tests.node.cluster_in_memory import Link
+from tests.rules import checks, request_rules
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
 
@@ -130,6 +131,7 @@ def clients(site):
     site.run(40)
 
 
+@checks(request_rules.ELEMENT_RESERVED_FOR_WAITER)
 @pytest.mark.parametrize("wait", WAITS)
 @pytest.mark.parametrize("push", ["RPUSH b job", PUSH, "MULTI|RPUSH b job|INCR {a}n|EXEC"])
 def test_commands_under_way_with_the_push_find_nothing(site, clients, wait, push):
@@ -147,6 +149,7 @@ def test_commands_under_way_with_the_push_find_nothing(site, clients, wait, push
         assert waiter.next() in ("job", ["b", "job"]), look
 
 
+@checks(request_rules.ELEMENT_RESERVED_FOR_WAITER)
 @pytest.mark.parametrize(("middle", "last"), [("{b}2", "{b}3"), ("c", "a")], ids=["one group", "three"])
 def test_nobody_sees_the_middle_of_a_chain(site, clients, middle, last):
     first, second, pusher = clients
@@ -282,6 +285,7 @@ def test_a_pop_that_began_without_a_try_learns_of_a_wrong_type(site, clients, mo
         assert "WRONGTYPE" in str(clients[1].call("BLPOP", "b", timeout))
 
 
+@checks(request_rules.NULL_ONLY_AFTER_FULL_TRY)
 def test_elements_that_nobody_waits_for_are_free(site, clients):
     """A blocking command gets one, however short its timeout."""
     waiter, pusher, other = clients
@@ -298,6 +302,7 @@ def test_elements_that_nobody_waits_for_are_free(site, clients):
     assert other.call("LRANGE", "c", 0, -1) == ["2"]
 
 
+@checks(request_rules.RESERVATIONS_LIMITED)
 @pytest.mark.parametrize("look", ["LLEN b", "LPOP b", POP, "LMOVE b a LEFT LEFT", "BLPOP b 0.001"])
 def test_a_client_that_does_not_take_its_element_holds_nobody_for_ever(site, clients, monkeypatch, look):
     waiter, pusher, other = clients
@@ -312,6 +317,7 @@ def test_a_client_that_does_not_take_its_element_holds_nobody_for_ever(site, cli
         assert other.next() in (2, "1", ["b", "1"])
 
 
+@checks(request_rules.REPEATED_REJECTION_HOLDS_KEY)
 def test_a_command_that_is_refused_again_holds_the_producers(site, clients, monkeypatch):
     """Else a busy queue would always have a reserved element."""
     waiter, pusher, other = clients
@@ -346,6 +352,7 @@ def test_a_stopping_node_gives_out_no_more_elements():
         assert not site.fronts[2].blocked_clients.stop_popping(site.fronts[2].node.now_ms())
 
 
+@checks(request_rules.RESERVATIONS_LIMITED)
 def test_a_long_pipeline_has_priority_over_workers_that_keep_coming_back(site, clients):
     """It would take a few rounds for each push, and get -TRYAGAIN in the end."""
     worker, pusher, _ = clients
@@ -389,6 +396,7 @@ def test_a_woken_client_with_a_long_key_gets_its_element(site, clients):
     assert waiter.next() == ["b", "job"]
 
 
+@checks(request_rules.EARLIER_KEY_PREFERRED)
 @pytest.mark.parametrize("node", [1, 2, 3])
 @pytest.mark.parametrize("fill", ["RPUSH a first", "SET a text"])
 def test_a_woken_client_turns_to_an_earlier_key(site, clients, node, fill):
@@ -419,6 +427,7 @@ def test_a_stopping_node_gives_nothing_to_a_client_between_two_tries():
         assert pipeline(other, "RPUSH b job", "LPOP b") == [1, "job"]
 
 
+@checks(request_rules.ONE_WAKE_UP_PER_ELEMENT)
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_clients_that_block_within_a_millisecond_are_served_in_order(site, monkeypatch, node):
     """Time passes while they are registered, so the times that they have waited are rounded differently."""
@@ -437,6 +446,7 @@ def test_clients_that_block_within_a_millisecond_are_served_in_order(site, monke
     assert (first.next()[1], second.next()[1]) == ("1", "2")
 
 
+@checks(request_rules.LOST_WAKE_UP_HEALS)
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_workers_get_all_jobs_although_messages_are_lost(site, clients, monkeypatch, seed):
     """Within the stated time after the last loss; links stay up, and leaders stay."""
@@ -506,6 +516,7 @@ def test_a_guess_whose_keys_have_migrated_apart_keeps_its_condition(site, client
     assert clients[0].call("LLEN", "b") == 1
 
 
+@checks(request_rules.UNSENT_TRY_WITHDRAWN)
 @pytest.mark.parametrize("wait", ["BLPOP a b 0", "BLMOVE b a LEFT LEFT 0"])
 @pytest.mark.parametrize("is_woken", [False, True])
 def test_nothing_is_popped_for_a_client_that_left_while_a_group_had_no_leader(wait, is_woken):

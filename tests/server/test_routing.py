@@ -12,6 +12,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import PARTLY_EXECUTED
 from redraft.commands.semantics import OLDEST
 from redraft.commands.strings.uploads import upload_name
+from tests.rules import checks, request_rules, storage_rules
 from tests.server.harness import Client, Site, request
 
 
@@ -117,6 +118,7 @@ def test_split_read_returns_the_first_error(site: Site, failed_first: bool) -> N
     client.expect(DOWN)
 
 
+@checks(request_rules.PARTIAL_WRITE_NOT_DENIED)
 @pytest.mark.parametrize("command", ["DEL", "UNLINK", "FLUSHALL"])
 @pytest.mark.parametrize(
     ("first", "others", "told"),
@@ -182,6 +184,7 @@ def test_randomkey_finds_the_group_that_has_a_key(site: Site) -> None:
     assert {client.ask("RANDOMKEY") for _ in range(30)} == {b"$%d\r\n%b\r\n" % (len(key), key.encode())}
 
 
+@checks(storage_rules.UNORDERED_RESULTS_NOT_LOGGED)
 def test_commands_without_fixed_order_are_not_logged(site: Site) -> None:
     """Replicas hold keys in different orders, so they would remember different replies to an entry."""
     client = site.client()
@@ -233,6 +236,7 @@ def test_scan_goes_through_all_groups_once(site: Site) -> None:
     assert client.ask("SCAN", "abc") == b"-ERR invalid cursor\r\n"
 
 
+@checks(request_rules.CLIENT_PORT_NEVER_REDIRECTS)
 def test_client_port_never_redirects(shared: Site) -> None:
     """It serves all slots, whoever leads them."""
     client = shared.client()
@@ -240,6 +244,7 @@ def test_client_port_never_redirects(shared: Site) -> None:
         assert client.ask("SET", key_of(shared, group), "v") == b"+OK\r\n"
 
 
+@checks(request_rules.ONE_ROLE_PER_ADDRESS)
 def test_primary_port_serves_what_this_node_leads(shared: Site) -> None:
     """Other slots are MOVED to their leader's primary port; the keys of a command are of one slot."""
     client = shared.client(shared.front.primary_port)
@@ -317,6 +322,7 @@ def test_replica_port_reads_take_the_fast_path(shared: Site) -> None:
     assert client.ask("GET", two) == back
 
 
+@checks(request_rules.ONE_ROLE_PER_ADDRESS)
 def test_whole_keyspace_on_the_primary_port_is_what_is_led_here(shared: Site) -> None:
     """Cluster clients add up, so each primary port counts, scans and flushes the slots led there."""
     everything = shared.client()
@@ -340,6 +346,7 @@ def test_whole_keyspace_on_the_primary_port_is_what_is_led_here(shared: Site) ->
     assert sorted(scanned(client, "COUNT", "5")[0]) == own
 
 
+@checks(request_rules.ONE_ROLE_PER_ADDRESS)
 def test_replica_port_serves_reads_of_what_it_follows_after_readonly(shared: Site) -> None:
     """Without READONLY, for writes, and for slots led here: MOVED to the leader's primary port."""
     client = shared.client(shared.front.replica_port)

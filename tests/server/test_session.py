@@ -11,6 +11,7 @@ from redraft.commands.table.all_commands import COMMANDS
 from redraft.server.execution.script_calls import CALLS
 from redraft.server.node_commands import HANDLERS
 from tests.commands.oracle import Oracle
+from tests.rules import checks, request_rules
 from tests.server.harness import Site
 
 
@@ -121,6 +122,7 @@ def test_hello_describes_the_server(site: Site, proto: int) -> None:
     assert (client.connection.proto, client.connection.name) == (2, b"")
 
 
+@checks(request_rules.CLUSTER_MODE_PER_PORT)
 def test_hello_on_the_cluster_ports_says_cluster(site: Site) -> None:
     """Mode and role depend on the port; INFO says on all ports that CLUSTER is supported."""
     primary, replica = site.client(site.front.primary_port), site.client(site.front.replica_port)

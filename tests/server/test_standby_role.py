@@ -9,6 +9,7 @@ from redraft.replica.state.group_transactions import KEPT_FREE_MS
 from redraft.storage.keyspace.group_votes import CLAIM_MS
 from tests.backup.site import Site
 from tests.node.cluster_in_memory import Link
+from tests.rules import checks, cluster_rules
 from tests.server.harness import request
 
 LIBRARY = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
@@ -71,6 +72,7 @@ def test_begin_ends_queued_transactions_and_blocked_pops(site):
     assert reading.next() == [["stream", [["1-1", ["f", "v"]]]]]
 
 
+@checks(cluster_rules.OLD_EPOCH_FENCED)
 def test_former_owner_cannot_write(site):
     first, second, client = begin(site, "first"), begin(site, "second"), site.client(2)
     assert code(first.call("SET", "a", 2)) == "READONLY"
@@ -97,6 +99,7 @@ def test_loading_hides_the_data_until_the_first_instant(site):
     assert site.restored() == site.restored(None) == {"a": "1", "b": "1"}
 
 
+@checks(cluster_rules.STANDBY_CLOCK_FOLLOWS_DATA)
 def test_keys_and_fields_expire_by_the_instant(site):
     """They keep their times in a new group, and an instant in the future counts as the present."""
     owner, due_ms = begin(site), site.unix_ms + 100

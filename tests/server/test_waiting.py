@@ -12,6 +12,7 @@ import pytest
 from redraft.base.limits import CLIENT_READ_BYTES, KIB, LOGIN_FAILURES_FREE, MIB
 from redraft.server.clients.connection import Connection
 from redraft.server.clients.waiting import BlockedOn, Wait
+from tests.rules import checks, request_rules
 from tests.server.harness import Client, Site, request
 
 
@@ -66,6 +67,7 @@ def test_large_command_waits_for_memory_and_outlives_a_hang_up() -> None:
         client.expect(b"+OK\r\n")
 
 
+@checks(request_rules.UNBLOCKING_CANCELS_TIMEOUT)
 @pytest.mark.parametrize(
     "end",
     [

@@ -10,6 +10,7 @@ from redraft.simulation.mutations.catalog import FOUND_BY, MUTATIONS, mutated
 from redraft.simulation.scenarios.stage import SCENARIOS
 from redraft.simulation.world import machine
 from tests.campaign import first_seed, seeds
+from tests.rules import checks, cluster_rules, raft_rules, request_rules, storage_rules, transaction_rules
 
 TRIES = 4
 """A scenario provokes its mutations with nearly every seed, but not all depend on the script alone."""
@@ -38,6 +39,17 @@ def test_mutation_is_found_on_nodes_with_many_replicas(name: str, monkeypatch: p
     assert not isinstance(run_seed(1, FOUND_BY[name][0].name), Failure)
 
 
+@checks(raft_rules.SNAPSHOT_FOR_LAGGING_FOLLOWER)
+@checks(request_rules.REPLY_IN_CLIENT_PROTOCOL)
+@checks(request_rules.CROSS_GROUP_COMMAND_NOT_OVERTAKEN)
+@checks(request_rules.MISSED_CHANGES_INVALIDATE_ALL)
+@checks(request_rules.SCRIPTS_OBEY_PERMISSIONS)
+@checks(raft_rules.BUSY_PEER_KEEPS_LINK)
+@checks(raft_rules.EARLIEST_CLOCK_ACROSS_GROUPS)
+@checks(storage_rules.SHORTAGE_IS_NOT_DAMAGE)
+@checks(transaction_rules.BACKUP_LOCKS_ALL_SLOTS)
+@checks(cluster_rules.DIVIDE_BEFORE_END)
+@checks(storage_rules.GROWTH_COUNTS_TOWARD_MAXMEMORY)
 @pytest.mark.parametrize("name", list(SCENARIOS))
 @pytest.mark.slow
 def test_scenario_is_clean_without_mutations(name: str) -> None:

@@ -28,6 +28,7 @@ from redraft.simulation.workloads.long_operations import OPERATIONS
 from redraft.simulation.world.violations import Checker
 from tests.campaign import first_seed, runs, seeds
 from tests.commands.executors import set_native_limits
+from tests.rules import checks, request_rules, storage_rules
 
 PLAIN = RunOptions(kind=Kind.PLAIN)
 SHORT = 4000
@@ -152,6 +153,13 @@ def test_simulation_of_scripts_holds() -> None:
     assert totals.counts["script"] > totals.seeds
 
 
+@checks(request_rules.QUERY_WAITS_FOR_FRESH_INDEX)
+@checks(request_rules.SELECTION_IS_ATOMIC)
+@checks(request_rules.QUERY_COVERS_SERVED_SLOTS)
+@checks(request_rules.QUERY_SEES_WHOLE_TRANSACTIONS)
+@checks(request_rules.QUERIES_NOT_STARVED)
+@checks(request_rules.EXPIRED_DOCUMENTS_NOT_FOUND)
+@checks(request_rules.CACHED_DEFINITION_CONFIRMED)
 @pytest.mark.slow
 def test_simulation_of_search_holds() -> None:
     """Answers agree with a scan of all documents, under all faults."""
@@ -175,6 +183,7 @@ def test_simulation_holds_for_any_number_of_nodes(nodes: int) -> None:
     check(seeds(1, 5), RunOptions(nodes=nodes, steps=SHORT))
 
 
+@checks(storage_rules.APPLY_IS_DETERMINISTIC)
 @pytest.mark.parametrize("kind", [Kind.QUEUES, Kind.SCRIPTS, Kind.SEARCH])
 @pytest.mark.slow
 def test_simulation_replays_a_seed(kind: Kind) -> None:
@@ -194,6 +203,7 @@ def test_simulation_replays_a_seed(kind: Kind) -> None:
     assert shown.stdout.splitlines() == "\n".join(lines).splitlines()
 
 
+@checks(storage_rules.LARGE_COMMAND_IS_ATOMIC)
 @pytest.mark.slow
 def test_simulation_holds_when_all_values_are_uploaded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Writes with long arguments have the same guarantees, whatever happens between their parts."""

@@ -15,6 +15,7 @@ from redraft.storage.snapshot.format import Encoder, Header, Item
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.storage.wal.file_system import EXHAUSTED, OsFileSystem
+from tests.rules import checks, storage_rules
 from tests.wal.faulty_file_system import FaultyFileSystem
 
 DIRECTORY = Path("/snapshots")
@@ -105,6 +106,7 @@ def test_store_keeps_the_newest_of_each_group() -> None:
     worker.close()
 
 
+@checks(storage_rules.SNAPSHOT_BEFORE_COMPACTION)
 @pytest.mark.parametrize("keep", ["nothing", "some", "all"])
 def test_store_has_a_complete_snapshot_after_a_power_cut(keep: str) -> None:
     """Wherever the power is cut while a second snapshot is written, one of the two is complete."""

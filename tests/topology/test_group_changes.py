@@ -29,6 +29,7 @@ from redraft.topology.state import (
     encode_command,
 )
 from tests.campaign import seeds
+from tests.rules import checks, cluster_rules
 from tests.topology.topologies import new_topology
 
 
@@ -119,6 +120,7 @@ def test_split_refuses_all_slots_and_slots_of_other_groups() -> None:
     assert "being migrated" in refusal(moving, SplitGroup(1))
 
 
+@checks(cluster_rules.ONLY_UNUSED_GROUP_REMOVED)
 def test_merged_group_is_forgotten_after_its_slots_have_moved() -> None:
     topology, number = do(new_topology(groups=3), MergeGroups(3, 1))
     assert record(topology, 3).dropping
@@ -194,6 +196,7 @@ def test_group_on_a_dead_node_is_refused() -> None:
     assert objection(topology, CreateGroup((1, 2)), lambda node: node != 3) is None
 
 
+@checks(cluster_rules.EMPTY_REPLICA_CREATED_ONCE)
 @pytest.mark.parametrize("seed", seeds(2, 30))
 def test_groups_keep_their_invariants_for_random_commands(seed: int) -> None:
     """Each slot has one owner, ids are never reused, and replicas of the topology are equal."""

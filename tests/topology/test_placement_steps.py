@@ -9,6 +9,7 @@ import pytest
 
 from redraft.topology.placement_steps import Step, is_settled, next_step, reachable_voters
 from tests.campaign import seeds
+from tests.rules import checks, raft_rules
 
 
 class Configuration(NamedTuple):
@@ -67,6 +68,7 @@ def test_step_removes_a_dead_voter() -> None:
     assert next_step(Configuration((1, 2, 3)), (1, 3), (), nobody, lambda node: node != 2) == Step((1, 3), ())
 
 
+@checks(raft_rules.NEW_VOTERS_REACHABLE)
 def test_step_waits_for_a_majority_of_the_new_voters() -> None:
     """Once the change has begun, nothing is committed without them."""
     current = Configuration((1, 2, 3), learners=(4,))
@@ -82,6 +84,7 @@ def test_reachable_voters_exclude_dead_new_nodes() -> None:
     assert reachable_voters((3,), current, nobody, everybody) == (1, 2)
 
 
+@checks(raft_rules.NEW_VOTERS_REACHABLE)
 def test_reachable_voters_never_survive_fewer_failures_than_the_present_ones() -> None:
     """A living voter that leaves stays until its replacement has caught up; a dead one can leave at once."""
     current = Configuration((1, 2, 3), learners=(4,))

@@ -19,6 +19,7 @@ from redraft.topology.slot_migrations import (
 from redraft.topology.slots import SLOTS, format_ranges, parse_ranges, slots_in
 from redraft.topology.state import Refused, apply
 from tests.campaign import seeds
+from tests.rules import checks, cluster_rules
 from tests.topology.topologies import new_topology
 
 
@@ -43,6 +44,7 @@ def slots(topology: Topology, group: int) -> set[int]:
     return slots_in(record.slots)
 
 
+@checks(cluster_rules.SLOT_MAP_FOLLOWS_LOGS)
 def test_migration_changes_the_map_when_the_target_has_accepted() -> None:
     """The map does not change when the migration begins or ends."""
     topology = new_topology(groups=2)
@@ -110,6 +112,7 @@ def test_migration_refuses_slots_of_another_migration() -> None:
     assert "Slots 9 are being migrated" in refusal(topology, BeginMigration(((9, 20),), 1, 3))
 
 
+@checks(cluster_rules.SLOT_MAP_FOLLOWS_LOGS)
 @pytest.mark.parametrize("seed", seeds(3, 20))
 def test_migrations_keep_one_owner_for_each_slot(seed: int) -> None:
     """Random commands, with reports in any order."""

@@ -31,6 +31,7 @@ from redraft.topology.state import (
     topology_group_placement,
 )
 from tests.campaign import seeds
+from tests.rules import checks, cluster_rules
 from tests.topology.topologies import join, member, new_topology
 
 
@@ -304,6 +305,7 @@ def test_client_endpoints_are_what_a_member_announced() -> None:
     )
 
 
+@checks(cluster_rules.EVERY_NODE_REMOVABLE)
 def test_topology_group_has_up_to_five_voters_and_the_rest_learn() -> None:
     """Every node follows the log; a leaving node does not vote."""
     machine = Machine(new_topology(nodes=7))

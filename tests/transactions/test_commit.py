@@ -26,6 +26,7 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError, Retries
 from tests.node.cluster_in_memory import RecordedRequest
 from tests.node.test_large_writes import started
+from tests.rules import checks, transaction_rules
 from tests.server.fake_node import FakeNode
 
 LOST = error(NO_QUORUM)
@@ -92,6 +93,7 @@ def run() -> Run:
     return Run()
 
 
+@checks(transaction_rules.OUTCOME_FOLLOWS_VOTES)
 def test_commit_follows_a_yes_of_all_groups(run: Run) -> None:
     """Then the client gets the replies, and the groups may forget the transaction."""
     assert run.steps() == [("PREPARE", 1), ("PREPARE", 2)]
@@ -107,6 +109,7 @@ def test_commit_follows_a_yes_of_all_groups(run: Run) -> None:
     assert run.steps() == [("FORGET", 1), ("FORGET", 2)]
 
 
+@checks(transaction_rules.OUTCOME_FOLLOWS_VOTES)
 @pytest.mark.parametrize("reply", [LOST, error(REPLIES_TOO_LARGE)])
 def test_lost_vote_is_asked_for(run: Run, reply: bytes) -> None:
     """The group may have voted yes, and another node may commit the transaction."""
@@ -239,6 +242,7 @@ def test_commit_names_the_branches_that_any_group_has_left_out(run: Run) -> None
         assert split_request(run.sent["COMMIT", group].data)[4:] == [b"0", b"2", b"3"]
 
 
+@checks(transaction_rules.NO_RETRY_AFTER_LOST_VOTE)
 @pytest.mark.parametrize("reply", [NO, REFUSED])
 def test_lost_vote_that_may_be_forgotten_is_not_tried_again(run: Run, reply: bytes) -> None:
     """Others may have committed the transaction meanwhile: it would be executed twice."""
@@ -248,6 +252,7 @@ def test_lost_vote_that_may_be_forgotten_is_not_tried_again(run: Run, reply: byt
     assert (run.result, run.tries) == (LOST, 1)
 
 
+@checks(transaction_rules.READ_LOCKS_CONFIRMED)
 @pytest.mark.parametrize(("writes", "step"), [({}, "UNLOCK"), ({2: BRANCHES[2]}, "PREPARE")])
 def test_group_that_was_only_read_confirms_its_locks(writes: Branches, step: str) -> None:
     """Its leader may have ended them before the next group was locked."""
@@ -316,6 +321,7 @@ def test_coordinator_that_answers_has_time_for_a_large_step(answers: bool) -> No
     assert run.tries == (1 if answers else 2)
 
 
+@checks(transaction_rules.ABANDONED_TRANSACTIONS_FINISHED)
 def test_replies_are_kept_for_a_node_whose_transaction_others_have_ended() -> None:
     """It was only slow."""
     slow = FakeNode(node_id=2)
@@ -351,6 +357,7 @@ def test_unknown_group_means_no_only_if_it_is_gone(other: int, is_gone: bool) ->
     assert bool(origin.contexts[1].keyspace.transactions.locked) != is_gone
 
 
+@checks(transaction_rules.COMMIT_MAY_USE_LOG_RESERVE)
 def test_transaction_is_committed_although_all_disks_fill_up_after_the_votes() -> None:
     """Its keys could not be read until there is space again; other writes don't slip in with it."""
     cluster = started(groups=2)

@@ -10,6 +10,7 @@ from redraft.node.requests import latches
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.replica.state.prediction import PREDICTED_BYTES_MAX
 from redraft.transactions import commit, lock_waits
+from tests.rules import checks, transaction_rules
 from tests.server.served_cluster import ServedCluster
 from tests.transactions.test_latches import entries, last_reply, post
 
@@ -52,6 +53,7 @@ def test_commit_leaves_by_itself(site, monkeypatch):
     assert site.fronts[1].coordinator.idle
 
 
+@checks(transaction_rules.COMMIT_DELAYED_ONLY_IF_UNCONTENDED)
 @pytest.mark.parametrize(
     ("node", "text", "reply"),
     [
@@ -97,6 +99,7 @@ def test_delays_pause_if_reads_keep_ending_them(site):
     assert not all(delayed)
 
 
+@checks(transaction_rules.COMMIT_DELAYED_ONLY_IF_UNCONTENDED)
 @pytest.mark.parametrize(
     ("waits", "adds"), [("BLPOP a 0", "RPUSH a x"), ("XREAD BLOCK 0 STREAMS a 0", "XADD a * f x")]
 )
@@ -109,6 +112,7 @@ def test_commit_does_not_keep_a_blocked_client_waiting(site, waits, adds):
     assert b"x" in worker.read()
 
 
+@checks(transaction_rules.COMMIT_DELAYED_ONLY_IF_UNCONTENDED)
 def test_keys_expire_in_a_slot_that_one_transaction_after_another_locks(site, monkeypatch):
     """No tick finds the slot unlocked, so the leader has to use the gap between two transactions."""
     monkeypatch.setattr(lock_waits, "BREAK_MS", lock_waits.BREAK_EVERY_MS)
@@ -124,6 +128,7 @@ def test_keys_expire_in_a_slot_that_one_transaction_after_another_locks(site, mo
     assert client.info("expired_keys") == "1"
 
 
+@checks(transaction_rules.PREDICTION_MATCHES_COMMIT)
 def test_long_replies_come_from_commit(site):
     client, value = site.client(), "x" * (PREDICTED_BYTES_MAX + 1)
     client.call("SET", "a", value)

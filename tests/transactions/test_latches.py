@@ -13,6 +13,7 @@ from redraft.replica import request as requests
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit import Commit
 from redraft.transactions.transaction import Retries
+from tests.rules import checks, transaction_rules
 from tests.server.harness import request
 from tests.server.served_cluster import ServedCluster
 
@@ -123,6 +124,7 @@ def test_latch_of_a_transaction_in_trouble_ends(site):
     assert (last_reply(mover, "MULTI|INCR a|INCR b|EXEC"), writer.next()) == ([2, 2], 3)
 
 
+@checks(transaction_rules.REPLY_AFTER_ALL_VOTES)
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_move_is_answered_after_the_votes_and_seen_by_all(site, node):
     """Its keys are still locked then."""

@@ -11,6 +11,7 @@ from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_LEADER, SLOT_LOCKED, lo
 from redraft.replica.request import Request
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.tools.status import GroupRow, LockRow, Report
+from tests.rules import checks, transaction_rules
 from tests.server.harness import Client, Site, request
 from tests.server.served_cluster import ServedCluster
 
@@ -43,6 +44,7 @@ def locks(site: Site, group: int) -> list[list[bytes] | None]:
     return [vote.keys for vote in votes if vote.phase in {Phase.PREPARED, Phase.LOCKED}]
 
 
+@checks(transaction_rules.LOST_QUORUM_BLOCKS_NO_OTHERS)
 @pytest.mark.parametrize(
     ("text", "steps"),
     [
@@ -66,6 +68,7 @@ def test_group_that_fails_at_any_step_of_a_read_leaves_no_locks(text: str, steps
             assert site.client().ask("MSET", "b", "1", "c", "2") == b"+OK\r\n"
 
 
+@checks(transaction_rules.LOST_QUORUM_BLOCKS_NO_OTHERS)
 @pytest.mark.parametrize("text", ["FLUSHDB", "MSET a 1 b 1", "MULTI|DBSIZE|EXEC", "MULTI|DBSIZE|INCR b|EXEC"])
 def test_doomed_transaction_locks_nothing(text: str) -> None:
     """It waits for a leader, and then says that there is none."""
@@ -100,6 +103,7 @@ def test_flush_asks_each_group_before_it_locks_all_keys() -> None:
         assert locks(site, 1) == locks(site, 2) == []
 
 
+@checks(transaction_rules.WRITTEN_KEYS_STAY_LOCKED)
 def test_transaction_that_counts_all_keys_keeps_only_those_that_it_writes() -> None:
     """The third group fails just before its vote."""
     with Site() as site:

@@ -31,6 +31,7 @@ from redraft.node.transport.handshake import (
     decode_frame_length,
     dialer_handshake,
 )
+from tests.rules import checks, cluster_rules
 
 SECRET = b"0123456789abcdef"
 MARKED = b"\xef\xbb\xbf" + SECRET
@@ -113,6 +114,7 @@ def test_handshake_exchanges_descriptors(purpose: Purpose, secret: bytes) -> Non
     }
 
 
+@checks(cluster_rules.PEERS_AUTHENTICATE)
 @pytest.mark.parametrize("other", [b"another secret...", b"", SECRET + b"x"])
 def test_handshake_refuses_a_different_secret(other: bytes) -> None:
     """A node with a different secret, or none, gets a reason and no descriptor."""
@@ -139,6 +141,7 @@ def test_handshake_dials_a_first_release_with_the_secret_as_it_takes_it(
     assert all(isinstance(end, HandshakeResult) for end in run.ends.values())
 
 
+@checks(cluster_rules.PEERS_AUTHENTICATE)
 def test_handshake_refuses_an_acceptor_without_the_secret() -> None:
     """An impostor can only reflect the dialer's messages, which is no valid proof."""
     dialer = dialer_handshake(config(1), Purpose.LINK)
@@ -149,6 +152,7 @@ def test_handshake_refuses_an_acceptor_without_the_secret() -> None:
         dialer.send(proof[4:])
 
 
+@checks(cluster_rules.PEERS_AUTHENTICATE)
 def test_handshake_proofs_cannot_be_replayed() -> None:
     """A replayed handshake is refused, for the nonce differs."""
     run = Run(dialer_handshake(config(1), Purpose.LINK), acceptor_handshake(config(2)))
@@ -180,11 +184,11 @@ def test_handshake_sends_the_reason_of_a_refusal(refuser: str) -> None:
     def refuse(peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
         return Refusal(RefusalKind.WIPED, "You were wiped.")
 
-    checks: dict[str, PeerCheck] = {refuser: refuse}
+    peer_checks: dict[str, PeerCheck] = {refuser: refuse}
     accepts: PeerCheck = lambda peer, purpose: None  # noqa: E731
     run = Run(
-        dialer_handshake(config(1, check_peer=checks.get("dialer", accepts)), Purpose.LINK),
-        acceptor_handshake(config(2, check_peer=checks.get("acceptor", accepts))),
+        dialer_handshake(config(1, check_peer=peer_checks.get("dialer", accepts)), Purpose.LINK),
+        acceptor_handshake(config(2, check_peer=peer_checks.get("acceptor", accepts))),
     )
     assert run.refusal() == (refuser, RefusalKind.WIPED)
 

@@ -31,6 +31,7 @@ from redraft.node.transport.node_messages import ExpireRequest, ForwardBatch
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
 from redraft.topology.cluster_map import Member
+from tests.rules import checks, cluster_rules
 
 SECRET = b"0123456789abcdef"
 
@@ -378,6 +379,7 @@ async def test_peers_link_with_the_node_that_took_a_members_address(monkeypatch:
         nursery.cancel_scope.cancel()
 
 
+@checks(cluster_rules.WIPED_NODE_JOINS_AS_NEW)
 @pytest.mark.parametrize("restored", [1, 2])
 async def test_peers_stop_a_node_that_runs_on_an_older_copy(restored: int) -> None:
     """It also records that, so that it does not start on that directory again."""
@@ -463,6 +465,7 @@ async def test_peers_refuse_a_different_secret() -> None:
                 await other.peers.introduce(one.address)
 
 
+@checks(cluster_rules.PEERS_AUTHENTICATE)
 async def test_peers_without_a_secret_accept_loopback_only(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a secret, other addresses are refused by dialer and acceptor."""
     async with process(1, secret=b"") as one, process(2, secret=b"") as two:

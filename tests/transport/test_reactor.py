@@ -12,6 +12,7 @@ import trio
 import trio.testing
 
 from redraft.node.transport.reactor import Reactor
+from tests.rules import checks, raft_rules
 
 
 @pytest.fixture
@@ -193,6 +194,7 @@ async def test_reactor_yields_to_other_tasks_when_busy(reactor: Reactor) -> None
         nursery.cancel_scope.cancel()
 
 
+@checks(raft_rules.PEERS_HEARD_AFTER_PAUSE)
 async def test_reactor_reads_again_before_a_tick_after_a_long_callback(
     reactor: Reactor, pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:

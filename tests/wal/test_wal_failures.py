@@ -14,10 +14,12 @@ from redraft.base.errors import DirectoryError, StorageFailedError
 from redraft.raft.entry import HardState
 from redraft.storage.wal import OsFileSystem, WriteAheadLog
 from redraft.storage.wal.file_system import EXHAUSTED
+from tests.rules import checks, request_rules, storage_rules
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, opened
 
 
+@checks(storage_rules.EXIT_ON_FAILED_WRITE)
 @pytest.mark.parametrize("call", ["sync", "write"])
 def test_failed_write_or_sync_is_final(call: str) -> None:
     """After the first failure nothing more is written or reported as durable, and every call raises."""
@@ -103,6 +105,7 @@ def fill(log: WriteAheadLog, size: int = 1000) -> int:
     return count
 
 
+@checks(request_rules.LOG_SPACE_CHECKED_FIRST)
 def test_full_disk_refuses_entries_while_terms_and_votes_still_fit() -> None:
     """has_room becomes False in time, and the reserve has space for terms and votes."""
     files = FaultyFileSystem()
@@ -139,6 +142,7 @@ def test_full_disk_accepts_entries_again_when_there_is_space() -> None:
     assert opened(files).group(1).last_index > count + 50
 
 
+@checks(request_rules.LOG_SPACE_CHECKED_FIRST)
 def test_has_room_counts_what_is_pending() -> None:
     """Entries checked before the same flush do not share the same space."""
     files = FaultyFileSystem()

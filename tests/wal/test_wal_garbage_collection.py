@@ -13,6 +13,7 @@ from redraft.raft.entry import Entry, HardState
 from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.garbage_collector import PACE_MAX, PREFETCH_STEPS_MAX
 from redraft.storage.wal.segment_format import DATA_START, SegmentHeader, segment_name
+from tests.rules import checks, storage_rules
 from tests.wal.faulty_file_system import FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, entry, let_go, opened
 
@@ -103,6 +104,7 @@ def test_copies_truncate_nothing() -> None:
     assert contents(log.group(1)) == [entry(index) for index in range(1, 9)]
 
 
+@checks(storage_rules.COPIED_RECORDS_NEVER_WIN)
 def test_overwritten_suffix_does_not_come_back() -> None:
     """Entries stay overwritten, whether that happened before or after they were copied."""
     files = FaultyFileSystem()
@@ -126,6 +128,7 @@ def test_overwritten_suffix_does_not_come_back() -> None:
     assert contents(opened(files).group(1)) == expected
 
 
+@checks(storage_rules.COPIED_RECORDS_NEVER_WIN)
 def test_old_vote_does_not_win() -> None:
     """A copied vote does not replace a later one."""
     files = FaultyFileSystem()
@@ -161,6 +164,7 @@ def test_entries_are_readable_until_their_copies_are_durable() -> None:
     assert not log._garbage_collector._rewrites
 
 
+@checks(storage_rules.COPIED_RECORDS_NEVER_WIN)
 def test_entries_overwritten_or_compacted_while_copied_stay_so() -> None:
     """Changes between two steps, or before the copies are durable, are not undone."""
     files = FaultyFileSystem()

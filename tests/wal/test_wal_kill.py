@@ -9,6 +9,7 @@ from pathlib import Path
 
 from redraft.storage.wal import WalOptions, WriteAheadLog
 from redraft.storage.wal.segment_format import segment_name
+from tests.rules import checks, storage_rules
 from tests.wal.small_log import contents, entry
 
 OPTIONS = WalOptions(segment_bytes=1 << 20, first_segment_bytes=256 << 10, reserve_bytes=64 << 10)
@@ -38,6 +39,7 @@ while True:
 """
 
 
+@checks(storage_rules.DURABLE_ONLY_AFTER_SYNC)
 def test_killed_process_keeps_everything_reported_durable(tmp_path: Path) -> None:
     """The process is killed repeatedly during writes.  Everything reported as durable is found."""
     root = Path(__file__).parent.parent.parent

@@ -18,6 +18,7 @@ from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.pending_batch import encode_batch
 from redraft.storage.wal.segment_format import DATA_START, SegmentHeader, segment_name
 from tests.campaign import runs, seeds, stride
+from tests.rules import checks, storage_rules
 from tests.wal.faulty_file_system import SECTOR, FaultyFileSystem
 from tests.wal.small_log import DIRECTORY, SMALL, append, contents, entry, opened
 
@@ -53,6 +54,7 @@ def test_first_start_creates_an_empty_log() -> None:
     assert opened(files).groups() == []
 
 
+@checks(storage_rules.DURABLE_ONLY_AFTER_SYNC)
 def test_durable_entries_survive_a_crash() -> None:
     """Everything covered by take_durable is found, even if all unsynced data is lost."""
     files = written(10)
@@ -74,6 +76,7 @@ def test_unsynced_batch_is_truncated_at_every_length() -> None:
         assert [log.group(group).last_index for group in (1, 2)] == [2 if whole else 1, 1]
 
 
+@checks(storage_rules.ONLY_TORN_TAIL_TRUNCATED)
 def test_unsynced_batch_with_random_bytes_is_truncated() -> None:
     """A torn last batch is never valid, whatever bytes it contains."""
     for position in range(0, BATCH_HEADER_BYTES + 40 + 300, stride(7)):
@@ -90,6 +93,7 @@ def test_file_that_ends_in_a_batch_is_truncated() -> None:
     assert opened(files).group(1).last_index == 1
 
 
+@checks(storage_rules.ONLY_TORN_TAIL_TRUNCATED)
 def test_batch_after_a_lost_one_is_truncated() -> None:
     """A power failure may keep batch N+1 and lose batch N.  Neither was synced, so both are truncated."""
     files = FaultyFileSystem()
@@ -106,6 +110,7 @@ def test_batch_after_a_lost_one_is_truncated() -> None:
     assert contents(log.group(1)) == [entry(1, size=SECTOR)]
 
 
+@checks(storage_rules.ONLY_TORN_TAIL_TRUNCATED)
 def test_damage_of_a_durable_record_is_refused_by_name() -> None:
     """A damaged record that a later batch shows to be durable is refused with file, offset and group."""
     files = written(4)
@@ -128,6 +133,7 @@ def test_damage_of_a_durable_batch_header_is_refused() -> None:
             opened(files)
 
 
+@checks(storage_rules.CHECKSUMS_CHAINED)
 def test_zeros_in_place_of_durable_batches_are_refused() -> None:
     """Zeros from a lost extent are not taken for the end of the log if later batches follow."""
     files = written(12)
@@ -148,6 +154,7 @@ def test_damage_of_an_earlier_segment_is_refused() -> None:
         opened(files)
 
 
+@checks(storage_rules.ONLY_TORN_TAIL_TRUNCATED)
 def test_damage_of_the_last_batch_is_refused_after_a_clean_stop() -> None:
     """A clean stop seals the log, so synced data is never taken for a torn tail."""
     files = FaultyFileSystem()
@@ -218,6 +225,7 @@ def test_newer_format_is_refused_without_touching_it() -> None:
     assert files.content(FIRST) == before
 
 
+@checks(storage_rules.ONLY_TORN_TAIL_TRUNCATED)
 def test_flipped_bits_are_refused_or_harmless() -> None:
     """A flipped bit anywhere in a cleanly closed log is refused, or was outside the log."""
     seed = 20
@@ -248,6 +256,7 @@ def test_flipped_bits_are_refused_or_harmless() -> None:
     assert refused > flips // 10
 
 
+@checks(storage_rules.CHECKSUMS_CHAINED)
 def test_stale_records_after_the_end_do_not_become_valid_again() -> None:
     """After truncation the same entries are written again.  Old records after them stay invalid."""
     files = FaultyFileSystem()
@@ -271,6 +280,7 @@ def test_stale_records_after_the_end_do_not_become_valid_again() -> None:
     assert opened(files).group(1).last_index == 2
 
 
+@checks(storage_rules.CHECKSUMS_CHAINED)
 def test_a_batch_is_valid_only_after_its_original_predecessor() -> None:
     """The checksum chain detects a batch with another predecessor, despite equal seed and sequence."""
     files = written(3)
@@ -285,6 +295,7 @@ def test_a_batch_is_valid_only_after_its_original_predecessor() -> None:
     assert (log.group(1).last_index, log.group(2).last_index) == (1, 0)
 
 
+@checks(storage_rules.RECOVERY_SYNCS_TAIL)
 def test_recovery_makes_the_log_durable_before_it_returns() -> None:
     """After kill -9 the tail may only be in the page cache.  Once open has returned, it is durable."""
     files = FaultyFileSystem()
@@ -307,6 +318,7 @@ def test_recovery_makes_the_log_durable_before_it_returns() -> None:
     assert (log.group(1).last_index, log.group(1).hard_state) == (2, HardState(4, 2))
 
 
+@checks(storage_rules.RECOVERY_SYNCS_TAIL)
 def test_recovery_after_a_failed_fdatasync_rewrites_the_tail() -> None:
     """A failed fdatasync leaves pages marked clean but unwritten, so recovery must copy them."""
     files = FaultyFileSystem()
