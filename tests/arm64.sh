@@ -1,6 +1,11 @@
 #!/bin/sh
 # Runs the tests of the C code on an aarch64 wheel, with Debian 12's arm64 Python under qemu-user.
 # It needs mmdebstrap, qemu-user and the cross compiler, and root or user namespaces.  It changes no binfmt setting.
+#
+# It takes about eight CPU-minutes, with Python 3.11 and the arm64 wheels of all dependencies.  The tests
+# compare the C code with its Python versions, replay logs that were recorded on x86-64, and start a node on a
+# data directory from x86-64.  Slow tests and sanitizers are left out.  Further arguments select other tests.
+#
 # Usage: tests/arm64.sh WHEEL [PYTEST_ARGUMENT...]
 set -eu
 

@@ -1,4 +1,10 @@
-"""Options and hooks of the whole test suite; docs/internals/testing.md describes how to run it."""
+"""Options and hooks of the whole test suite; docs/internals/testing.md describes how to run it.
+
+The tests ignore all `REDRAFT_*` environment variables except `REDRAFT_PURE`, which turns off the C extension.
+
+The tests are CPU-bound.  A Python built with profile-guided optimization, as distributions ship it, takes
+about a third less time than a default pyenv build.
+"""
 
 from __future__ import annotations
 

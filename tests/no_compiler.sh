@@ -1,5 +1,6 @@
 #!/bin/sh
 # Installs a wheel in a new Debian 12 root file system that has no compiler and no network, and runs clusters there.
+# Each engine gets a cluster of three nodes, whose leader is killed.
 # It needs mmdebstrap, and root or user namespaces.
 # Usage: tests/no_compiler.sh WHEEL
 set -eu

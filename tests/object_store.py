@@ -1,4 +1,7 @@
-"""A real S3 server for tests: SeaweedFS on loopback, without telemetry."""
+"""A real S3 server for tests: SeaweedFS on loopback, without telemetry.
+
+It needs `weed` on the PATH.  Version 4.09 from conda-forge starts faster than 4.18.
+"""
 
 from __future__ import annotations
 

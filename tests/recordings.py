@@ -2,6 +2,11 @@
 
 A recording lists the checksum of each request with its reply, so it serves only a test that sends the same
 requests as it did then.  `pytest --record` writes the recordings again, a file for each module and server.
+
+Without a server, the tests use recorded replies of Redis 7.0 from `tests/recorded/`.  So do the tests that
+need exactly that version, such as those of the command table.  Generated sequences, imports, and tests with
+several connections or `redis-cli` need the real programs, and are skipped without them.  A test is also
+skipped if its requests have changed since they were recorded.
 """
 
 from __future__ import annotations

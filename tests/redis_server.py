@@ -1,4 +1,8 @@
-"""The real servers on the PATH, which replies are compared with and data is imported from."""
+"""The real servers on the PATH, which replies are compared with and data is imported from.
+
+Debian's `redis-server` is Redis 7.0.  Redis 8 and Valkey 9 are conda-forge's `redis-server` and
+`valkey-server`.  The import tests use each of the three that is on the PATH.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A threshold belongs here if it changes how a reply is made, but not the reply.  Limits that refuse a request
 do not.
+
+With these sizes, tests/server/test_thresholds_generated.py sends generated commands alone, pipelined, in
+transactions and from scripts.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@
 Each command goes alone, many times in a pipeline, in a MULTI and from a script.  A case fails if a node ends,
 a reply is an internal error, a transaction is executed in part, or a node works on one request for more than
 STALL_CPU_S.  In the end all replicas must have the same digests.  A case depends only on its seed and name.
+
+Each node may allocate 512 MB.  The requests are made from the usage lines of the command table, without the
+administrative commands.  `pytest --slow` runs a sample.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ grows until groups are split, and the cluster clients return.  Each phase lasts 
 adapted to it, and a few seconds more.  All the while a short `redis-benchmark --cluster` is started again and
 again, redis-py's cluster client counts, and somebody scans the keys.  Any error of a client, a lost job or
 key, or a needless change of the layout ends it with exit code 1.
+
+By default there are 200,000 keys and 600 cluster clients.  The layout must change exactly once per change of
+clients.  The drill prints the controller's decisions, the request rates and the longest pauses.  It needs
+`redis-benchmark`.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ Each machine is a network namespace, and so is the bridge between them, where th
 network is never touched.  A machine dies without a word, as its link is cut before its processes are killed.
 The drill fails if an acknowledged write is lost, if the clients' history is not linearizable, or if two
 replicas of a group share a machine.  It needs `unshare`, `nsenter` and `ip`, and root or user namespaces.
+
+The cluster has 12 groups, and clients connect to every machine.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
-"""Moves a redis-server into a cluster under writes, killing importers and nodes, and out again.
+"""Imports the data of a real server into a cluster, and exports it again.
 
-python -m tests.cluster.move_in --server /usr/bin/valkey-server --kills 10
+    python -m tests.cluster.move_in --server /usr/bin/valkey-server --kills 10
+
+The server holds all data types and receives random writes, while the drill kills the importer, its connection
+and nodes.  At the end, all three copies of the data must be equal.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@
 For each case it prints the time, the others' longest wait and that for a bare fdatasync, their errors, the
 elections, and the most memory that a node had.  It fails on an error, a wrong reply, an election without a
 lost or stalled node, or a node that ends.
+
+The client sends the largest commands and requests the largest replies, while each node may allocate 4 GB.
+`--scale 0.1` uses a tenth of each size, and `--code DIRECTORY` runs the nodes from another checkout.
 """
 
 from __future__ import annotations

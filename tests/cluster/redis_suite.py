@@ -3,6 +3,33 @@
 SOURCE is a checkout of Redis 7.0; it needs `tclsh`.  Each unit runs on a new redis-server and on a new
 cluster of three nodes and three groups, or `--groups`.  A test counts if redis-server passes it; one that is
 skipped here, or not reached, has failed.
+
+docs/internals/testing.md has the results.  The failing tests of Redis 7.0 depend on the following:
+
+- Redis's replication: `REPLICAOF`, `min-replicas-to-write`, or a script's own commands in the replication
+  stream.
+- Redis's memory layout: the address of a value, jemalloc, `lazyfreed_objects`, `used_memory_lua`, a partly
+  trimmed stream node, or compact hashes with values over 255 bytes.
+- A single server's timing: `DEBUG PAUSE-CRON`, expiry that pauses or blocks, or eviction before the reply.
+- A single thread: a chain of woken clients (this test passes in some runs).
+- Behavior specific to 7.0: the errors and consumers of a blocked `XREADGROUP`, or tracking of a script's
+  declared keys.
+- Administration: `CONFIG SET port`, `DEBUG RELOAD NOFLUSH`, `DEBUG OBJECT` on an expired key, or Redis's
+  error statistics.
+
+The results for Redis 8.8 use its tests as of June 2026, with `external:skip` removed from the outer blocks of
+`type/hash-field-expire`.  The failing tests, counted in parentheses, need the following:
+
+- Streams (3): `total_blocking_keys_on_nokey` or `rdb_changes_since_last_save` in `INFO`.
+- Streams (1): Redis's wording of a `CONFIG SET` error.
+- Streams (1): data from a slow test that was skipped (`XRANGE fuzzing`).
+- Hash fields (11): expired fields that are still counted, or that keep a hash in its large encoding.
+- Hash fields (10): Redis's exact commands in the replication stream.
+- Hash fields (7): an immediate update of `subexpiry` in `INFO`, or active expiry that a failed test had
+  turned off.
+- Hash fields (6): `DEBUG LISTPACK`, `DEBUG SET-ALLOW-ACCESS-EXPIRED` or `expired_subkeys_active`.
+- Hash fields (5): several commands to finish within 20 ms.
+- Hash fields (3): an error for Valkey's `HSETEX ... NX`, or the `listpackex` encoding without expiry times.
 """
 
 from __future__ import annotations

@@ -7,6 +7,11 @@ a network namespace, and the `redraft standby` commands run beside the standby. 
 the standby has a wrong total or goes back in time, if the standby accepts a write, or if a transfer is lost
 that is older than the instant of the unplanned promotion or newer than that promotion.
 It needs `unshare`, `nsenter`, `ip` and /dev/net/tun, and root or user namespaces.
+
+By default, west has two nodes and the round trip takes 50 ms.  While clients transfer money across groups,
+the drill breaks the link, splits a group on each side, partitions the primary, and kills each cluster and the
+`follow` command.  It then promotes west without warning, makes east the standby, and switches back with a
+planned promotion.  It prints the lag that readers saw, and each promotion's duration and lost writes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Redis 8 and Valkey 9 move in: every kind of write, by every method."""
+"""Redis 8 and Valkey 9 move in: every kind of write, by every method.
+
+Each server is sent every write command that it has for the supported types.  The result is imported by RDB,
+AOF, replication and scanning, and compared key by key.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,12 @@ Two clients run in pods, from the installation until the backup.  `redraft verif
 is linearizable.  The ledger counts its acknowledged writes, all of which must be there after each step and
 after the restore.  A step ends when every pod is ready and the members are exactly the pods.  It fails if
 a container has restarted, or if the cluster is no longer the one that was installed.
+
+The steps are installation, scaling up and down, a rolling upgrade, deleted pods, an emptied volume,
+reinstallation, backups and a restore.  The ledger writes up to 20 keys per second through the Service.
+
+Add `--tls` to use TLS.  The campaign needs `kubectl`, `helm`, a default storage class and room for five pods.
+It works in a new namespace with the restricted Pod Security Standard, and deletes the namespace afterward.
 """
 
 from __future__ import annotations

@@ -13,6 +13,9 @@ Celery pops a task with BRPOP, and only then stores it as unacknowledged.  Lost 
 
 Any other loss is the server's, and fails the campaign.
 Needs the extra `programs`.
+
+`--kills N` repeats the kill, `--only` selects one of the servers, and `--rates` only measures one worker's
+throughput.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Needs root (docs/internals/testing.md).  Everything but the build runs in a network namespace that stands
 for the host; a second one, behind a veth pair, stands for another machine.  Neither has a route out.
+
+The tests also check remote clients, resource limits, privileges, TLS and shutdown.  They need Debian's
+`podman`, `podman-compose`, `aardvark-dns`, `iproute2` and `redis-tools`.  They replace the image named
+`redraft`, and do not start if a container or volume has that word in its name.
 """
 
 from __future__ import annotations

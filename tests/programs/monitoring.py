@@ -2,6 +2,8 @@
 
 A plain `pytest` does not collect this file: name it.  It needs the extra `browser`, and Debian's `chromium`
 and `prometheus-redis-exporter`.  The last test kills the nodes.
+
+Add `-s` to see how the metrics compare with those of redis_exporter.
 """
 
 import base64
